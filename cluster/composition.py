@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 def install_cluster(server: Server, node: NodeComponents) -> list[Component]:
-    """Make the components of cluster mode. Raises ConfigFileError if the file cannot be used."""
+    """Create the components of cluster mode. Raises ConfigFileError for unusable configuration."""
     config = server.config
     if config.text("cluster"):
         raise ConfigFileError(
@@ -39,7 +39,7 @@ def install_cluster(server: Server, node: NodeComponents) -> list[Component]:
             "cluster-enabled yes."
         )
     if config.boolean("cluster-enabled"):
-        # Nodes that do not use these modules do without the memory that they take.
+        # Imported here, so that nodes without cluster mode do not spend memory on these modules.
         from sentrio.cluster.mode.composition import install_mode
 
         return install_mode(server, node)

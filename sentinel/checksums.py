@@ -1,12 +1,13 @@
-"""Checksums of the state in a sentinel's config file, and what can be kept of a damaged file.
+"""Checksums of the state in a sentinel's config file, and the salvage of a damaged file.
 
-The state falls into *parts*: the votes, the ID with the current epoch, and for each monitored name
-the master's address, the epochs and the discovered servers. Each part has a checksum over all its
-lines, in any order. No other line is covered, so operators can edit those. The checksums are
-comments at the top of the file, where they survive a truncation.
+The state is divided into *parts*: the votes, the ID with the current epoch, and one part per
+monitored name (the master's address, the epochs and the discovered servers). Each part has a
+checksum over all its lines, in any order. No other line is covered, so operators can edit the rest
+of the file. The checksums are comments at the top of the file, where they survive a truncation.
 
-Redis's sentinels keep comments when they change the state. So the checksums count only while they
-are followed by ``MARKER``, a statement without effect that any other program's rewrite replaces.
+A Redis sentinel keeps comments when it rewrites the state, which would leave stale checksums. So
+the checksums are valid only while they are followed by ``MARKER``, a no-op statement that any other
+program replaces when it rewrites the file.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ PER_NAME: Final = frozenset(
         *(b"known-replica", b"known-sentinel", b"known-cluster-node"),
     )
 )
-# Without one of these, a sentinel may be open to anyone.
+# Directives that restrict access. If one of them is lost, the sentinel may be open to anyone.
 ACCESS_DIRECTIVES: Final = frozenset(
     (b"aclfile", b"bind", b"include", b"port", b"requirepass", b"tls-port", b"user")
 )
@@ -44,11 +45,11 @@ ACCESS_DIRECTIVES: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """What is wrong with a file.
+    """The damage found in a config file.
 
-    fault       for a message, such as "a wrong checksum of the votes"
-    remains     the file's lines. Those that cannot be trusted are empty.
-    lost        the directives that limited the access, and that are not among the remains
+    fault       a description for messages, such as "a wrong checksum of the votes"
+    remains     the file's lines, with each untrusted line replaced by an empty line
+    lost        the directives that restricted access and are missing from ``remains``
     """
 
     fault: str
@@ -57,7 +58,7 @@ class Damage:
 
 
 def add_checksums(content: bytes) -> bytes:
-    """Return a file's content with checksums. It must have none yet."""
+    """Return a config file's content with checksums added. The input must have no checksums."""
     lines = content.split(b"\n")
     header = [b"# Checksum of %b: %b" % each for each in _compute_checksums(lines).items()]
     access = b" ".join([b"# Access depends on:", *_list_access(lines)])
@@ -70,7 +71,9 @@ def remove_checksums(content: bytes) -> bytes:
 
 
 def find_damage(content: bytes) -> Damage | None:
-    """Return what is wrong with a file's content, or None. One without checksums may be intact.
+    """Return the damage in a config file's content, or None if no damage is found.
+
+    Missing checksums alone do not count as damage.
 
     >>> content = add_checksums(b"port 26379\\nsentinel sync-voter 1\\n")
     >>> find_damage(content.replace(b"26379", b"26380")) is None
@@ -88,7 +91,7 @@ def find_damage(content: bytes) -> Damage | None:
     intact = [b"" if b"\0" in line or line in header else line for line in lines]
     written = {found[1]: found[2] for line in header if (found := CHECKSUM.fullmatch(line))}
     computed = _compute_checksums(intact)
-    # A name of which no line is left has been removed by an operator.
+    # A master whose lines are all gone is not checked: an operator has removed it on purpose.
     wrong = [
         part
         for part, checksum in computed.items()
@@ -100,9 +103,10 @@ def find_damage(content: bytes) -> Damage | None:
         fault = "zero bytes" if has_zeros else "a garbled line"
     else:
         return None
-    wrong += [part for part in computed if part not in written]  # its name may be damaged
+    # Also distrust parts that have no checksum, since the master's name in them may be corrupt.
+    wrong += [part for part in computed if part not in written]
     remains = [b"" if _is_distrusted(line, wrong) else line for line in intact]
-    remains[-1] = b""  # without a line break, it has been cut off
+    remains[-1] = b""  # a last line without a line break was truncated
     needed = next((found[1].split() for line in header if (found := ACCESS.fullmatch(line))), None)
     if needed is None:
         needed = [*ACCESS_DIRECTIVES] if b"\0\0" in content or not has_marker else []
@@ -116,7 +120,7 @@ def _is_header(line: bytes) -> bool:
 
 
 def _is_garbled(line: bytes) -> bool:
-    """Return whether a line was once the marker, a comment of the sentinel's own, or empty."""
+    """Return whether a line looks like a corrupted marker, generated comment or empty line."""
     if line.startswith(b"#") or line == MARKER:
         return False
     return len(line) == 1 or _is_header(line) or line.endswith(SIGNATURE[1:])
@@ -130,14 +134,17 @@ def _is_marker(line: bytes) -> bool:
 
 
 def _find_part(line: bytes) -> tuple[bytes, bytes]:
-    """Return the part to which a line belongs, or b"", and the text that the checksum covers."""
+    """Return the part of the state that a line belongs to, and the text that is checksummed.
+
+    The part is b"" if no checksum covers the line.
+    """
     words = line.split(None, 3)
     if len(words) < 3 or words[0].lower() != b"sentinel":
         return b"", b""
     words[1] = words[1].lower()
     if words[1] not in PER_NAME:
         return PARTS.get(words[1], b""), line
-    name = words[2].strip(b'"').partition(b"/")[0]  # a cluster's name stands for its shards
+    name = words[2].strip(b'"').partition(b"/")[0]  # all shards share their cluster's part
     without_quorum = b" ".join(line.split()[:5]) if words[1] == b"monitor" else line
     return b"the state of " + name, without_quorum
 
@@ -154,7 +161,8 @@ def _compute_checksums(lines: list[bytes]) -> dict[bytes, bytes]:
 def _is_distrusted(line: bytes, wrong: list[bytes]) -> bool:
     if line.startswith(b"sentinel myid ") and VOTES in wrong:
         return True
-    # The address stays, but without its config epoch the other sentinels' address prevails.
+    # Keep the line with the master's address. Its config epoch is dropped, so the address that the
+    # other sentinels announce will prevail.
     return _find_part(line)[0] in wrong and not line.startswith(b"sentinel monitor ")
 
 
@@ -165,5 +173,5 @@ def _list_access(lines: list[bytes]) -> list[bytes]:
         if words and (words[0] != b"user" or (b"default" in words[1:2] and b"nopass" not in words)):
             names.add(words[0])
     if b"requirepass" in names:
-        names.discard(b"user")  # a rewrite adds the same password as a rule
+        names.discard(b"user")  # a config rewrite repeats requirepass as a `user` rule
     return sorted(ACCESS_DIRECTIVES.intersection(names))

@@ -163,7 +163,7 @@ class SentinelCommands(Component):
         return find_master(self._state, name)
 
     def _find_router(self, name: bytes) -> InstanceAddress | None:
-        """Return the router of the cluster of that name, or None."""
+        """Return the named cluster's router address; None if there is no such cluster or router."""
         cluster = self._state.clusters.get(decode(name))
         return None if cluster is None else cluster.router
 
@@ -238,7 +238,7 @@ class SentinelCommands(Component):
         return [b"sentinel", [encode(name) for name in self._state.masters]]
 
     def _publish(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Execute PUBLISH, by which other sentinels send their hellos."""
+        """Execute PUBLISH, which other sentinels use to send their hello messages."""
         if argv[1] != HELLO_CHANNEL:
             raise ReplyError(b"ERR Only HELLO messages are accepted by Sentinel instances.")
         check_hello(ctx)
@@ -257,7 +257,7 @@ class SentinelCommands(Component):
         summary="Returns the state of all monitored masters.",
     )
     def masters(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return a map of fields for each master, and then for a router of each cluster."""
+        """Return a map of fields for each master, followed by one for each cluster's router."""
         state = self._state
         return self._describe_all(ctx, state.masters.values()) + [
             describe_router(state, cluster, cluster.router, ctx.socket.address)
@@ -372,9 +372,10 @@ class SentinelCommands(Component):
         syntax="nodename [nodename ...]",
     )
     def info_cache(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the name of each known master, and a pair for it and each of its replicas.
+        """Return the cached INFO replies of the named masters and their replicas.
 
-        A pair is the age of the last INFO in milliseconds, and its text.
+        The name of each known master is followed by a list of pairs, one for the master and one per
+        replica. A pair holds the age of the last INFO reply in milliseconds, and its text.
         """
         items: list[Reply] = []
         for name in dict.fromkeys(argv[2:]):
@@ -454,7 +455,7 @@ class SentinelCommands(Component):
             save(self._driver)
         return [int(down), encode(leader), leader_epoch]
 
-    # Valkey's names.
+    # Valkey's aliases, which say PRIMARY instead of MASTER.
 
     @GROUP.command(
         "sentinel|primaries",
@@ -573,7 +574,7 @@ class SentinelCommands(Component):
         port: int,
         quorum: int,
     ) -> None:
-        """Look up the host name, then go on, unless the client has disconnected meanwhile."""
+        """Resolve the host name, then start monitoring and reply, unless the client has gone."""
         ip = await self._driver.resolver.find(host)
         if wait not in self.engine.blocking.waits:
             return
@@ -661,7 +662,7 @@ class SentinelCommands(Component):
         syntax="[crash-after-election [...]] [crash-after-promotion [...]] [help [...]]",
     )
     def simulate_failure(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Set the failures to simulate, instead of those set before, and return OK.
+        """Set the failures to simulate, replacing the previous selection, and return OK.
 
         With HELP, return the names of the failures.
         """

@@ -1,4 +1,4 @@
-"""The composition of a sentinel: a node's engine and hub, with the components of a sentinel."""
+"""Assembles a sentinel from a node's engine and hub and the sentinel's own components."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 PORT: Final = 26379
 
-# The commands that a sentinel serves. All others of its components are removed.
+# The commands that a sentinel serves. Any other command that its components define is removed.
 COMMANDS: Final = frozenset(
     (
         *(
@@ -88,7 +88,7 @@ def compose(
     """Build a sentinel from its config file. Raises ConfigFileError or CannotStart."""
 
     def build(server: Server) -> list[Component]:
-        connections = Connections(server, "sentinel", lambda: b"")  # a sentinel has no role
+        connections = Connections(server, "sentinel", lambda: b"")  # HELLO reports no role
         pubsub = PubSub(server)
         telemetry = Telemetry(server)
         information = Information(server, "sentinel", offered=SECTIONS)
@@ -117,7 +117,7 @@ def compose(
             OptionCommands(driver),
             VoteCommands(driver),
             Restriction(server.engine),
-            # After the restriction: rules name commands that exist.
+            # This must come after Restriction, so that ACL rules name only commands that exist.
             AccessControl(server, connections),
             ControlProtection(server.engine),
             rotation,

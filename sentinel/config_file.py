@@ -68,7 +68,8 @@ DISCARDED: Final = (
     "after a majority of the other sentinels has admitted it."
 )
 
-# Each vote rewrites the file, in which few lines change. This is enough for 500 shards.
+# Each vote rewrites the config file but changes few lines, so formatted lines are cached. This
+# cache size is enough for 500 shards.
 MAX_CACHED_LINES: Final = 4096
 
 # The phases in which statements are applied.
@@ -80,13 +81,14 @@ DETAILS: Final = 3
 Resolve = Callable[[str], str]
 """Returns the IP of a host, or "" if it cannot be resolved."""
 
-# Other names of statements and options: an old one, and Valkey's.
+# Aliases of statements and options: Redis's old name and Valkey's name.
 SYNONYMS: Final = {
     "known-slave": "known-replica",
     "primary-reboot-down-after-period": "master-reboot-down-after-period",
 }
 
-# Statements about the sentinel itself, and statements about the master that the next word names.
+# GLOBALS are the statements about the sentinel itself. PER_MASTER are the statements whose first
+# argument names a master.
 GLOBALS: Final = frozenset(
     (
         *("myid", "current-epoch", "announce-ip", "announce-port", "sentinel-user"),
@@ -114,15 +116,16 @@ def is_executable(path: str) -> bool:
 
 
 def read_config(config: Config, files: Files = SYSTEM_FILES) -> None:
-    """Read ``config.file``, without its damaged parts. Raises ConfigFileError.
+    """Read ``config.file``, skipping its damaged parts. Raises ConfigFileError.
 
-    The sentinel's first save then sets a damaged file aside.
+    If the file is damaged, the sentinel's first save keeps a copy of it.
     """
     try:
-        # Zeros at the end count as an interrupted write, but a file of zeros alone is damaged.
+        # Trailing zero bytes count as an interrupted write and are dropped. If that leaves nothing,
+        # read the raw content, so that a file of only zeros is detected as damaged.
         content = read_file(config.file, files) or files.read_all(config.file)
     except OSError:
-        content = b""  # `read_file` below reports that
+        content = b""  # `config.read_file` below reports the error
     if find_damage(content) is None:
         config.read_file(config.file, files)
     else:
@@ -130,9 +133,9 @@ def read_config(config: Config, files: Files = SYSTEM_FILES) -> None:
 
 
 def _salvage(config: Config, content: bytes) -> bytes:
-    """Return what can be trusted of a file's content. Raises ConfigFileError if that is too little.
+    """Return a config file's content with the untrusted lines blanked, keeping the line numbers.
 
-    The lines keep their numbers.
+    Raises ConfigFileError if directives that restrict access may have been lost.
     """
     damage = find_damage(content)
     if damage is None:
@@ -149,7 +152,10 @@ def _salvage(config: Config, content: bytes) -> bytes:
 
 
 def _replace_lost_votes(lines: list[bytes]) -> list[bytes]:
-    """Return lines that keep a sentinel from voting again in an epoch whose vote it has lost."""
+    """Return ``leader-epoch`` lines with the current epoch for masters that have lost theirs.
+
+    This keeps the sentinel from voting again in an epoch in which it may have voted already.
+    """
     statements = [words[1:] for words in map(bytes.split, lines) if len(words) > 2]
     epochs = [words[1] for words in statements if words[0] == b"current-epoch"]
     kept = [words[1] for words in statements if words[0] == b"leader-epoch"]
@@ -158,7 +164,7 @@ def _replace_lost_votes(lines: list[bytes]) -> list[bytes]:
 
 
 def _is_known(config: Config, line: bytes) -> bool:
-    """Return whether a line is a comment, or begins as a directive or statement does."""
+    """Return whether a line is a comment, or begins with a known directive or statement."""
     words = [decode(word).lower() for word in split_words(line) or ()]
     if line.startswith(b"#") or not words:
         return line.startswith(b"#")
@@ -177,10 +183,10 @@ class ConfigReader:
         self.state = state
         self._resolve = resolve
         self._now = now
-        # By cluster and shard, the nodes: ID, address, and whether it is the master.
+        # Maps (cluster name, shard name) to the shard's nodes, each as (ID, address, is master).
         self._nodes: dict[tuple[str, str], list[tuple[str, InstanceAddress, bool]]] = {}
-        # By the statement's name: its phase, the valid numbers of words after the name, and the
-        # method that applies it.
+        # Maps each statement's name to its phase, its valid argument counts, and the method that
+        # applies it.
         self.known: dict[str, tuple[int, tuple[int, ...], Callable[[Sequence[str]], None]]] = {
             "myid": (GLOBAL, (1,), self._set_id),
             "current-epoch": (GLOBAL, (1,), self._set_current_epoch),
@@ -218,7 +224,7 @@ class ConfigReader:
         plan: list[list[tuple[Statement, Callable[[Sequence[str]], None]]]] = [[], [], [], []]
         for statement in statements:
             if not statement.words:
-                continue  # --sentinel alone, as redis-server needs it
+                continue  # a bare --sentinel flag, which redis-server requires
             name = statement.words[0].lower()
             entry = self.known.get(SYNONYMS.get(name, name))
             if entry is None or len(statement.words) - 1 not in entry[1]:
@@ -226,7 +232,7 @@ class ConfigReader:
             plan[entry[0]].append((statement, entry[2]))
         for number, phase in enumerate(plan):
             if number == DETAILS:
-                # Options of a cluster come first: its shards copy them, then get their own.
+                # Apply cluster options first. Shards copy them, and may then override them.
                 phase.sort(key=lambda step: step[0].words[1] not in self.state.clusters)
             for statement, apply in phase:
                 name = statement.words[1]
@@ -394,23 +400,24 @@ class ConfigReader:
     def _add_replica(self, words: Sequence[str]) -> None:
         master = self._find_master(words[0])
         address = self._learned_address(words[1], words[2])
-        # Two host names that the sentinel has saved may have come to mean one address.
+        # Skip duplicates: two saved host names may now resolve to the same address.
         if address and address.name(self.state.announce_hostnames) not in master.replicas:
             self.state.add_replica(master, address, self._now)
 
     def _add_peer(self, words: Sequence[str]) -> None:
         master = self._find_master(words[0])
-        # Old files have sentinels without an ID. A file copied from another sentinel may have this
-        # one as a known sentinel.
+        # Skip entries without an ID, which old files have. Also skip this sentinel itself, which is
+        # listed if the file was copied from another sentinel.
         if len(words) == 4 and words[3] != self.state.my_id:
             if address := self._learned_address(words[1], words[2]):
                 self.state.add_peer(master, words[3], address, self._now)
 
     def _learned_address(self, host: str, port: str) -> InstanceAddress | None:
-        """Parse the address of a replica or peer, or return None if it cannot be used.
+        """Parse the address of a replica or another sentinel. Return None if it is unusable.
 
-        A host name stays in the file if `resolve-hostnames` is turned off before it has been
-        resolved. That must not prevent the start: the instance is discovered again.
+        A host name stays in the file if `resolve-hostnames` is turned off before the name has been
+        resolved. Such a line must not prevent startup, because the instance will be discovered
+        again.
         """
         is_usable = self.state.resolve_hostnames or self._resolve(host)
         return self.address(host, port) if is_usable else None
@@ -430,9 +437,9 @@ def _restore_shard(
     nodes: Iterable[tuple[str, InstanceAddress, bool]],
     now: int,
 ) -> None:
-    """Add a shard from the config file, given its nodes: ID, address, and whether it is the master.
+    """Add a shard from the config file. Each node is given as (ID, address, is master).
 
-    Without a master, the shard is left out.
+    A shard that has no master is skipped.
     """
     known = list(nodes)
     master_id = next((node_id for node_id, _, is_master in known if is_master), "")
@@ -484,9 +491,9 @@ def _epoch(word: str) -> int:
 
 
 def statement_subject(words: Sequence[bytes]) -> str:
-    """Return the subject of a statement, or "" if it is not the sentinel's.
+    """Return a key that identifies what a ``sentinel`` statement sets, or "" for any other line.
 
-    New lines replace the old lines with the same subject.
+    When the file is rewritten, new lines replace the old lines that have the same key.
     """
     if words[0].lower() != b"sentinel" or len(words) < 2:
         return ""
@@ -537,7 +544,8 @@ def format_state(state: SentinelState) -> Iterator[Line]:
 
 
 def _format_catalog(name: str, acceptor: CatalogAcceptor) -> Iterable[Line]:
-    # The lines may be long, so unlike the others they stay cached only while they are current.
+    # Catalog lines may be long, so they bypass the LRU cache of `_line`. Only the current lines of
+    # each catalog are cached.
     known = _catalog_lines.get(acceptor, {})
     lines = _catalog_lines[acceptor] = {
         text: known.get(text) or _line.__wrapped__(True, "sync-catalog", name, text)
@@ -580,7 +588,8 @@ def _format_master(state: SentinelState, master: Master) -> Iterator[Line]:
     for replica in master.replicas.values() if master.cluster is None else ():
         address = replica.address
         if address.is_same(current):
-            # The promoted replica is saved as the master, and the old master in its place.
+            # During a failover, the promoted replica is saved as the master, so save the old master
+            # as a replica.
             address = master.address
         yield _line(True, "known-replica", name, *_format_address(state, address))
     for peer in master.peers.values():
@@ -592,9 +601,9 @@ def _format_master(state: SentinelState, master: Master) -> Iterator[Line]:
 def _format_options(
     name: str, options: MonitorOptions, common: MonitorOptions | None
 ) -> Iterator[Line]:
-    """Yield the options of a master or cluster.
+    """Yield the statements for the options of a master or cluster.
 
-    For a shard, ``common`` are its cluster's options, and only those that differ are written.
+    For a shard, ``common`` holds its cluster's options, and only the shard's overrides are written.
     """
     for option, attribute, default in (
         ("down-after-milliseconds", "down_after", DEFAULT_DOWN_AFTER_MS),
@@ -662,14 +671,14 @@ class ConfigFile:
         self._lock = threading.Lock()
         self._saved = 0
         self._written = b""
-        self._set_aside: bytes | None = None  # the last damaged content
-        self._lines: Sequence[Line] = ()  # of the last save
-        self._values: Mapping[str, object] = {}  # of the directives, for `_directives`
+        self._set_aside: bytes | None = None  # the damaged content that was last copied
+        self._lines: Sequence[Line] = ()  # the lines of the last save
+        self._values: Mapping[str, object] = {}  # the config values behind `_directives`
         self._directives: list[Line] = []
         self._warn = once_per_text(config.warn)
 
     def draft(self, state: SentinelState) -> list[Line]:
-        """Return the current lines, for :meth:`save`."""
+        """Return the lines for the current configuration and state, to pass to :meth:`save`."""
         # A sentinel has no save points, and their lines are removed, as in Redis.
         config = self._config
         if self._values != config.snapshot:
@@ -701,7 +710,11 @@ class ConfigFile:
             self._saved = number
 
     def _repair(self, content: bytes) -> bytes:
-        """Return the content to continue with, given one that this process has not written."""
+        """Return the base for the next rewrite, given content that this process did not write.
+
+        Intact content is returned unchanged. Damaged content is copied to a separate file. It is
+        then replaced by the last content that this process wrote, or else salvaged.
+        """
         damage = find_damage(content)
         if self._written and (damage is not None or not content):
             fault = "no content" if damage is None else damage.fault
@@ -713,7 +726,7 @@ class ConfigFile:
         try:
             return _salvage(self._config, content)
         except ConfigFileError:
-            return b""  # the file was still usable when it was read, so memory has all of it
+            return b""  # the file was usable at startup, so all of its state is in memory
 
     async def needs_repair(self) -> bool:
         """Return whether the file on disk is damaged, which the next save would repair."""
@@ -732,21 +745,22 @@ class ConfigFile:
         return is_damaged
 
     def set_aside(self, fault: str) -> None:
-        """Keep a copy of the file, whose state is wrong although its checksums are right."""
+        """Keep a copy of the file when its state has proved wrong despite valid checksums."""
         with self._lock:
             self._keep_copy(self._written, fault, DISCARDED)
 
     def _keep_copy(self, content: bytes, fault: str, remedy: str) -> None:
         if content == self._set_aside:
-            return  # a failed save is being repeated
+            return  # already copied; this is the retry of a failed save
         self._set_aside = content
         self._on_damage(f"{self.path} is damaged: it has {fault}")
         outcome = "No copy of it can be kept."
         with contextlib.suppress(OSError):
-            replace_file(f"{self.path}.damaged", content, 0o600, self._files)  # it has passwords
+            # Only the owner may read the copy, because it contains passwords.
+            replace_file(f"{self.path}.damaged", content, 0o600, self._files)
             outcome = f"It is set aside as {self.path}.damaged."
         self._config.warn(f"{self.path} is damaged: it has {fault}. {outcome} {remedy}")
 
     async def save_aside(self, lines: Sequence[Line], number: int) -> None:
-        """Do what :meth:`save` does in a thread. Raises OSError."""
+        """Run :meth:`save` in a worker thread. Raises OSError."""
         await self._files.run_in_thread(partial(self.save, lines), number)

@@ -1,10 +1,10 @@
 """The connections that a sentinel opens to masters, replicas and other sentinels.
 
-A link has up to two connections, each with one task that reads and one that writes. While
-the sentinel has unsaved state, requests wait at a barrier until that is on disk. PING, INFO, AUTH
-and CLIENT SETNAME reveal nothing of the state and are sent at once. So a sentinel whose disk is
-full goes on monitoring, although it neither votes nor leads a failover. Requests that
-promote a node with synchronous replication, or point it to its recorded master, do not wait either.
+A link has up to two connections, each with a reader task and a writer task. While the sentinel has
+unsaved state, requests wait at a barrier until the state is on disk. PING, INFO, AUTH and CLIENT
+SETNAME reveal nothing of the state and are sent at once. So a sentinel whose disk is full keeps
+monitoring, although it neither votes nor leads a failover. With synchronous replication, requests
+that promote a node or point it to its recorded master do not wait either.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.state import InstanceLink
 
 CLOSED: Final = "closed"
-# Usually INFO has by far the longest reply.
+# The size limit for a reply. The longest reply is usually that to INFO.
 MAX_REPLY_BYTES: Final = 16 * 1024 * 1024
 UNEXPECTED: Final = "unexpected error"
 # Requests that reveal nothing of the sentinel's state, by their first word or first two words.
@@ -43,10 +43,10 @@ STATELESS_COMMANDS: Final = frozenset(((b"PING",), (b"INFO",), (b"AUTH",), (b"CL
 
 
 class LinkConnection:
-    """One connection of a link: for commands, or for messages.
+    """One connection of a link: either the command connection or the pub/sub connection.
 
-    ``queue`` are the encoded requests to send, and ``asked`` the requests that have no reply yet,
-    in the order of the replies. ``local_ip`` is "" until the connection is open.
+    ``queue`` holds the encoded requests that have yet to be sent. ``pending`` holds the requests
+    that await a reply, in order. ``local_ip`` is "" until the connection is open.
     """
 
     def __init__(self, link: InstanceLink, connection_type: ConnectionType) -> None:
@@ -62,8 +62,8 @@ class LinkConnection:
 class OutboundConnections:
     """All connections to masters, replicas and other sentinels.
 
-    ``now`` returns the machine's time. ``settled`` is called after every event that was passed to
-    the machine.
+    ``now`` returns the state machine's time. ``after_event`` is called after every event that was
+    passed to the state machine.
     """
 
     def __init__(
@@ -105,13 +105,13 @@ class OutboundConnections:
             self.barrier.send((connection, request))
 
     def subscribe(self, link: InstanceLink, argv: Sequence[bytes]) -> None:
-        """Send a request on the connection for messages."""
+        """Send a request on the link's pub/sub connection."""
         connection = self._open.get((id(link), "messages"))
         if connection is not None:
             _queue(connection, argv)
 
     def local_ip(self, link: InstanceLink) -> str:
-        """Return our own IP on the connection for commands, or "" if it is not open."""
+        """Return the local IP of the link's command connection, or "" if it is not open."""
         connection = self._open.get((id(link), "commands"))
         return "" if connection is None else connection.local_ip
 
@@ -167,7 +167,7 @@ class OutboundConnections:
             self._log.unexpected_error("the sentinel", traceback.format_exc())
 
     async def _connect(self, connection: LinkConnection, ip: str, port: int) -> str:
-        """Connect, and serve the connection until it ends. Return the reason."""
+        """Connect, and serve the connection until it ends. Return the reason why it ended."""
         try:
             stream = await self._network.connect(
                 ip, port, self.source_address, CONNECT_TIMEOUT_SECONDS
@@ -250,7 +250,7 @@ class OutboundConnections:
                 try:
                     await stream.send_all(data)
                 except (trio.BrokenResourceError, trio.ClosedResourceError):
-                    return  # the task that reads ends the connection
+                    return  # the reader task will close the connection
 
 
 def _convert(reply: Reply) -> Reply:

@@ -1,16 +1,17 @@
 """The component that runs the sentinel's state machine.
 
-It is the machine's :class:`.machine.machine.Driver`, and connects it with the clock, the network,
-host names, the log, subscribers and scripts. It also saves the machine's state in the config file.
-To uphold rule 1 of :mod:`.machine.machine`, the file is written in two ways:
+It is the machine's :class:`.machine.machine.Driver`, and connects the machine to the clock, the
+network, DNS, the log, subscribers and scripts. It also saves the machine's state in the config
+file. That state must be on disk before another process learns of it (rule 1 of
+:mod:`.machine.machine`), so the file is written in two ways:
 
-- A thread writes the file whenever the state is unsaved. Requests to other processes that depend on
-  it wait at a barrier meanwhile.
-- If clients are to get replies before the thread has finished, the file is written at once.
+- A thread writes the file whenever the state is unsaved. Meanwhile, outgoing requests that depend
+  on the state wait at a barrier.
+- If replies to clients are due before the thread has finished, the file is written at once.
 
-The machine's time is that of the monotonic clock, counted from the same origin as the wall clock.
-If the wall clock jumps, that time stays correct. But the jump may mean that the computer was
-suspended or its clock changed, so the machine enters TILT, as in Redis.
+The machine's time comes from the monotonic clock, offset to match the wall clock at startup. It
+stays correct if the wall clock jumps. But a jump may mean that the computer was suspended or its
+clock changed, so the machine enters TILT, as in Redis.
 """
 
 from __future__ import annotations
@@ -57,8 +58,8 @@ if TYPE_CHECKING:
     from sentrio.node.scrub.component import Scrub
     from sentrio.node.server.server import Server, ShutdownRequest
 
-RETRY_SECONDS: Final = 1.0  # before a failed save is tried again
-PAUSE_SECONDS: Final = 0.1  # before the next tick after an unexpected error
+RETRY_SECONDS: Final = 1.0  # the delay before a failed save is retried
+PAUSE_SECONDS: Final = 0.1  # the delay before the next tick after an unexpected error
 CRASH_CODE: Final = 99
 
 
@@ -77,18 +78,19 @@ class SentinelDriver(Component):
         # The difference between the machine's time and the monotonic clock. It never changes, so
         # the machine's time does not follow steps of the wall clock.
         self._epoch_ms = int(self._clock.wall() * 1000) - self._clock.monotonic_ns() // 1_000_000
-        self._last_wall = 0.0  # both clocks at the last tick
+        self._last_wall = 0.0  # the wall clock at the last tick, in seconds
         self._last_tick = 0
-        self._planned = 0  # the deadline for which the task waits; 0 if it does not
-        self._wait = trio.CancelScope()  # of that wait, which ends at the deadline
-        # The numbers of the last change of the state, and of the last one that is on disk. Equal if
-        # the config file is up to date.
+        self._planned = 0  # the deadline that the tick loop is sleeping until; 0 if it is awake
+        self._wait = trio.CancelScope()  # ends the tick loop's sleep at the deadline
+        # The sequence numbers of the latest state change and of the latest change that is on disk.
+        # They are equal if the config file is up to date.
         self._changes = 0
         self._saved = 0
         self._save_wanted = trio.Event()
-        self._retry_at = 0  # no save before replies until then, after one has failed
-        self._has_failed = False  # the last save
-        self._voters: list[Session] = []  # whose replies in this batch depend on a save
+        self._retry_at = 0  # after a failed save, replies trigger no save before this time
+        self._has_failed = False  # whether the last save failed
+        # The clients whose replies in this batch must not be sent before the state is saved.
+        self._voters: list[Session] = []
         self.resolver = HostResolver()
         timings = Timings()
         self.scripts = ScriptQueue(timings, self._emit_script_event)
@@ -113,7 +115,7 @@ class SentinelDriver(Component):
         self.connections.serve(self.machine)
         self.connections.source_address = self._config.text("bind-source-addr")
         self.machine.unsaved = True
-        # If the disk fails, start all the same. The save is tried again, as it is later on.
+        # Start even if this save fails. It is retried like any later save.
         with contextlib.suppress(OSError):
             self.save_now()
         server.hub.barriers.add(BARRIER_STATE_FILE, self._save_before_replies)
@@ -128,7 +130,7 @@ class SentinelDriver(Component):
         """Return the machine's time: Unix milliseconds, measured by the monotonic clock."""
         return self._epoch_ms + self._clock.monotonic_ns() // 1_000_000
 
-    # The file.
+    # Loading and saving the config file.
 
     def _resolve_at_start(self, host: str) -> str:
         if is_ip(host):
@@ -159,7 +161,10 @@ class SentinelDriver(Component):
             self._hold_unsaved()
 
     def discard_votes(self, fault: str) -> None:
-        """Set the file aside, and give up the votes. ``fault`` is what is wrong with them."""
+        """Discard all votes of synchronous replication, keeping a copy of the config file.
+
+        ``fault`` describes what is wrong with the votes.
+        """
         self.file.set_aside(fault)
         self.state.acceptor.voter = ""
         self.state.acceptor.votes.clear()
@@ -193,9 +198,10 @@ class SentinelDriver(Component):
         )
 
     def _save_before_replies(self) -> None:
-        """Save the state before replies are sent. This is a barrier of the hub.
+        """Save the state before replies are sent. The hub runs this barrier once per batch.
 
-        If the disk fails, the replies are sent all the same, except those that depend on the save.
+        If the save fails, clients whose replies depend on it are disconnected. All other replies
+        are still sent.
         """
         self._hold_unsaved()
         voters, self._voters = self._voters, []
@@ -208,9 +214,10 @@ class SentinelDriver(Component):
                 session.close()
 
     def save_before_reply(self, session: Session) -> None:
-        """Save the state once for all votes of a batch. Raises OSError if the disk has failed.
+        """Make a client's reply depend on a save, which is shared by all votes in the batch.
 
-        If it fails only then, the client is disconnected without its reply.
+        If the previous save has failed, save at once instead, and raise OSError if that fails too.
+        If the shared save fails, the client is disconnected without a reply.
         """
         self.settle()
         if self._has_failed:
@@ -242,7 +249,7 @@ class SentinelDriver(Component):
             else:
                 self._note_saved(number)
 
-    # Time.
+    # The tick loop.
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -288,16 +295,16 @@ class SentinelDriver(Component):
             self.machine.wake_soon()
 
     def settle(self) -> None:
-        """Process the effects of an event on the machine: unsaved state, and another deadline.
+        """Schedule a save if the machine's state has changed, and follow its new deadline.
 
-        Called after each event that was passed to the machine.
+        Must be called after each event that was passed to the machine.
         """
         self._hold_unsaved()
         if self._planned and self.machine.deadline != self._planned:
             self._planned = self.machine.deadline
             self._wait.deadline = trio.current_time() + (self._planned - self.now()) / 1000
 
-    # The methods of Driver.
+    # The implementation of the state machine's Driver protocol.
 
     def open(self, link: InstanceLink, connection_type: ConnectionType) -> None:
         self.connections.open(link, connection_type)
@@ -334,7 +341,7 @@ class SentinelDriver(Component):
 
     def _format_switch_master(self, master: Master, text: str, session: Session) -> bytes:
         """Return the message of +switch-master with the addresses that the client can reach."""
-        words = text.rsplit(" ", 4)  # the name, then a host and a port, twice
+        words = text.rsplit(" ", 4)  # name, old host, old port, new host, new port
         known = [master.address, *(replica.address for replica in master.replicas.values())]
         for at in (1, 3):
             given = InstanceAddress(words[at], int(words[at + 1]))

@@ -101,7 +101,10 @@ def describe(state: SentinelState, instance: Instance, now: int, client: bytes) 
 def describe_router(
     state: SentinelState, cluster: MonitoredCluster, router: InstanceAddress, client: bytes
 ) -> Reply:
-    """Return a router as a master with its cluster's name, in the fields that clients read."""
+    """Describe a router as if it were a master named after its cluster.
+
+    Only the fields that clients read are included.
+    """
     host, port = state.announced_address_for(client, router)
     fields: list[tuple[str, object]] = [
         ("name", cluster.name),

@@ -124,7 +124,7 @@ class OptionCommands(Component):
         state = self._machine.state
         subject = state.clusters.get(decode(argv[2])) or find_master(state, argv[2])
         args = ArgumentCursor(argv, 3)
-        end = 3  # of the options that have been set
+        end = 3  # the index in argv after the last option that was set successfully
         try:
             while args.remaining():
                 self._set_one(subject, args)
@@ -257,7 +257,10 @@ class OptionCommands(Component):
         return OK
 
     def _require_ips(self) -> None:
-        """Raise ReplyError if the config file needs a host name, and could not be read without."""
+        """Raise ReplyError if a master or cluster is known only by an unresolved host name.
+
+        The config file could then not be loaded without resolve-hostnames.
+        """
         state = self._machine.state
         subjects: list[Master | MonitoredCluster] = [*state.masters.values()]
         for subject in (*subjects, *state.clusters.values()):
@@ -325,7 +328,7 @@ class OptionCommands(Component):
 
 
 def _validate(option: str, value: str) -> str | None:
-    """Return None for a valid value, or what to add to the error, which may be nothing."""
+    """Return None if the value is valid, or else a suffix for the error message (possibly "")."""
     if option == "announce-for":
         try:
             parse_translations(value)

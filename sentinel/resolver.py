@@ -1,7 +1,7 @@
-"""The look-up of host names in the background.
+"""Resolves host names in the background.
 
-The machine needs a host's IP at once, so it gets the result of the last look-up. From its first use
-on, a name is looked up periodically, until it has not been used for an hour.
+The state machine cannot wait for DNS, so it gets the cached result of the last lookup. After its
+first use, a name is refreshed periodically, until it has not been used for an hour.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import trio
 
 from sentrio.sentinel.machine.machine import is_ip
 
-# The time until the next look-up, after a name was found or not found.
+# The delay until the next lookup of a name, after a successful and after a failed lookup.
 REFRESH_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 1.0
 MAX_UNUSED_SECONDS: Final = 3600.0
@@ -65,7 +65,7 @@ class HostResolver:
         self._known[host] = ip
 
     def resolve(self, host: str) -> str:
-        """Return the IP of a host by its last look-up, or "" if it is unknown or not found yet."""
+        """Return the cached IP of a host, or "" if the name has not been resolved yet."""
         if is_ip(host):
             return host
         if not self.enabled or not host:

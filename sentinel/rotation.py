@@ -1,4 +1,4 @@
-"""Lets a change of the password or the cluster secret reach a sentinel's logins."""
+"""Applies a rotation of the password or cluster secret to a sentinel's outgoing logins."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ if TYPE_CHECKING:
 
 
 class SentinelRotation(CredentialRotation):
-    """Also renews `auth-pass` and `sentinel-pass`. Open links stay logged in, and are kept."""
+    """Credential rotation for a sentinel, which also updates `auth-pass` and `sentinel-pass`.
+
+    Open links are kept, since they stay authenticated.
+    """
 
     def __init__(self, server: Server, driver: SentinelDriver) -> None:
         super().__init__(server)
@@ -30,7 +33,9 @@ class SentinelRotation(CredentialRotation):
         return [each for each in options if each.auth_user in DEFAULT_NAMES]
 
     def shows_values(self) -> bool:
-        return False  # its clients may need no password, or another one than those of the nodes
+        # Never reveal the new value. A sentinel's clients may need no password, or a different
+        # password than the nodes' clients.
+        return False
 
     def list_logins(self) -> list[str]:
         state = self._driver.state

@@ -39,7 +39,7 @@ class ScriptProcess(Protocol):
         ...
 
     def poll(self) -> int | None:
-        """Return the exit code, the negative signal that ended the process, or None if it runs."""
+        """Return the exit code, the negated number of a fatal signal, or None if still running."""
         ...
 
     def kill(self) -> None:
@@ -55,8 +55,8 @@ def start_process(argv: Sequence[str]) -> ScriptProcess:
 class ScriptJob:
     """A script with its arguments.
 
-    ``process`` is None while the script waits. ``start`` is when the running process was started,
-    or when the next one is due.
+    ``process`` is None while the script is queued. ``start`` is when the running process was
+    started, or when the next attempt is due.
     """
 
     __slots__ = ("argv", "attempts", "process", "start")
@@ -97,7 +97,7 @@ class ScriptQueue:
                     break
 
     def tick(self, now: int) -> None:
-        """Process scripts that have ended, kill those that run for too long, start those due."""
+        """Reap finished scripts, kill scripts that have timed out, and start due scripts."""
         for job in list(self.jobs):
             if job.process is not None:
                 self._check_process(job, job.process, now)

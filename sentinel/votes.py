@@ -38,7 +38,7 @@ class VoteCommands(Component):
         super().__init__(driver.engine)
         self._driver = driver
         self._acceptor = driver.state.acceptor
-        self._runs: dict[int, str] = {}  # the node that a client is, by session ID
+        self._runs: dict[int, str] = {}  # maps each session ID to the run ID of its node
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -57,7 +57,10 @@ class VoteCommands(Component):
         doc_flags=("syscmd",),
     )
     def vote(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the vote, once it is saved, and the reports of the shard's nodes."""
+        """Vote on a shard's next record, and reply once the vote is saved.
+
+        The reply also contains the reports of the shard's nodes.
+        """
         try:
             request = decode(VoteRequest, argv[2])
         except ValueError as error:
@@ -89,7 +92,7 @@ class VoteCommands(Component):
         doc_flags=("syscmd",),
     )
     def stall(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return OK, even if no monitored master has that run ID."""
+        """Record a master's report of a long request. Return OK, even if the run ID is unknown."""
         kind = argv[3].lower()
         if (kind, len(argv)) not in ((b"executing", 4), (b"runaway", 6)):
             raise ReplyError(SYNTAX_ERROR)
@@ -98,7 +101,11 @@ class VoteCommands(Component):
         return OK
 
     def _become_voter(self, refuted: str, subject: str) -> None:
-        """Take a voter's ID if there is none, or if a node has refuted this one's votes."""
+        """Generate a voter ID if this sentinel has none.
+
+        ``refuted`` is the ID of a voter whose claim most sentinels deny. If it is this sentinel's
+        ID, first discard the ID and all votes.
+        """
         if refuted and refuted == self._acceptor.voter:
             self._driver.discard_votes(f"a decision on {subject} that most sentinels deny")
         if not self._acceptor.voter:
@@ -116,7 +123,10 @@ class VoteCommands(Component):
         doc_flags=("syscmd",),
     )
     def vote_on_catalog(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the vote, once it is saved, with the changes that the node lacks."""
+        """Vote on a catalog's next change, and reply once the vote is saved.
+
+        The reply also contains the changes that the node lacks.
+        """
         try:
             request = decode(CatalogRequest, argv[2])
         except ValueError as error:
@@ -177,7 +187,11 @@ class VoteCommands(Component):
         syntax="name",
     )
     def forget(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return OK. The command is refused while a node of the shard is running."""
+        """Delete a shard's in-sync set or a catalog, and return OK.
+
+        The command is refused while a node of the shard is running, or while a monitored cluster
+        uses the catalog.
+        """
         name = decode_text(argv[2])
         state = self._driver.state
         if name in state.catalogs:

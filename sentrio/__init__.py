@@ -16,15 +16,19 @@ from types import ModuleType
 from typing import Final
 
 _LIBRARY = "sentrio__mypyc"
-# pytest imports its plugin in every project, even where no test needs a server.
+# Importing this package must not load the compiled core. It is the pytest plugin, which pytest
+# imports in every project, even where no test needs a server.
 _PLUGIN = "sentrio.testing"
 
 
 class CoreLoader(ExtensionFileLoader):
-    """Loads a module of the compiled core by the name that `setup.py` gave its initializer."""
+    """Loads a module of the compiled core, using the initializer name that `setup.py` gave it."""
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
-        """Call the initializer. Python would derive its name from the module's base name alone."""
+        """Call the module's initializer through an alias that contains the full dotted name.
+
+        Python would otherwise derive the initializer's name from the last component alone.
+        """
         alias = spec.name.replace(".", "___")
         module = super().create_module(ModuleSpec(alias, self, origin=self.path))
         sys.modules.pop(alias, None)
@@ -34,8 +38,9 @@ class CoreLoader(ExtensionFileLoader):
 class CoreFinder:
     """Finds the modules of the compiled core, which are all in one library beside this package.
 
-    mypyc would make a file for each of them, which only calls that library. 70 such files would
-    take more than a megabyte of each server's memory, and a tenth of the compilation.
+    By default, mypyc would build a shim file for each module, which only calls that library. 70
+    such files would cost each server more than a megabyte of memory, and take a tenth of the build
+    time.
     """
 
     def __init__(self, path: str) -> None:
@@ -53,7 +58,7 @@ class CoreFinder:
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return where the module is if it is compiled (`importlib.abc.MetaPathFinder`)."""
+        """Return a compiled module's spec, or else None (`importlib.abc.MetaPathFinder`)."""
         if not self.is_loaded and name.startswith("sentrio.") and not name.startswith(_PLUGIN):
             self.load()
         if name not in self.names:
@@ -65,8 +70,8 @@ class CoreFinder:
 
 
 def _find_core() -> bool:
-    """Let imports use the compiled core, and return whether there is one."""
-    # pathlib would take a tenth of the time that a server's start takes.
+    """Install the import hook for the compiled core. Return False if the core is not compiled."""
+    # Avoid pathlib, whose import would take a tenth of a server's startup time.
     folder = __path__[0].rpartition("/")[0]
     path = f"{folder}/{_LIBRARY}{EXTENSION_SUFFIXES[0]}"
     if not os.access(path, os.F_OK):

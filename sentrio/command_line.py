@@ -17,7 +17,8 @@ from sentrio.help import CliCommand, CliGroup
 from sentrio.node.system.compilation import BUILD, explain_fallback
 from sentrio.node.system.version import SENTRIO_VERSION
 
-# The words that other programs use for our commands. Spelling alone would suggest `top` for `stop`.
+# Maps each of our commands to the words that other programs use for it, for "Did you mean" hints.
+# Similar spelling alone would suggest `top` for `stop`.
 SYNONYMS: Final = {
     "up": ("start", "run", "launch", "restart"),
     "down": ("stop", "kill", "shutdown", "halt", "quit", "exit"),
@@ -37,7 +38,7 @@ SYNONYMS: Final = {
 
 
 class _Server(CliCommand):
-    """A server, which parses its arguments itself, as redis-server does."""
+    """A command that runs a server. The server parses its own arguments, as redis-server does."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if args[:1] in (["-h"], ["--help"]) and not ctx.resilient_parsing:
@@ -53,7 +54,7 @@ class _Server(CliCommand):
         item = click.shell_completion.CompletionItem
         if not incomplete.startswith("-"):
             return [item(incomplete, type="file")]
-        from sentrio.node.config import make_config  # other completions need not wait for it
+        from sentrio.node.config import make_config  # imported lazily, to keep completion fast
 
         config = make_config()
         names = sorted(f"--{directive.name}" for directive in config.directives())
@@ -136,7 +137,10 @@ class _Programs(CliGroup):
         return sorted([*super().list_commands(ctx), *self.elsewhere])
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Return a command with its name and short help. :meth:`resolve_command` imports it."""
+        """Return a command. For a lazily imported command, return a stub with the short help.
+
+        :meth:`resolve_command` imports the real command.
+        """
         if cmd_name not in self.elsewhere:
             return super().get_command(ctx, cmd_name)
         return CliCommand(cmd_name, short_help=self.elsewhere[cmd_name][2], examples={})
@@ -199,7 +203,7 @@ def node(arguments: tuple[str, ...]) -> NoReturn:
     Options are configuration directives, written as --name value. They override the config file.
     All directives are in docs/reference/configuration.md.
     """
-    from sentrio.programs import run_node  # see the docstring of the module
+    from sentrio.programs import run_node  # imported lazily, to keep shell completion fast
 
     sys.exit(run_node(arguments))
 
@@ -223,7 +227,7 @@ def sentinel(arguments: tuple[str, ...]) -> NoReturn:
     Options are configuration directives, written as --name value. They override the config file.
     All directives are in docs/reference/sentinel.md.
     """
-    from sentrio.programs import run_sentinel  # see the docstring of the module
+    from sentrio.programs import run_sentinel  # imported lazily, to keep completion fast
 
     sys.exit(run_sentinel(arguments))
 
@@ -245,6 +249,6 @@ def router(arguments: tuple[str, ...]) -> NoReturn:
     The nodes may run Sentrio, Redis or Valkey. Options are configuration directives, written as
     --name value. See docs/reference/router.md for what is supported.
     """
-    from sentrio.programs import run_router  # see the docstring of the module
+    from sentrio.programs import run_router  # imported lazily, to keep shell completion fast
 
     sys.exit(run_router(arguments))

@@ -1,4 +1,4 @@
-"""The form of all help pages: what the command does, its options, examples, and its exit codes."""
+"""The layout of all help pages: a description, the options, examples, and the exit codes."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ import click
 class CliCommand(click.Command):
     """A command whose help page has examples.
 
-    ``examples`` maps command lines to what they do, ``exit_codes`` exit codes to their meaning. All
-    texts are whole sentences.
+    ``examples`` maps each command line to a description of what it does. ``exit_codes`` maps each
+    exit code to its meaning. All descriptions are whole sentences.
     """
 
     def __init__(
@@ -44,6 +44,6 @@ class CliCommand(click.Command):
 
 
 class CliGroup(CliCommand, click.Group):
-    """A command with subcommands, whose help pages have the same form."""
+    """A command with subcommands, all of which use the help layout of :class:`CliCommand`."""
 
     command_class = CliCommand

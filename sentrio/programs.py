@@ -101,7 +101,7 @@ def run_node(arguments: Sequence[str]) -> int:
 
 
 def describe_node() -> Program:
-    """Return the program of a data node."""
+    """Return the :class:`Program` for `sentrio node`."""
     return Program(
         "node",
         "server",
@@ -121,7 +121,7 @@ def run_sentinel(arguments: Sequence[str]) -> int:
 
 
 def describe_sentinel() -> Program:
-    """Return the program `sentrio sentinel`."""
+    """Return the :class:`Program` for `sentrio sentinel`."""
     from sentrio.sentinel import composition, config_file  # imported late, to save memory in nodes
 
     return Program(
@@ -157,9 +157,9 @@ def run_router(arguments: Sequence[str]) -> int:
 def run_program(
     program: Program, arguments: Sequence[str], succession: Succession | None = None
 ) -> int:
-    """Run a server with its arguments and return its exit code.
+    """Run a server with its command-line arguments, and return its exit code.
 
-    With ``succession``, it restarts on SIGUSR2.
+    With ``succession``, SIGUSR2 makes the server hand over to a new process.
     """
     first = arguments[0] if arguments else ""
     if first in ("-v", "--version"):
@@ -200,7 +200,8 @@ def run_program(
     background = config.boolean("daemonize") and not supervisor.kind
     started: Callable[[], None] | None = None
     if background:
-        if succession is None or not succession.is_successor:  # a successor is detached already
+        # A process started by a SIGUSR2 restart is already detached.
+        if succession is None or not succession.is_successor:
             started = process.detach()
         if not config.text("pidfile"):
             config.adopt("pidfile", process.DEFAULT_PID_FILE)
@@ -338,7 +339,8 @@ def serve(
             log.notice("Ready to accept connections unix")
         supervisor.ready()
 
-    # Importing numpy, as search does, would start a thread for each core in a process that forks.
+    # Limit numpy, which search imports, to one thread. By default it starts a thread per core, and
+    # this process forks.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     os.environ.setdefault("VECLIB_MAXIMUM_THREADS", "1")  # On macOS, numpy uses Accelerate.
     tune_collector()
@@ -375,7 +377,7 @@ async def run_server(
     ready: Callable[[], None],
     tasks: Sequence[Callable[[], Awaitable[None]]],
 ) -> int:
-    """Serve until SHUTDOWN or a signal, with ``tasks`` beside it, and return the exit code."""
+    """Serve until SHUTDOWN or a signal, running ``tasks`` concurrently. Return the exit code."""
     code = 0
     keep_free_memory()
     if any(isinstance(each, PageRelease) for each in server.engine.components):
@@ -394,14 +396,14 @@ async def run_server(
 
 
 async def collect_garbage() -> None:
-    """Run the collector's periodic full passes, which :func:`tune_collector` keeps short."""
+    """Run a full garbage collection periodically. :func:`tune_collector` keeps each one short."""
     while True:
         await trio.sleep(FULL_PASS_INTERVAL_SECONDS)
         gc.collect()
 
 
 def allow_more_clients(config: Config, log: Log) -> None:
-    """Raise ConfigError if the system does not allow enough open files for `maxclients`."""
+    """Increase the open-files limit to fit `maxclients`. Raises ConfigError if that fails."""
     wanted = config.integer("maxclients")
     try:
         possible = process.adjust_open_files_limit(wanted, log)

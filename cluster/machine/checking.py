@@ -1,8 +1,8 @@
-"""Whether the machines of transactions, slot moves and completion records check their invariants.
+"""The switch for the invariant checks of transactions, slot moves and completion records.
 
-The checks take time for each request, so they run only with ``SENTRIO_CHECK_INVARIANTS=1``. The
-tests and the simulation set that for all their processes. A check that fails is a bug in this
-process: nothing that a peer or a client sends may cause it.
+The checks slow down every request, so they run only with ``SENTRIO_CHECK_INVARIANTS=1``. The tests
+and the simulation set that variable for all their processes. A failed check is a bug in this
+process: no input from a peer or a client may cause one.
 """
 
 from __future__ import annotations

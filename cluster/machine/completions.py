@@ -1,7 +1,7 @@
 """A shard's completion records: the replies to writes that routers may still ask for.
 
-The table is a part of the shard's data, and changes by entries in its log. An entry is one or more
-of these lines:
+The table is part of the shard's data, and is changed by entries in the shard's log. A *stream* is
+the sequence of requests on one router connection. An entry is one or more of these lines:
 
     BEGIN <epoch> <serial> <horizon>        a new table, without streams
     OPEN <stream>                           a router has connected
@@ -11,11 +11,12 @@ of these lines:
     DROP <stream>
 
 A stream's name is ``<serial>-<secret>``, and serials increase. Records are ``<index> <length>
-<reply>``, with indices up to ``last``. They stay unparsed until a router asks.
+<reply>``, with indices up to ``last``. They stay unparsed until a router asks for them.
 
-The invariant is that **the table knows what it has forgotten.** A request without a record was not
-executed, unless its index is below the stream's *floor*, or the stream is missing and its serial is
-at most the *horizon*, or it belongs to another *epoch*. So each node may evict by itself.
+The invariant is that **the table knows which records it may have dropped.** A request without a
+record was not executed, unless its index is below the stream's *floor*, or the stream is missing
+and its serial is at most the *horizon*, or it belongs to another *epoch*. So each node may evict
+records independently.
 """
 
 from __future__ import annotations
@@ -34,9 +35,9 @@ TAKEOVER: Final = b"TAKEOVER\n"
 
 # The first element of a reply to FETCH.
 FOUND: Final = b"found"
-UNKNOWN: Final = b"unknown"  # the shard has forgotten the stream
-ELSEWHERE: Final = b"elsewhere"  # the stream went to another shard
-LATER: Final = b"later"  # the node cannot speak for its shard now
+UNKNOWN: Final = b"unknown"  # the shard no longer has the stream's records
+ELSEWHERE: Final = b"elsewhere"  # the stream belongs to another shard
+LATER: Final = b"later"  # the node cannot answer for its shard right now
 
 
 def encode_begin(epoch: bytes, serial: int = 0, horizon: int = 0) -> bytes:
@@ -66,7 +67,11 @@ def encode_drop(name: bytes) -> bytes:
 
 
 class StreamRecords:
-    """The records of one stream, as chunks with the last index that each may contain."""
+    """The completion records of one stream.
+
+    Each of the ``chunks`` is the highest request index that it may contain, and the encoded
+    records. Records with an index below ``floor`` may have been dropped.
+    """
 
     __slots__ = ("floor", "chunks", "size")
 
@@ -76,7 +81,7 @@ class StreamRecords:
         self.size = STREAM_OVERHEAD_BYTES
 
     def add(self, floor: int, last: int, records: bytes) -> None:
-        """Add a chunk, and remove those that are acknowledged or exceed the limit."""
+        """Add a chunk, then drop old chunks that are below ``floor`` or over the size limit."""
         chunks = self.chunks
         if records:
             chunks.append((last, records))
@@ -122,12 +127,12 @@ class CompletionTable:
 
     def __init__(self) -> None:
         self.epoch = b""
-        self.serial = 0  # the greatest of any stream
-        self.horizon = 0  # the greatest of a stream that was removed
+        self.serial = 0  # the highest serial of any stream
+        self.horizon = 0  # the highest serial of any removed stream
         self.open: dict[bytes, StreamRecords] = {}
         self.closed: dict[bytes, StreamRecords] = {}
         self.size = 0
-        self.evictions = 0  # streams that were removed to stay within the limit
+        self.evictions = 0  # how many streams were removed to stay within MAX_TABLE_BYTES
 
     def clear(self) -> None:
         """Forget everything, including the epoch."""
@@ -146,11 +151,15 @@ class CompletionTable:
         stream = self.open.get(name) or self.closed.get(name)
         if stream is not None:
             return stream.floor, stream.parse()
-        # Its opening has not reached this log, and so nothing that followed it has.
+        # Above the horizon, the stream's OPEN has not reached this log, so none of its writes have
+        # either.
         return (0, {}) if read_serial(name) > self.horizon else None
 
     def apply(self, entry: bytes) -> None:
-        """Apply an entry. Raises ValueError if it is malformed, and the caller must clear."""
+        """Apply a log entry.
+
+        Raises ValueError if the entry is malformed. The caller must then call :meth:`clear`.
+        """
         at = 0
         while at < len(entry):
             end = entry.index(b"\n", at)
@@ -184,12 +193,13 @@ class CompletionTable:
             self._evict()
 
     def add(self, name: bytes, floor: int, last: int, records: bytes) -> None:
-        """Apply what :func:`encode_add` returns for these arguments."""
+        """Add records to a stream, as the ADD line of :func:`encode_add` does."""
         if not self.epoch:
             return
         stream = self.open.get(name) or self.closed.get(name)
         if stream is None:
-            # If it was evicted, so were its earlier records.
+            # If the stream was evicted, its earlier records are gone, so its floor starts at
+            # `last`.
             stream = self._insert(name, max(last, 0) if read_serial(name) <= self.horizon else 0)
         self.size -= stream.size
         if CHECKS_INVARIANTS:
@@ -220,7 +230,7 @@ class CompletionTable:
             self.evictions += 1
 
     def encode(self) -> bytes:
-        """Return an entry that produces this table, or b"" if there is none."""
+        """Return a log entry that recreates this table, or b"" if there is no table."""
         if not self.epoch:
             return b""
         parts = [encode_begin(self.epoch, self.serial, self.horizon)]
@@ -252,7 +262,7 @@ class CompletionTable:
 
 
 def _add_checked(stream: StreamRecords, floor: int, last: int, records: bytes) -> None:
-    """Add a chunk. Raise AssertionError if a request that has run could count as not executed."""
+    """Add a chunk, and assert that no executed request could now be reported as not executed."""
     chunks = stream.chunks
     old_floor, oldest = stream.floor, chunks[0] if chunks else None
     count = len(chunks) + (1 if records else 0)

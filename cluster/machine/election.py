@@ -24,10 +24,10 @@ from sentrio.node.protocol.slots import iterate_slots
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
 
-FIXED_DELAY_MS: Final = 500  # until other masters know of the failure
+FIXED_DELAY_MS: Final = 500  # gives the other masters time to learn of the failure
 RANDOM_DELAY_MS: Final = 500
-RANK_DELAY_MS: Final = 1_000  # for each replica with more data
-MIN_ELECTION_TIMEOUT_MS: Final = 2_000  # how long to wait for votes, at least
+RANK_DELAY_MS: Final = 1_000  # the extra delay for each replica that has more data
+MIN_ELECTION_TIMEOUT_MS: Final = 2_000  # the minimum time to wait for votes
 NEVER: Final = -(1 << 62)
 
 # Why a replica does not start a failover. A reason is logged when it changes, and then at most
@@ -65,15 +65,15 @@ class Election:
         self._settings = machine.settings
         # When the votes are, or were, to be requested. NEVER if no election is scheduled.
         self._starts_at = NEVER
-        self._votes_requested = False  # in the current election
-        self._epoch = 0  # of the last election that this replica started
-        self.won_epoch = -1  # of the last election that this replica won
+        self._votes_requested = False  # whether votes have been requested in the current election
+        self._epoch = 0  # the epoch of the last election that this replica started
+        self.won_epoch = -1  # the epoch of the last election that this replica won
         self._votes: set[ClusterNode] = set()  # masters that voted for this replica
         self._rank = 0  # how many replicas had more data when the delay was set
         self._reason = NO_REASON
         self._logged_at = NEVER
 
-    # As a replica.
+    # The replica's side of an election.
 
     def reset(self) -> None:
         """Cancel the election, if any, so that the next one can be scheduled at once."""
@@ -144,7 +144,7 @@ class Election:
             return False
         silence = self._machine.driver.replication_silence()
         if silence > settings.node_timeout:
-            # It takes at least this long to detect the failure.
+            # Discount the node timeout, because detecting the failure takes at least that long.
             silence -= settings.node_timeout
         return silence > settings.replica_ping_period + settings.node_timeout * factor
 
@@ -233,13 +233,13 @@ class Election:
         self._reason = reason
         self._logged_at = machine.now
         master = machine.myself.master
-        # Shortly after a failure the delay is normal, and not worth a line.
+        # A delay is normal shortly after a failure, and is not worth logging.
         quiet_ms = self._settings.node_timeout + 5_000
         if master is not None and master.failed and machine.now - master.failed_at < quiet_ms:
             return
         machine.log("notice", f"Currently unable to failover: {reason}")
 
-    # As a master.
+    # The voting master's side of an election.
 
     def vote(self, candidate: ClusterNode, packet: Packet) -> None:
         """Process a FAILOVER_AUTH_REQUEST: vote for the candidate, or do not answer."""

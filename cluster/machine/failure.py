@@ -30,13 +30,13 @@ from sentrio.node.protocol.slots import SLOTS
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
 
-REPORT_VALIDITY_FACTOR: Final = 2  # times the node timeout
-FAIL_UNDO_FACTOR: Final = 2  # times the node timeout
+REPORT_VALIDITY_FACTOR: Final = 2  # a failure report expires after this many node timeouts
+FAIL_UNDO_FACTOR: Final = 2  # a master with slots stays FAIL for this many node timeouts
 # How long a master refuses requests after its start, so that it first learns what has changed while
 # it was down.
 WRITABLE_DELAY_MS: Final = 2_000
-# How long a master refuses requests after it was in a minority: the node timeout, within these
-# limits.
+# After being in a minority partition, a master refuses requests for the node timeout, clamped to
+# these limits.
 MIN_REJOIN_DELAY_MS: Final = 500
 MAX_REJOIN_DELAY_MS: Final = 5_000
 
@@ -49,14 +49,15 @@ class FailureDetector:
         self._state = machine.state
         self._settings = machine.settings
         self._first_update_at = 0  # when update_cluster_state() first ran; 0 before that
-        self._loaded_at = 0  # when this node, a master with replicas, had loaded its data
+        self._loaded_at = 0  # when this node finished loading, if it is a master with replicas
         self._minority_at = 0  # when this node last reached only a minority of the masters
-        # Of the masters with slots: how many are neither PFAIL nor FAIL, and how many are FAIL.
+        # How many masters with slots are reachable (neither PFAIL nor FAIL), and how many are FAIL.
         self._reachable = 0
         self._failed_owners = 0
-        self.is_in_minority = False  # it reaches no majority of those masters, but may still be up
+        # Whether this node reaches no majority of the masters with slots. It may be serving anyway.
+        self.is_in_minority = False
 
-    # PFAIL.
+    # Suspecting unresponsive nodes (PFAIL).
 
     def mark_unresponsive(self) -> None:
         """Set PFAIL on nodes that have left a ping unanswered for the node timeout."""
@@ -75,7 +76,7 @@ class FailureDetector:
                 machine.recheck_state()
                 self.mark_failed_if_agreed(node)
 
-    # Reports and FAIL.
+    # Failure reports, and marking nodes as FAIL.
 
     def report(self, node: ClusterNode, reporter: ClusterNode) -> None:
         """Record a master's report that a node is failing."""
@@ -106,7 +107,7 @@ class FailureDetector:
         return len(node.reports)
 
     def mark_failed_if_agreed(self, node: ClusterNode) -> None:
-        """Mark a PFAIL node as FAIL if a majority of masters agrees, and send that to all nodes."""
+        """Mark a PFAIL node as FAIL if a majority of masters agrees, and broadcast the FAIL."""
         machine = self._machine
         if not node.suspect or node.failed or machine.catalog.view.decides_health(node):
             return
@@ -122,7 +123,7 @@ class FailureDetector:
         machine.broadcast(packet)
 
     def process_fail(self, sender: ClusterNode, name: str) -> None:
-        """Process a FAIL message: another node has found that a majority agrees."""
+        """Process a FAIL message, which says that a majority considers node ``name`` failed."""
         node = self._state.find(name)
         if node is None or node is self._state.myself or node.failed:
             return
@@ -169,10 +170,10 @@ class FailureDetector:
         machine.save()
         machine.recheck_state()
 
-    # The cluster as a whole.
+    # Whether the cluster as a whole is up.
 
     def await_replicas(self, now: int) -> None:
-        """Refuse requests briefly after loading, so that replicas with more data can object."""
+        """Refuse requests briefly after loading, so that replicas can report having more data."""
         myself = self._state.myself
         if myself.is_master and myself.replicas:
             self._loaded_at = now
@@ -219,7 +220,8 @@ class FailureDetector:
         membership = self._machine.shard.driver.membership()
         view = self._machine.catalog.view
         myself = self._state.myself
-        # Unless the catalog lists the nodes, a minority cannot learn that a shard has failed.
+        # Full coverage requires knowing whether any shard has failed. In a minority, a node can
+        # learn that only from the catalog.
         is_blind = self._settings.require_full_coverage and not view.lists(myself)
         if is_blind or membership is Membership.NONE:
             return True
@@ -230,7 +232,7 @@ class FailureDetector:
 
     @property
     def _is_rejoining(self) -> bool:
-        """Whether this node is in a minority, or left it too recently to have caught up."""
+        """Whether this node is in a minority partition, or left one too recently to be current."""
         rejoin = min(max(self._settings.node_timeout, MIN_REJOIN_DELAY_MS), MAX_REJOIN_DELAY_MS)
         return self._machine.now - self._minority_at < rejoin
 
@@ -258,7 +260,7 @@ class FailureDetector:
         return not is_exempt and node.pong_received <= self._first_update_at
 
     def _count_masters(self) -> None:
-        """Count the masters with slots, and those of them that are reachable or have failed."""
+        """Count the masters with slots, and how many of them are reachable or have failed."""
         size = reachable = failed = 0
         for node in self._state.nodes.values():
             if node.is_master and node.slot_count:

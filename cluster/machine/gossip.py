@@ -1,16 +1,17 @@
 """Links, pings and gossip: how nodes learn of each other and of their state.
 
-Each node keeps a link open to each other node. It pings one node at random every second, and each
+Each node keeps a link open to every other node. It pings one node at random every second, and each
 node at least once in half the node timeout. A PING, PONG or MEET carries the sender's own state and
 gossip about a few other nodes. So information spreads quickly from any node to the whole cluster.
 
-A node learns nothing from unknown senders, with two exceptions: a MEET, which asks it to begin a
-handshake, and the answer to a handshake that it has begun. Nor does it learn from packets that
+A node ignores packets from unknown senders, with two exceptions: a MEET, which asks it to begin a
+handshake, and the answer to a handshake that it has begun. It also learns nothing from packets that
 carry its own name.
 
-Nodes that the sentinels' catalog lists (:mod:`.catalog`) need none of that from each other. They
-ping only the nodes of their own shard, and those to which they have sent a message. So a node's
-idle traffic does not grow with the cluster.
+Nodes that the sentinels' catalog lists (:mod:`.catalog`) need no gossip from each other. They ping
+only the nodes of their own shard, and the nodes to which they have sent a message. So a node's idle
+traffic does not grow with the cluster. A *remote peer* is a node of another shard, when both nodes
+use synchronous replication.
 
 (``clusterProcessPacket``, ``clusterSendPing``, ``clusterProcessGossipSection`` in cluster.c.)
 """
@@ -48,27 +49,32 @@ if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
 
 MIN_HANDSHAKE_TIMEOUT_MS: Final = 1_000
-# With synchronous replication, gossip would not repeat a handshake that a busy node has missed.
+# The handshake timeout is longer with synchronous replication, because gossip would not retry a
+# handshake that a busy node has missed.
 SYNC_HANDSHAKE_TIMEOUT_MS: Final = 15_000
 # The kernel retransmits a lost SYN after this time, and then at growing intervals.
 SYN_RETRANSMIT_MS: Final = 1_000
 # How long connecting may take. The kernel retries at growing intervals, so a longer attempt could
 # miss the end of an outage by as long as the outage has lasted. (Redis waits for the node timeout.)
 CONNECT_TIMEOUT_MS: Final = 2_000
-# With TLS, the driver applies that limit to TCP alone. Handshakes are expensive: if busy nodes kept
-# starting them over, none would ever complete.
+# With TLS, CONNECT_TIMEOUT_MS covers only the TCP connection, and this timeout includes the TLS
+# handshake. Handshakes are expensive: if busy nodes kept restarting them, none would complete.
 TLS_CONNECT_TIMEOUT_MS: Final = 10_000
-# The shortest time between two attempts to connect to a remote peer that seems to be down. A node
-# that restarts connects to the others, which then connect back at once.
+# The minimum time between two attempts to connect to another shard's node that seems to be down. A
+# node that restarts connects to the others, which then connect back at once.
 MIN_REDIAL_INTERVAL_MS: Final = 1_000
 HUB_REDIAL_INTERVAL_MS: Final = 250
-# How many silent remote peers are pinged per second while the catalog is not in force. If overload
-# has silenced the sentinels, pings to all nodes would make it worse.
+# How many silent nodes of other shards are pinged per second while the node falls back from the
+# catalog to gossip. If the sentinels are silent due to overload, pinging all nodes would add to it.
 MAX_FALLBACK_PINGS: Final = 5
-MAX_DIALS: Final = 12  # of remote peers in one scan, since a burst of handshakes delays all of them
-QUIET_PING_INTERVAL_MS: Final = 15_000  # between two pings at random, while the catalog is in force
-PING_SAMPLE_SIZE: Final = 5  # random nodes, of which the one with the oldest pong is pinged
-MIN_GOSSIP_ENTRIES: Final = 3  # entries in a packet, if there are as many nodes
+# How many connections to other shards' nodes one scan starts. In a larger burst, the handshakes
+# would delay each other.
+MAX_DIALS: Final = 12
+# The interval between pings to a random node while the catalog replaces gossip.
+QUIET_PING_INTERVAL_MS: Final = 15_000
+# How many nodes are sampled for a random ping. The node with the oldest pong is pinged.
+PING_SAMPLE_SIZE: Final = 5
+MIN_GOSSIP_ENTRIES: Final = 3  # per packet, if there are enough nodes
 # A gossiped pong time is ignored if it is further ahead of this node's clock than this.
 MAX_CLOCK_SKEW_MS: Final = 500
 # The flags that are copied from a gossip entry about an unknown node.
@@ -82,9 +88,9 @@ class GossipProtocol:
         self._machine = machine
         self._state = machine.state
         self._settings = machine.settings
-        self.is_reached = False  # another node has pinged this one since its start
-        self._sampled_at = 0  # when a quiet node was last pinged at random
-        self._fallback_second = 0  # the second in which `_fallback_pings` were sent
+        self.is_reached = False  # whether another node has pinged this node since it started
+        self._sampled_at = 0  # when the last random ping was sent while the catalog was in force
+        self._fallback_second = 0  # the second for which `_fallback_pings` counts pings
         self._fallback_pings = 0
 
     # Links.
@@ -102,7 +108,11 @@ class GossipProtocol:
         ]
 
     def connect_all(self, *, is_urgent: bool = False) -> None:
-        """Connect to the nodes without a link, ``is_urgent``: all at once. End slow attempts."""
+        """Connect to the nodes that have no link, and abort attempts that take too long.
+
+        ``is_urgent`` bypasses the backoff for nodes that have not failed, and the ``MAX_DIALS``
+        limit.
+        """
         machine = self._machine
         limit = max(self._settings.node_timeout, MIN_HANDSHAKE_TIMEOUT_MS)
         if machine.catalog.is_enabled:
@@ -135,7 +145,8 @@ class GossipProtocol:
         if node.inbound is not None:
             return True
         if machine.catalog.links.is_hub:
-            # A node that restarts does not know the hubs, and their subscribers miss its messages.
+            # Retry quickly. A restarted node does not know that this node has subscribers, which
+            # miss its published messages until the link is back.
             return machine.now - node.dialed_at >= HUB_REDIAL_INTERVAL_MS
         down_for = node.dialed_at - (node.ping_sent or node.dialed_at)
         interval = max(MIN_REDIAL_INTERVAL_MS, min(down_for, self._settings.node_timeout))
@@ -157,7 +168,7 @@ class GossipProtocol:
         that stays unreachable is tried once a second at most, however many others return.
         """
         if self._state.tls:
-            return  # an attempt may be in the middle of its handshake
+            return  # an attempt may be in the middle of its TLS handshake
         machine = self._machine
         for node in self._state.others():
             link = node.link
@@ -201,7 +212,7 @@ class GossipProtocol:
         """Pick a few nodes at random, and ping the one whose last pong is the oldest."""
         machine = self._machine
         if machine.catalog.view.is_in_force:
-            # These pings only reveal links that have broken without notice.
+            # With the catalog in force, random pings serve only to detect silently broken links.
             if machine.now - self._sampled_at < QUIET_PING_INTERVAL_MS:
                 return
             self._sampled_at = machine.now
@@ -221,7 +232,8 @@ class GossipProtocol:
     def ping_silent_nodes(self, ahead: int) -> None:
         """Ping nodes that will have been silent for half the node timeout in ``ahead`` ms.
 
-        A link on which a ping has been unanswered for as long is closed, and opened again later.
+        If a ping has been unanswered for half the node timeout, close the link. It is reopened
+        later.
         """
         machine = self._machine
         now = machine.now
@@ -266,7 +278,7 @@ class GossipProtocol:
         due = node.pong_received + timeout // 2
         is_own_replica = node.master is self._state.myself and node.used_at <= node.pong_received
         if is_own_replica and self._machine.catalog.view.is_in_force:
-            # The replica's own pings show that it is alive, and their pongs inform it.
+            # The replica's own pings show that it is alive, and the pongs keep it up to date.
             return max(due, node.data_received + timeout)
         return due
 
@@ -279,7 +291,7 @@ class GossipProtocol:
         if node is not None and type == message.PING:
             node.ping_sent = machine.now
         packet = self.packet(type)
-        # A node that joins a large cluster would link to each node that it hears of.
+        # Send no gossip in a large cluster: a joining node would link to every node it hears of.
         is_large = machine.catalog.links.is_sparse and machine.catalog.links.is_large
         if not is_large and (node is None or not machine.catalog.view.is_quiet(node)):
             packet.gossip = self._choose_gossip(node)
@@ -308,7 +320,7 @@ class GossipProtocol:
     def publish(
         self, channel: bytes, text: bytes, nodes: list[ClusterNode], type: int = message.PUBLISH
     ) -> None:
-        """Send a published message to these nodes."""
+        """Send a Pub/Sub message to ``nodes``."""
         packet = self.packet(type)
         packet.channel = channel
         packet.message = text
@@ -349,7 +361,7 @@ class GossipProtocol:
         return packet
 
     def _choose_gossip(self, receiver: ClusterNode | None) -> list[GossipEntry]:
-        """Describe a tenth of the nodes, chosen at random, and all that are PFAIL."""
+        """Return gossip entries for a random tenth of the nodes, and for all PFAIL nodes."""
         random = self._machine.random
         state = self._state
         nodes = list(state.nodes.values())
@@ -402,7 +414,7 @@ class GossipProtocol:
             if until - now >= 1000
         ]
 
-    # Receiving.
+    # Receiving packets.
 
     def process(self, link: ClusterLink, packet: Packet) -> None:
         """Process a received packet of any type (``clusterProcessPacket``)."""
@@ -444,7 +456,10 @@ class GossipProtocol:
                 machine.ownership.process_update(about, packet.subject_epoch, packet.subject_slots)
 
     def _process_update(self, link: ClusterLink, payload: bytes) -> None:
-        """Process an update about subscriptions. The direction of the link tells who sends it."""
+        """Process a subscription update.
+
+        The announcer handles updates on inbound links, and the forwarder those on outbound links.
+        """
         machine = self._machine
         try:
             update = decode_update(payload)
@@ -463,7 +478,7 @@ class GossipProtocol:
         return self._state.find(packet.sender)
 
     def _attach_inbound_link(self, link: ClusterLink, sender: ClusterNode) -> None:
-        """Note which node an inbound link belongs to, and close that node's older one."""
+        """Associate an inbound link with its sender, and close the sender's older inbound link."""
         is_replaced = sender.inbound is not None and sender.inbound is not link
         if is_replaced:
             self._machine.drop_link(sender.inbound)
@@ -479,7 +494,7 @@ class GossipProtocol:
         """Learn which extensions the sender understands."""
         if packet.mflags & message.MFLAG_EXT_DATA:
             sender.flags |= EXTENSIONS
-        if packet.is_ping:  # another server may have taken the node's place
+        if packet.is_ping:  # relearn the flags, since other server software may run there now
             known = ADDRESSES if packet.mflags & message.MFLAG_ADDRESSES else 0
             known |= SYNC if packet.mflags & message.MFLAG_SYNC else 0
             sender.flags &= ~(ADDRESSES | SYNC | VALKEY)
@@ -488,7 +503,8 @@ class GossipProtocol:
     def _learn_epoch_and_offset(self, sender: ClusterNode, packet: Packet) -> None:
         """Learn the current epoch and the sender's replication offset.
 
-        Its config epoch is learnt with its slots (:meth:`.ownership.Ownership.process_claim`).
+        The sender's config epoch is learned with its slots
+        (:meth:`.ownership.Ownership.process_claim`).
         """
         state = self._state
         state.current_epoch = max(state.current_epoch, packet.current_epoch)
@@ -542,7 +558,8 @@ class GossipProtocol:
 
         A known address changes only on a MEET, or if another node now has it. (Redis keeps the
         address in the latter case, and redirects its own clients to the other node.) The catalog
-        takes a node's own word, so with synchronous replication it also changes after a start.
+        records the address that a node reports for itself, so with synchronous replication the
+        first inbound ping after a start also updates the address.
         """
         myself = self._machine.myself
         is_first = not self.is_reached and link.inbound and self._machine.catalog.is_enabled
@@ -566,7 +583,7 @@ class GossipProtocol:
         self._machine.save()
 
     def _clear_address(self, node: ClusterNode, packet: Packet) -> None:
-        """Forget a node's address, at which another node has answered."""
+        """Forget a node's address, because a different node has answered there."""
         self._machine.log(
             "debug",
             f"PONG contains mismatching sender ID. About node {node.name} added "
@@ -591,7 +608,7 @@ class GossipProtocol:
     def _update_address(self, node: ClusterNode, link: ClusterLink, packet: Packet) -> bool:
         """Learn a known node's new address (``nodeUpdateAddressIfNeeded``).
 
-        Return whether it has one.
+        Return whether the address has changed.
         """
         if link is node.link or node.flags & MYSELF:
             return False
@@ -628,7 +645,7 @@ class GossipProtocol:
                 return  # a delayed packet from before the sender became a replica
             if sender.is_replica or not sender.is_master:
                 state.make_master(sender)
-                # The epoch that it has sent until now was its master's.
+                # As a replica, the sender reported its master's config epoch, not its own.
                 sender.config_epoch = packet.config_epoch
                 machine.save()
                 machine.recheck_state()
@@ -670,9 +687,9 @@ class GossipProtocol:
                 if not node.flags & (FAIL | PFAIL):
                     self._adopt_pong_time(node, entry)
                 elif not entry.flags & NOADDR and node.address != entry.address:
-                    # The node does not answer at the address known here, but does at the sender's.
-                    # If it is this node's master, the next tick replicates it from there, unless
-                    # its stream still arrives.
+                    # The node does not answer at the address known here, but the sender reaches it
+                    # at another address. If it is this node's master, the next tick replicates from
+                    # the new address, unless the old stream is still alive.
                     self.move(node, entry.address)
 
     def _adopt_pong_time(self, node: ClusterNode, entry: GossipEntry) -> None:
@@ -724,7 +741,7 @@ class GossipProtocol:
             self._learn_shard(sender, packet.shard)
 
     def learn_client_addresses(self, sender: ClusterNode, text: str) -> None:
-        """Learn what the sender announces to clients. An invalid text counts as none."""
+        """Learn the addresses that a node announces to clients. Invalid text counts as empty."""
         try:
             addresses = parse_addresses(text)
         except InvalidAddress:

@@ -66,7 +66,8 @@ from sentrio.cluster.machine.state import (
 )
 
 TICKS_PER_SECOND: Final = 10
-SCAN_MS_PER_NODE: Final = 10  # between two scans of all nodes, with synchronous replication
+# With synchronous replication, the interval between scans of all nodes grows by this much per node.
+SCAN_MS_PER_NODE: Final = 10
 MAX_SCAN_INTERVAL_MS: Final = 900
 PING_TOLERANCE_MS: Final = 20  # a ping may be sent this much early, rather than a tick late
 
@@ -77,16 +78,16 @@ class Settings:
     def __init__(self) -> None:
         self.node_timeout = 15_000
         self.ping_interval = 1_000
-        self.mesh_limit = 16  # nodes
+        self.mesh_limit = 16  # the largest number of nodes that still form a full mesh
         self.replica_validity_factor = 10  # times the node timeout; 0: data is never too old
         self.replica_no_failover = False
         self.replica_ping_period = 10_000  # repl-ping-replica-period
         self.manual_failover_timeout = 5_000
         self.blacklist_ttl = 60_000  # how long gossip about a removed node is ignored
-        self.migration_barrier = 1  # working replicas that a master keeps
+        self.migration_barrier = 1  # how many working replicas a master must keep
         self.allow_replica_migration = True
         self.require_full_coverage = True
-        self.announce_ip = ""  # "": other nodes see the address themselves
+        self.announce_ip = ""  # "": other nodes use the address that they see
 
 
 class ClusterDriver:
@@ -109,7 +110,7 @@ class ClusterDriver:
         raise NotImplementedError
 
     def close_link(self, link: ClusterLink) -> None:
-        """Close a link. The machine receives no further events of it."""
+        """Close a link. The machine receives no further events for it."""
         raise NotImplementedError
 
     def follow(self, master: ClusterNode) -> None:
@@ -117,13 +118,14 @@ class ClusterDriver:
         raise NotImplementedError
 
     def leave_shard(self) -> None:
-        """Note that this node's data are not those of the shard that it is about to belong to."""
+        """Note that this node is changing shards, so its data do not belong to the new shard."""
 
     def may_take_over(self, is_planned: bool) -> bool:
-        """Return whether this replica may replace its master now. ``is_planned``: with its help.
+        """Return whether this replica may replace its master now.
 
-        With synchronous replication, the promotion must be recorded first. The driver then asks for
-        that, and calls :meth:`.ownership.Ownership.force_take_over` when it is.
+        ``is_planned`` means that the master has paused for a manual failover. With synchronous
+        replication, the sentinels must record the promotion first. The driver then requests the
+        promotion, and calls :meth:`.ownership.Ownership.force_take_over` once it is recorded.
         """
         return True
 
@@ -154,11 +156,11 @@ class ClusterDriver:
         return False
 
     def is_ahead_of_master(self) -> bool:
-        """Return whether this replica's master has restarted without data that it has."""
+        """Return whether the master has restarted and lost data that this replica still has."""
         return False
 
     def has_diverged(self) -> bool:
-        """Return whether commands of its master have failed on this replica."""
+        """Return whether replicated commands have failed on this replica."""
         return False
 
     def lacks_data(self) -> bool:
@@ -170,7 +172,7 @@ class ClusterDriver:
         return True
 
     def is_withholding_data(self) -> bool:
-        """Return whether this master has restarted without data that one of its replicas has."""
+        """Return whether this master has restarted and lost data that a replica still has."""
         return False
 
     def pause_writes(self, until: int) -> None:
@@ -178,7 +180,7 @@ class ClusterDriver:
         raise NotImplementedError
 
     def resume_writes(self) -> None:
-        """End the pause."""
+        """End the pause that :meth:`pause_writes` began."""
         raise NotImplementedError
 
     def find_nonempty_slots(self, slots: int) -> int:
@@ -363,7 +365,7 @@ class Machine:
         """Do the periodic work whose cost grows with the number of nodes."""
         now = self.now
         if self.catalog.is_enabled:
-            # The sentinels detect failures, so a large cluster can afford to be slower at it.
+            # The sentinels detect failures, so a large cluster can afford to scan less often.
             self._scan_due = now + min(
                 len(self.state.nodes) * SCAN_MS_PER_NODE, MAX_SCAN_INTERVAL_MS
             )
@@ -398,7 +400,7 @@ class Machine:
         return max(0, min(due, self.catalog.deadline) - now)
 
     def _find_next_scan(self) -> int:
-        """Return when the other nodes need attention. 0: now."""
+        """Return when the other nodes must next be scanned, or 0 if a scan is needed now."""
         if not self.state.up and (len(self.state.nodes) > 1 or self.state.assigned):
             return 0
         if self.myself.is_replica and self.replica_migration.is_needed:
@@ -415,7 +417,7 @@ class Machine:
         return due
 
     def settle(self, now: int) -> None:
-        """Decide what follows from the events so far. The caller calls it after each event."""
+        """Make the decisions that follow from the events so far. Call it after each event."""
         self.now = now
         self.shard.follow_catalog()
         self.catalog.view.refresh()
@@ -488,7 +490,8 @@ class Machine:
         if self.myself.is_master:
             state.close_all_slots()
             if self.shard.is_active and self.myself.slot_count:
-                # A deposed master follows its successor before that has won all of its slots.
+                # A deposed master may follow its successor before the successor has won all its
+                # slots, so hand the slots over here.
                 slots = slot_bits(self.myself.slots)
                 state.release(slots)
                 state.move(slots & slot_bits(master.claims or b""), master)
@@ -528,7 +531,7 @@ class Machine:
         self.now = now
         state = self.state
         if self.myself.is_replica or self.shard.is_active:
-            self._leave_shard()  # the record of its in-sync set stays with the old cluster
+            self._leave_shard()  # the shard's record of in-sync nodes stays with the old cluster
         state.close_all_slots()
         state.stale_slots = 0
         self.manual_failover.reset()

@@ -23,7 +23,7 @@ from sentrio.cluster.machine.state import ClusterNode
 if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
 
-PAUSE_FACTOR: Final = 2  # times the failover timeout; the pause then ends in any case
+PAUSE_FACTOR: Final = 2  # a master's pause lasts at most this many failover timeouts
 
 UNKNOWN: Final = -1
 
@@ -73,7 +73,7 @@ class ManualFailover:
         """Return whether this master is paused for ``node``, which needs the offset soon."""
         return self._successor is node
 
-    # As a replica.
+    # The replica's side of a manual failover.
 
     def begin(self, now: int, *, force: bool = False) -> None:
         """Start a manual failover (CLUSTER FAILOVER). ``force``: without the master's help."""
@@ -108,7 +108,8 @@ class ManualFailover:
         machine = self._machine
         if not self._deadline or self.may_start or self._offset == UNKNOWN:
             return
-        # Without a link, equal offsets prove nothing: a master without replicas counts no writes.
+        # Without a link, equal offsets prove nothing, because writes do not advance the offset of a
+        # master without replicas.
         driver = machine.driver
         if driver.is_connected_to_master() and driver.replication_offset() == self._offset:
             self.may_start = True
@@ -117,7 +118,7 @@ class ManualFailover:
                 "All master replication stream processed, manual failover can start.",
             )
 
-    # As a master.
+    # The master's side of a manual failover.
 
     def pause_for(self, replica: ClusterNode) -> None:
         """Process an MFSTART: pause writes until the replica has taken over or the time is up."""
@@ -136,14 +137,14 @@ class ManualFailover:
         self.announce_pause()
 
     def announce_pause(self) -> None:
-        """Send the offset to the replica as soon as no script can add to it."""
+        """Send the paused offset to the replica, once no running script can advance it."""
         machine = self._machine
         if self._successor is None or self._is_offset_final or machine.driver.is_busy():
             return
         self._is_offset_final = True
         machine.gossip.ping(self._successor.link, message.PING)
 
-    # On both sides.
+    # Timeout and cleanup, on both sides.
 
     def check_timeout(self) -> None:
         """Give up if the failover takes too long."""
@@ -152,7 +153,7 @@ class ManualFailover:
             self.reset()
 
     def reset(self) -> None:
-        """End the manual failover, if any, and a master's pause."""
+        """End the manual failover, if any, and resume writes if this master has paused them."""
         if self._successor is not None:
             self._successor = None
             self._machine.driver.resume_writes()

@@ -66,7 +66,7 @@ EXTENSION_IPV4: Final = 4
 EXTENSION_IPV6: Final = 5
 EXTENSION_PORT: Final = 6
 EXTENSION_TLS_PORT: Final = 7
-EXTENSION_ADDRESSES: Final = 0x5E17  # the text of the sender's ClientAddresses
+EXTENSION_ADDRESSES: Final = 0x5E17  # the sender's ClientAddresses, as text
 EXTENSION_CATALOG: Final = 0x5E19  # a `Publication`, sent like EXTENSION_ADDRESSES
 EXTENSION_MODULES: Final = 0x5E1A  # `ClusterNode.module_features`, sent like EXTENSION_ADDRESSES
 
@@ -89,8 +89,8 @@ _MODULE: Final = struct.Struct(">8sIB")
 _UPDATE: Final = struct.Struct(">Q40s2048s")
 
 HEADER_SIZE: Final = _HEADER.size
-# The largest epoch or offset that is accepted. Larger ones fit into the packets' 64 bits, but the
-# epochs that follow them would not.
+# The largest epoch or offset that is accepted. Larger values fit into a packet's 64 bits, but
+# incrementing such an epoch could overflow.
 MAX_EPOCH_OR_OFFSET: Final = (1 << 63) - 1
 PREFIX_SIZE: Final = 8  # signature and total length
 # A link that announces a longer packet is closed. Only published messages can be that large.
@@ -109,15 +109,15 @@ Address = tuple[str, int, int, int]
 
 
 class Malformed(ValueError):
-    """The data is not a packet of this protocol. The text says why."""
+    """The data is not a valid packet of this protocol. The exception's message says why."""
 
 
 class Publication(NamedTuple):
-    """The sentinels' decisions that the sender knows of.
+    """The epochs of the sentinels' decisions that the sender of a ping knows of.
 
-    catalog         the ID of its catalog, or ""
-    epoch           that of its copy of the catalog
-    master_epoch    the epoch of its shard's record in which it was promoted; 0: it is no master
+    catalog         the ID of the sender's catalog, or ""
+    epoch           the epoch of the sender's copy of the catalog
+    master_epoch    the epoch of the shard's record that promoted the sender; 0 if not a master
     """
 
     catalog: str
@@ -203,47 +203,50 @@ class Packet:
         self.type = type
 
         # The header, which describes the sender.
-        self.sender = sender  # its name
+        self.sender = sender  # the sender's name
         self.port = 0
         self.bus_port = 0
-        self.tls_port = 0  # for clients with TLS, as `port` is for those without
+        self.tls_port = 0  # the client port with TLS; `port` is the one without
         self.current_epoch = 0
-        self.config_epoch = 0  # a replica sends that of its master
-        self.offset = 0  # its replication offset in bytes
-        # Its slots, or those of its master: a bitmap of 2,048 bytes, the lowest bit first.
+        self.config_epoch = 0  # a replica sends its master's config epoch
+        self.offset = 0  # the sender's replication offset in bytes
+        # The slots of the sender, or of its master: a bitmap of 2,048 bytes, lowest bit first.
         self.slots = NO_SLOTS
-        self.master = ""  # the name of its master, "" for a master
-        self.ip = ""  # "": the address that the receiver sees
+        self.master = ""  # the name of the sender's master; "" if the sender is a master
+        self.ip = ""  # "": the receiver uses the address that it sees
         self.flags = 0  # as in `ClusterNode.flags`
-        self.down = False  # whether it considers the cluster to be down
+        self.down = False  # whether the sender considers the cluster to be down
         self.mflags = 0  # a set of MFLAG_... bits
 
-        # PING, PONG and MEET.
+        # The body of PING, PONG and MEET.
         self.gossip: list[GossipEntry] = []
-        # Their extensions. None: the packet has none of that type.
+        # Extensions of PING, PONG and MEET. None: the packet lacks that extension.
         self.hostname: str | None = None
         self.human_name: str | None = None
         self.shard: str | None = None
         # The text of the sender's ClientAddresses. decode() does not validate it.
         self.client_addresses = ""
         self.module_features = ""
-        self.for_valkey = False  # send them in Valkey's extensions, which have no room for networks
+        # Send `client_addresses` in Valkey's extensions, which cannot hold per-network addresses.
+        self.for_valkey = False
         # Removed nodes: the name, and for how many seconds gossip about it is to be ignored.
         self.forgotten: list[tuple[str, int]] = []
         self.publication: Publication | None = None
 
-        # FAIL and UPDATE: the name of the node that they are about. UPDATE: its epoch and slots.
+        # The body of FAIL and UPDATE: the name of the node that the packet is about. UPDATE also
+        # has that node's config epoch and slots.
         self.subject = ""
         self.subject_epoch = 0
         self.subject_slots = NO_SLOTS
 
-        # PUBLISH and PUBLISHSHARD. MODULE has only a message, which is empty for other modules.
+        # The body of PUBLISH and PUBLISHSHARD. A MODULE packet puts its payload in `message`, which
+        # stays empty if the module ID is not Sentrio's.
         self.channel = b""
         self.message = b""
-        self.payload_type = 0  # of MODULE
+        self.payload_type = 0  # the type of a MODULE packet's payload
 
     def swap_ports(self) -> None:
-        """Exchange the ports with and without TLS, as nodes with `tls-cluster` send them."""
+        """Swap the plain and TLS ports. With `tls-cluster`, they are swapped on the wire."""
         self.port, self.tls_port = self.tls_port, self.port
         for entry in self.gossip:
             entry.port, entry.tls_port = entry.tls_port, entry.port
@@ -347,7 +350,7 @@ def _encode_extensions(packet: Packet) -> list[bytes]:
 
 
 def _encode_for_valkey(client_addresses: str) -> list[bytes]:
-    """Return Valkey's extensions for those parts of the text that Valkey knows."""
+    """Encode the parts of ``client_addresses`` that Valkey supports as Valkey's extensions."""
     found: list[bytes] = []
     for part in client_addresses.split(";"):
         name, _, value = part.partition("=")
@@ -492,7 +495,8 @@ def _decode_extension(packet: Packet, type: int, data: bytes) -> None:
         name = "" if catalog == NO_NAME else _name(catalog)
         packet.publication = Publication(name, epoch, master_epoch)
     elif type == EXTENSION_IPV4:
-        # Redis 8 sends a secret of 40 hexadecimal digits in this type.
+        # Redis 8 uses this extension type for a secret of 40 hexadecimal digits, so accept only the
+        # characters of an IPv4 address.
         _add_address(packet, "ipv4", _word(data, b"0123456789."))
     elif type == EXTENSION_IPV6:
         _add_address(packet, "ipv6", _word(data, _ADDRESS_BYTES))
@@ -503,7 +507,7 @@ def _decode_extension(packet: Packet, type: int, data: bytes) -> None:
 
 
 def _add_address(packet: Packet, name: str, value: str | None) -> None:
-    """Add a part to the text of the sender's ClientAddresses, unless it has other characters."""
+    """Append ``name=value`` to the packet's client addresses, unless the value is None or empty."""
     if value:
         before = f"{packet.client_addresses};" if packet.client_addresses else ""
         packet.client_addresses = f"{before}{name}={value}"
@@ -527,13 +531,13 @@ def _name(data: bytes) -> str:
 
 
 def _word(data: bytes, allowed: bytes) -> str | None:
-    """Return a text up to its first zero byte, or None if it has other than allowed characters."""
+    """Decode ``data`` up to its first zero byte. Return None if a byte is not in ``allowed``."""
     text = data.partition(b"\0")[0]
     return None if text.translate(None, allowed) else text.decode("ascii")
 
 
 def _address(data: bytes) -> str | None:
-    """Return an IP address or a host name, maybe empty. Return None for any other text."""
+    """Decode an IP address or host name, which may be empty. Return None if it is invalid."""
     text = _word(data, _ADDRESS_BYTES)
     if text is not None and (text.startswith(".") or ".." in text):
         return None  # looking up a name with an empty label would raise an error
@@ -598,11 +602,11 @@ class PacketSplitter:
         return packets
 
     def starts_with(self, prefix: bytes) -> bool:
-        """Return whether the data that have not been returned as packets begin with a prefix."""
+        """Return whether the buffered data begin with ``prefix``."""
         return b"".join(self._chunks).startswith(prefix)
 
     def peek_sender(self) -> str:
-        """Return the name in the header of the incomplete packet, which must have arrived."""
+        """Return the sender of the incomplete packet. Its header must have arrived."""
         header = b""
         for part in self._chunks:
             header += part[:HEADER_SIZE]

@@ -1,7 +1,8 @@
-"""Decides how the source of a key-by-key move continues it, from what the target reports.
+"""Decides how the source continues a key-by-key slot move, based on what the target reports.
 
-The source only ever finishes a move. Cancelling is not safe: the tool may be alive, and would go on
-to move keys, or to assign the slot, while the source serves the slot as its own.
+The source only ever finishes a move. Cancelling is not safe: the resharding tool may still be
+running, and would go on to move keys or to assign the slot while the source serves the slot as its
+own.
 """
 
 from __future__ import annotations
@@ -13,15 +14,15 @@ from sentrio.node.client.topology import View
 
 
 class Step(Enum):
-    """The next step of a move. They are those of a resharding tool, in the same order."""
+    """The next step of a move. The steps and their order are the same as in a resharding tool."""
 
     IMPORT = auto()  # SETSLOT IMPORTING on the target
     SEND_KEYS = auto()  # MIGRATE
-    ASSIGN = auto()  # SETSLOT NODE on the target. Gossip then tells all nodes, also the source
+    ASSIGN = auto()  # SETSLOT NODE on the target; gossip then informs all other nodes
 
 
 class Obstacle(Exception):
-    """A move cannot continue now. The text says why."""
+    """A move cannot continue now. The exception's message says why."""
 
 
 def find_target(state: State, slot: int) -> ClusterNode:
@@ -39,7 +40,8 @@ def find_target(state: State, slot: int) -> ClusterNode:
 def choose_step(myself: ClusterNode, slot: int, has_keys: bool, view: View) -> Step | None:
     """Return the next step, or None if the target has taken the slot. Raises Obstacle.
 
-    ``view`` is the target's, and ``has_keys`` says whether the source has keys of the slot.
+    ``view`` is the target's view of the cluster. ``has_keys`` says whether the source still has
+    keys in the slot.
     """
     target = view.own
     owner = view.owner(slot)
@@ -55,7 +57,8 @@ def choose_step(myself: ClusterNode, slot: int, has_keys: bool, view: View) -> S
     if has_keys:
         return Step.SEND_KEYS
     # The target's claim must have a greater epoch than this node's, or Redis would give the slot
-    # back and delete its keys. Of two masters with equal epochs, either may be about to bump its.
+    # back and delete its keys. If two masters have equal epochs, either may be about to bump its
+    # own.
     epoch = myself.config_epoch
     if epoch and (view.lines[myself.name].epoch < epoch or target.epoch == epoch):
         raise Obstacle("The target has not learned this node's config epoch")

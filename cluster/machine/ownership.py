@@ -24,12 +24,13 @@ if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
 
 
-# How many node timeouts the winner of an election has to take a new epoch, before names decide.
+# When two masters claim the same slots in the same epoch, the election's winner has this many node
+# timeouts to take a new epoch. After that, the node with the smaller name takes one.
 COLLISION_TIMEOUT_FACTOR: Final = 2
 
 
 class Ownership:
-    """Decides between claims to slots."""
+    """Resolves conflicting claims to slots, and changes slot owners and config epochs."""
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
@@ -70,7 +71,7 @@ class Ownership:
             self._follow(node)
 
     def _follow(self, master: ClusterNode) -> bool:
-        """Become a replica of a master that has taken the last slots. Return whether that is so."""
+        """Replicate the master that took the shard's last slots. Return False if not allowed."""
         machine = self._machine
         if not machine.shard.may_follow(master):
             return False
@@ -83,7 +84,7 @@ class Ownership:
         return True
 
     def hand_over(self, slots: int, owner: ClusterNode) -> None:
-        """Give up slots, as bits, and their keys, which the catalog has given to another shard."""
+        """Give up slots, as bits, and their keys, after the catalog has reassigned them."""
         myself = self._state.myself
         self._state.stale_slots |= slots
         self._reassign(slots, owner)
@@ -119,7 +120,9 @@ class Ownership:
         self._machine.now = now
         self._machine.manual_failover.reset()
         if self._machine.shard.is_active:
-            self.take_epoch()  # an epoch from its time as a master may equal its master's
+            # Always take a new epoch. The epoch from when this node was last a master may equal its
+            # current master's.
+            self.take_epoch()
         else:
             self.bump_epoch()
         self.take_over()
@@ -168,7 +171,7 @@ class Ownership:
                 continue
             if owner is None:
                 if is_outdated:
-                    continue  # until another node claims the slot
+                    continue  # keep the keys until another node claims the slot
                 machine.log(
                     "warning", f"I have keys for unassigned slot {slot}. Taking ownership of it."
                 )
@@ -220,8 +223,8 @@ class Ownership:
         state = self._state
         if sender.is_master and packet.config_epoch < sender.config_epoch:
             return  # outdated: a ping and a pong may arrive in the wrong order
-        # The epoch is learnt here and not from other packets, so that no slot gets an epoch in
-        # which its owner has not claimed it. (Redis learns it from all packets.)
+        # The config epoch is learned here and not from other packets, so that no slot gets an epoch
+        # in which its owner has not claimed it. (Redis learns it from all packets.)
         is_new = packet.config_epoch > sender.config_epoch
         if is_new:
             sender.config_epoch = packet.config_epoch
@@ -233,10 +236,10 @@ class Ownership:
             if head.slots != packet.slots:
                 self._machine.catalog.view.invalidate()
             if self._machine.catalog.view.lists_shard(state.myself):
-                return  # the catalog also keeps the shards' config epochs apart
+                return  # the catalog also prevents collisions of config epochs
             head = None
-        # The sender claims slots again that it had stopped claiming, and that this node still
-        # assigns to it.
+        # Whether the sender again claims slots that it had stopped claiming, and that this node
+        # still assigns to it.
         reclaims = sender.is_master and state.unclaimed & slot_bits(packet.slots) != 0
         if head is not None and (head.slots != packet.slots or reclaims):
             if sender.is_master:
@@ -249,7 +252,7 @@ class Ownership:
             if packet.config_epoch == myself.config_epoch:
                 self.resolve_epoch_collision(sender, packet.slots)
             else:
-                self._contested.pop(sender, None)  # the next collision gets its full time
+                self._contested.pop(sender, None)  # restart the timeout for the next collision
 
     def _send_update_if_outdated(self, sender: ClusterNode, packet: Packet) -> None:
         """Send an UPDATE if another master claims one of the sender's slots with a larger epoch."""
@@ -300,12 +303,13 @@ class Ownership:
     def _apply_claim(self, claimant: ClusterNode, slots: bytes, is_new: bool) -> None:
         """Assign to the claimant the slots that its claim wins.
 
-        The claim has the claimant's config epoch. ``is_new``: it is the first one with that epoch.
+        The claim has the claimant's config epoch. ``is_new`` means that it is the first claim with
+        that epoch.
 
-        If this node, or its master, loses its last slot by that, this node becomes a replica of the
-        shard's new master, or else of the claimant. (Without ``cluster-allow-replica-migration``,
-        only if the claimant claims no other slots.) Otherwise a master deletes the keys of the
-        slots that it has lost.
+        If this node, or its master, loses its last slot as a result, this node becomes a replica of
+        the shard's new master, or else of the claimant. (Without
+        ``cluster-allow-replica-migration``, it follows the claimant only if the claimant claims no
+        other slots.) Otherwise a master deletes the keys of the slots that it has lost.
         """
         machine = self._machine
         state = self._state
@@ -334,13 +338,13 @@ class Ownership:
         """Return imported slots, as bits, that stay here although their source claims them.
 
         CLUSTER SETSLOT gave this node the largest epoch that it knew. If the source had a larger
-        one by then, its old claims would take the slots back, although it has given them away. Then
-        no node would have them, and their keys would be deleted. (In Redis, this happens.)
+        epoch by then, its old claims would take the slots back, although it has given them away.
+        Then no node would own the slots, and their keys would be deleted. (Redis has this problem.)
 
-        The source's claim does win if the source has since replaced this master. That is assumed if
-        it was demoted after the transfer, if it claims other slots of this master too, or if it
-        claims all of them more than a node timeout later. It always wins slots that are migrating
-        to it.
+        The source's claim does win if the source has since replaced this master in a failover. That
+        is assumed if the source was demoted after the transfer, if it claims other slots of this
+        master too, or if it claims all of this master's slots more than a node timeout later. The
+        source always wins slots that are migrating to it.
         """
         machine = self._machine
         state = self._state
@@ -359,7 +363,7 @@ class Ownership:
         return contested & source.transferred_slots
 
     def _protect_imports(self, source: ClusterNode) -> None:
-        """Make sure that this node's epoch is larger than that of the source of imported slots.
+        """Raise this node's config epoch above that of the source of imported slots.
 
         This invalidates the source's old claims. It is done only once, so that two nodes cannot
         keep raising their epochs.
@@ -378,11 +382,13 @@ class Ownership:
     def _free_unclaimed(self, claimant: ClusterNode, claims: int, is_new: bool) -> None:
         """Let any master claim the slots that the claimant owns here, but no longer claims.
 
-        Their new owner is unknown, and may have a smaller epoch than the claimant has by now.
+        The new owner of such slots is unknown, and may have a smaller epoch than the claimant has
+        by now.
 
-        If the claimant has gained slots recently, the packet may predate that, and the outdated
-        claim of their previous owner would win. The first claim with a new epoch predates no
-        earlier claim, but maybe CLUSTER SETSLOT on this node.
+        If the claimant has gained slots recently, the packet may predate the gain. Freeing the
+        slots would then let the previous owner's stale claim win, so they are kept. The first claim
+        with a new epoch (``is_new``) is newer than all claims received so far, so it frees the
+        slots anyway, except those that CLUSTER SETSLOT has assigned on this node.
         """
         machine = self._machine
         state = self._state
@@ -393,10 +399,10 @@ class Ownership:
         unclaimed = state.unclaimed & ~(claims & held) | given_away
         if unclaimed != state.unclaimed:
             state.unclaimed = unclaimed
-            machine.save()  # the file leaves these slots out
+            machine.save()  # nodes.conf omits unclaimed slots
 
     def _find_gains(self, claims: int, epoch: int) -> int:
-        """Return which of the slots, as bits, a claim with that epoch wins."""
+        """Return the subset of the slots in ``claims`` that a claim with ``epoch`` wins."""
         state = self._state
         gained = 0
         rest = claims
@@ -420,7 +426,12 @@ class Ownership:
         claimed: int,
         dirty_slots: int,
     ) -> None:
-        """Follow the slots that this node's master, or this node, has lost to the claimant."""
+        """Change masters or delete keys after this node's shard has lost slots to the claimant.
+
+        ``mine`` is this node, or its master if it is a replica. ``taken`` counts the slots that
+        ``mine`` has lost, and ``claimed`` all slots of the claimant. The keys in ``dirty_slots``
+        are deleted unless this node becomes a replica.
+        """
         machine = self._machine
         myself = self._state.myself
         settings = machine.settings
@@ -447,8 +458,8 @@ class Ownership:
     def _find_successor(self, master: ClusterNode) -> ClusterNode | None:
         """Return the node that has replaced a master without slots in its shard, or None.
 
-        It need not be the one that took the last slot: slots may have moved between shards shortly
-        before the failover, or since.
+        The successor need not be the node that took the master's last slot: slots may have moved
+        between shards shortly before the failover, or since.
         """
         for node in self._state.nodes.values():
             if node.slot_count and node.shard == master.shard and node is not self._state.myself:
@@ -459,9 +470,10 @@ class Ownership:
         """Resolve a collision: another master has the same config epoch.
 
         Normally the master with the smaller name takes a new epoch. If both claim the same slots,
-        one has won the epoch in an election, and the other took it without one on the other side of
-        a partition. Then the winner takes a new epoch, and so gets the slots. If there is no
-        winner, or it has restarted since, the names decide after a while.
+        one master has won the epoch in an election, and the other took it without an election on
+        the other side of a partition. Then the election's winner takes a new epoch, and so gets the
+        slots. If there is no winner, or it has restarted since, the rule of the smaller name
+        applies after a timeout.
         """
         machine = self._machine
         state = self._state

@@ -33,7 +33,7 @@ class ReplicaMigration:
         return can_spare and self._find_orphan() is not None
 
     def migrate_if_needed(self) -> None:
-        """Migrate to an orphaned master, if there is one and this is the replica to do so."""
+        """Migrate to an orphaned master, if there is one and this replica is the candidate."""
         machine = self._machine
         state = self._state
         settings = machine.settings
@@ -73,7 +73,7 @@ class ReplicaMigration:
         return found
 
     def _candidate(self, max_replicas: int) -> ClusterNode | None:
-        """Return the replica with the smallest name whose master has ``most`` working replicas."""
+        """Return the replica with the smallest name among the masters with ``max_replicas``."""
         candidates = [
             replica
             for node in self._state.masters()

@@ -3,15 +3,16 @@
 The sentinels' catalog decides which shard owns a slot (:mod:`.catalog`). The invariant here is that
 **a shard has durably stopped serving a slot before another shard starts.**
 
-1. The recorded master logs which slots it serves (:mod:`.slot_table`). Its successor serves those
-   at once, and any others only after it has entered its promotion in the catalog.
-2. Before a master lets the catalog give slots away, it stops serving them and commits that.
-3. It serves them again only when the catalog shows that its offer can no longer be taken.
-4. It gives up no slots for the claim of a node with synchronous replication, which may be deposed.
-5. A member of the in-sync set leaves its shard by itself only when the log has no slots.
+1. The recorded master logs which slots it serves (:mod:`.slot_table`). Its successor serves the
+   logged slots at once, and other slots only after it has entered its promotion in the catalog.
+2. Before a master lets the catalog give slots away, it stops serving them and commits that change.
+3. The master serves such slots again only when the catalog shows that no other shard can take them.
+4. A master never gives up slots because a node with synchronous replication claims them on the bus,
+   since that node may have been deposed.
+5. A member of the in-sync set leaves its shard on its own only when the slot table has no slots.
 
 `docs/internals/catalog.md` has the reasons, and :mod:`.slot_invariants` the assertions. Without
-synchronous replication, nothing here acts.
+synchronous replication, this module does nothing.
 """
 
 from __future__ import annotations
@@ -35,28 +36,28 @@ if TYPE_CHECKING:
 
 
 class Membership(Enum):
-    """What the shard's record says about this node."""
+    """This node's role according to the record that the sentinels store for its shard."""
 
     NONE = auto()  # sync-replication is off, or the shard has no record yet
-    OUTSIDE = auto()  # it is not in the in-sync set
-    MEMBER = auto()  # it is, or was before an unclean restart
-    MASTER = auto()  # it has been promoted in this run, and knows of no successor
+    OUTSIDE = auto()  # this node is not in the in-sync set
+    MEMBER = auto()  # this node is in the in-sync set, or was before an unclean restart
+    MASTER = auto()  # this node was promoted since it started, and knows of no successor
 
 
 class Succession(Enum):
     """What a promoted node's data are known to contain."""
 
     FIRST = auto()  # the shard has had no in-sync set before
-    COMPLETE = auto()  # all that was ever committed
-    LOSSY = auto()  # perhaps not the end of the log
+    COMPLETE = auto()  # the data contain everything that was ever committed
+    LOSSY = auto()  # the data may lack the end of the log
 
 
 @dataclass(slots=True, eq=False)
 class Assignment:
     """Slots, as bits, that an operator has assigned, and that the catalog has yet to confirm.
 
-    node        their new owner, or None to leave them unassigned
-    is_logged   the shard has committed that it no longer serves them
+    node        the slots' new owner, or None to leave them unassigned
+    is_logged   the shard has committed to its log that it no longer serves the slots
     is_done     the catalog has confirmed the change
     """
 
@@ -74,7 +75,7 @@ class ShardDriver:
     """
 
     def membership(self) -> Membership:
-        """Return this node's place in the record."""
+        """Return this node's role in the record that the sentinels store for its shard."""
         return Membership.NONE
 
     def shard_id(self) -> str:
@@ -82,7 +83,7 @@ class ShardDriver:
         return ""
 
     def master_epoch(self) -> int:
-        """Return the record's epoch in which this node was promoted, or 0 if it is no master."""
+        """Return the record's epoch in which this node was promoted, or 0 if not a master."""
         return 0
 
     def list_sentinels(self) -> tuple[str, ...]:
@@ -98,11 +99,11 @@ class ShardDriver:
         raise NotImplementedError
 
     def trusts_sentinels(self) -> bool:
-        """Return whether the configured sentinels store the record, or this node has none."""
+        """Return whether the configured sentinels store the shard's record, if there is one."""
         raise NotImplementedError
 
     def succession(self) -> Succession:
-        """Return how this node has become the recorded master."""
+        """Return how complete this node's data were when it became the recorded master."""
         raise NotImplementedError
 
     def append(self, entry: bytes) -> None:
@@ -112,12 +113,12 @@ class ShardDriver:
     def confirm(self, then: Callable[[], None], *, is_durable: bool = False) -> None:
         """Call ``then`` as an event once the log so far is committed, unless the node is deposed.
 
-        ``is_durable``: sync this node's append-only file first, if it has one.
+        With ``is_durable``, first sync this node's append-only file, if it has one.
         """
         raise NotImplementedError
 
     def confirmed_offset(self) -> int:
-        """Return up to which offset :meth:`confirm` has found this term's log committed, or -1."""
+        """Return the log offset that :meth:`confirm` has seen committed in this term, or -1."""
         raise NotImplementedError
 
     def is_writable(self) -> bool:
@@ -137,17 +138,20 @@ class ShardDriver:
         raise NotImplementedError
 
     def is_redundant(self) -> bool:
-        """Return whether the in-sync set has two other members, and this one follows its master."""
+        """Return whether the in-sync set can spare this replica.
+
+        That requires two other members, and a working link from this replica to its master.
+        """
         raise NotImplementedError
 
 
 class ShardSlots:
     """Keeps the slot table, the catalog and this node's view of its own slots in agreement.
 
-    table           the one at the end of this node's log, or None if that has none
+    table           the slot table at the end of this node's log, or None if the log has none
     is_serving      set from :meth:`begin` to :meth:`end`, while this node writes the table
     is_registered   the catalog has this node's promotion, so no predecessor can change its slots
-    is_decided      that, or no catalog applies: the view now has all slots of the shard
+    is_decided      ``is_registered``, or no catalog applies: the shard's slots are now known
     """
 
     def __init__(self, machine: Machine, driver: ShardDriver) -> None:
@@ -157,16 +161,18 @@ class ShardSlots:
         self.is_registered = False
         self.is_decided = False
         self.assignments: list[Assignment] = []
-        # The parts of the table that the cluster's state does not have, while serving.
+        # The fields of the slot table that `State` does not hold. Used while `is_serving`.
         self.sent: dict[str, str] = {}
         self.fences: dict[str, str] = {}
         self._machine = machine
         self._state = machine.state
-        self._inherited_offer = 0  # slots that a predecessor may have lost, until `is_decided`
-        self._is_unverified = False  # the log may be outdated, until `is_decided`
+        # Slots, as bits, that a previous master may have given away. Cleared once `is_decided`.
+        self._inherited_offer = 0
+        self._is_unverified = False  # whether the slot table may be stale, until `is_decided`
         self._withheld_since = 0
-        self.next_master: ClusterNode | None = None  # to be followed once the log has no slots
-        # This replica's master, if that has no slots and is unreachable, and since when.
+        # The master of another shard that this node will replicate once its shard has no slots.
+        self.next_master: ClusterNode | None = None
+        # This replica's master if it has no slots and is unreachable, and when that was noticed.
         self._lost_master: ClusterNode | None = None
         self._lost_at = 0
         self._is_confirming = False
@@ -179,12 +185,12 @@ class ShardSlots:
 
     @property
     def is_frozen(self) -> bool:
-        """Whether this node must change neither its data nor its slots, since it is no master."""
+        """Whether data and slots must not change, because this node is not the recorded master."""
         return not self.is_serving and self.is_active
 
     @property
     def is_bound(self) -> bool:
-        """Whether the shard may need this node's data, so that it must follow no other shard."""
+        """Whether the shard may need this node's data, so the node must not join another shard."""
         if self.driver.membership() in (Membership.NONE, Membership.OUTSIDE):
             return False
         if self._machine.slot_moves.driver.is_loading():
@@ -194,12 +200,12 @@ class ShardSlots:
 
     @property
     def is_busy(self) -> bool:
-        """Whether anything waits for a tick."""
+        """Whether pending work needs regular ticks."""
         return self.is_waiting or self.next_master is not None
 
     @property
     def is_waiting(self) -> bool:
-        """Whether slots are not served, or a client waits, until the catalog changes."""
+        """Whether a client, or serving some slots, has to wait for a change of the catalog."""
         if not self.is_serving:
             return False
         moves = self._machine.slot_moves
@@ -219,7 +225,7 @@ class ShardSlots:
 
     @property
     def withheld(self) -> int:
-        """The slots, as bits, that this master must not serve, besides granted ones."""
+        """The slots, as bits, that this master must not serve, apart from migrating slots."""
         if self._is_unverified and self._machine.catalog.is_binding:
             return slot_bits(self._state.myself.slots)
         return self.released
@@ -231,7 +237,7 @@ class ShardSlots:
 
     @property
     def entry(self) -> ShardEntry | None:
-        """The shard's entry in the catalog, if that has this node's promotion."""
+        """The shard's entry in the catalog, or None if it does not record this node's promotion."""
         entry = self._machine.catalog.view.topology.shards.get(self.driver.shard_id())
         promotion = (self._state.myself.name, self.driver.master_epoch())
         return entry if entry and (entry.master, entry.master_epoch) == promotion else None
@@ -246,10 +252,10 @@ class ShardSlots:
         return slot_bits(self._state.myself.slots) if is_master else 0
 
     def is_sibling(self, node: ClusterNode) -> bool:
-        """Return whether a node belongs to this one's shard."""
+        """Return whether ``node`` belongs to the same shard as this node."""
         return node.shard in (self._state.myself.shard, self.driver.shard_id() or None)
 
-    # The log.
+    # Logging the slot table.
 
     def begin(self) -> None:
         """Restore the slots after this node's promotion, and log them from now on."""
@@ -271,7 +277,7 @@ class ShardSlots:
         self._machine.recheck_state()
 
     def record(self) -> None:
-        """Log what has changed since the last entry."""
+        """Log the changes of the slot table since the last entry."""
         if not self.is_serving or self._state.myself.is_replica or self._machine.driver.is_busy():
             return
         old, new = self.table, self._describe()
@@ -308,7 +314,7 @@ class ShardSlots:
     # Promotions.
 
     def restore(self) -> None:
-        """Make this node's slots those of the table, if its promotion has been recorded."""
+        """Restore this node's slots from the slot table, if its promotion has been recorded."""
         if self.driver.membership() is not Membership.MASTER:
             return
         machine = self._machine
@@ -343,7 +349,7 @@ class ShardSlots:
         machine.schedule_pong_broadcast()
 
     def _reconcile(self, table: SlotTable) -> None:
-        """Combine the view with a table that may be older or newer, until the catalog decides."""
+        """Merge a possibly stale slot table into the cluster state, until the catalog decides."""
         state = self._state
         myself = state.myself
         for node in state.masters():
@@ -365,10 +371,10 @@ class ShardSlots:
             if owner is not state.myself:
                 state.importing[int(slot)] = self._find_peer(name)
                 if owner is not None and self.is_sibling(owner):
-                    state.unassign(int(slot))  # its claim was never committed
+                    state.unassign(int(slot))  # this shard's claim was never committed
 
     def _find_peer(self, name: str) -> ClusterNode:
-        """Return the other node of an open slot. If gossip has not named it yet, it is added."""
+        """Return the source or target of an open slot. Add the node if it is still unknown."""
         node = self._state.find(name)
         if node is None:
             node = ClusterNode(name, MASTER | NOADDR, self._machine.now)
@@ -376,10 +382,10 @@ class ShardSlots:
             self._state.add(node)
         return node
 
-    # The catalog.
+    # Following the catalog.
 
     def assign(self, slots: int, node: ClusterNode | None) -> Assignment:
-        """Have the catalog give slots, as bits, to a node's shard, or to none.
+        """Ask the catalog to give slots, as bits, to a node's shard, or to unassign them.
 
         This master must be registered. It may take any slots, but give away only its own.
         """
@@ -395,7 +401,7 @@ class ShardSlots:
         return assignment
 
     def follow_catalog(self) -> None:
-        """Make this master's slots those of its entry in the catalog. Called after each event."""
+        """Align this master's slots with its entry in the catalog. Called after each event."""
         machine = self._machine
         if not self.is_serving or self._state.myself.is_replica or machine.driver.is_busy():
             return
@@ -464,7 +470,7 @@ class ShardSlots:
                 self._give_up(slots, node if node.name in state.nodes and node.is_master else None)
 
     def _give_up(self, slots: int, owner: ClusterNode | None) -> None:
-        """Stop serving slots, as bits, that another shard owns. Its master may be unknown."""
+        """Stop serving slots, as bits, that another shard owns. ``owner`` is None if unknown."""
         machine = self._machine
         machine.catalog.view.invalidate()
         if owner is not None:
@@ -498,19 +504,19 @@ class ShardSlots:
     # Claims of other nodes.
 
     def withhold(self, claimant: ClusterNode, slots: int) -> int:
-        """Return which of the slots that a claim would win stay with their owner."""
+        """Return the subset of ``slots`` that a claim on the bus must not take from their owner."""
         view = self._machine.catalog.view
         if not view.takes_part(claimant) and not self.is_sibling(claimant):
             return 0
         listed = 0 if view.is_outdated else view.topology.slots
         return slots & (listed | self.find_protected_slots())
 
-    # Roles.
+    # Changes of this node's role.
 
     def may_follow(self, master: ClusterNode) -> bool:
-        """Return whether gossip may make this node a replica of a master now.
+        """Return whether gossip may make this node a replica of ``master`` now.
 
-        If it is too early, :meth:`review` does so when the shard no longer needs this node.
+        If the shard still needs this node, :meth:`review` makes it a replica later.
         """
         is_master = self.driver.membership() is Membership.MASTER
         if self.is_sibling(master):
@@ -522,11 +528,11 @@ class ShardSlots:
 
     @property
     def may_migrate(self) -> bool:
-        """Whether this replica may go to an orphaned master."""
+        """Whether replica migration may move this replica to an orphaned master."""
         return not self.is_bound or self.driver.is_redundant()
 
     def review(self) -> None:
-        """Act on the view, and log its changes. Called after each event."""
+        """Log changes of the slot table, and change roles if needed. Called after each event."""
         membership = self.driver.membership()
         if membership is Membership.NONE:
             self.next_master = None
@@ -550,14 +556,15 @@ class ShardSlots:
         machine = self._machine
         rival = self._find_newest_sibling()
         if rival is not None and rival.config_epoch >= machine.myself.config_epoch:
-            # One of the two has been deposed. Only the other one can commit.
+            # Either this node or the rival has been deposed, and a deposed master cannot commit.
             if self.driver.is_stalled() and not rival.flags & (PFAIL | FAIL):
                 machine.replicate(rival, machine.now)
                 return
             if rival.config_epoch > self._rival_epoch:
                 self._rival_epoch = rival.config_epoch
                 self.driver.poll_record()
-        # Other nodes unassign a demoted master's slots, so the new owner's claim must come first.
+        # Other nodes unassign a demoted master's slots, so wait until the new owner has claimed its
+        # slots before becoming its replica.
         owner = self.next_master if self._check_next_master() else None
         is_announced = owner is not None and not slot_bits(owner.slots) & ~slot_bits(
             owner.claims or b""
@@ -612,9 +619,10 @@ class ShardSlots:
             machine.replicate(master, machine.now)
 
     def advance(self) -> None:
-        """Ask for a promotion if the master is lost and has no slots. Called in each tick.
+        """Request a promotion if the master is unreachable and has no slots. Called in each tick.
 
-        Sentinels monitor only shards with slots, but one that imports its first has data, too.
+        The sentinels monitor only shards with slots, but a shard that is importing its first slot
+        has data too.
         """
         machine = self._machine
         master = machine.myself.master
@@ -632,7 +640,7 @@ class ShardSlots:
             machine.driver.may_take_over(False)
 
     def _follow_peers(self) -> None:
-        """Let open slots name the current master of the other shard."""
+        """Point migrating and importing slots at the current master of the other shard."""
         machine = self._machine
         state = self._state
         for slots in (state.migrating, state.importing):

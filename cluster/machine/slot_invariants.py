@@ -1,8 +1,8 @@
 """The invariants of slot moves with synchronous replication that one master can check by itself.
 
 `tests/models/catalog.pml` shows why they matter: together they keep two shards from serving one
-slot, and a shard from serving a slot without its keys. Names in capitals are the model's deliberate
-bugs. :mod:`.checking` says when the checks run.
+slot, and a shard from serving a slot without its keys. Names in capitals refer to bugs that the
+model can inject. :mod:`.checking` says when the checks run.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ def check_state(machine: Machine, inherited_offer: int) -> None:
         assert not shard.assignments, "a deposed master assigns slots"
         return
     for move in moves.list_prepared():
-        # TAKE_BEFORE_COMMIT
+        # Catches the model's TAKE_BEFORE_COMMIT bug.
         assert not move.is_export, "a source proposes to take its own slots"
         assert _is_confirmed(machine, move), "the target proposes before it has committed the keys"
     if machine.myself.is_replica or machine.driver.is_busy():
-        return  # nothing is logged meanwhile
+        return  # the slot table is not updated on a replica or during a script
     table = shard.table
     assert table is not None, "a master has not logged its slots"
     assert not table.owned & ~slot_bits(machine.myself.slots), "a successor would serve lost slots"
@@ -52,14 +52,14 @@ def check_state(machine: Machine, inherited_offer: int) -> None:
             assert not assignment.slots & table.owned, "served slots are given away"
     if machine.catalog.is_binding:
         assert not table.owned & moves.granted, "a successor would serve granted slots"
-        # NO_FENCE
+        # Catches the model's NO_FENCE bug.
         assert not _find_served(machine) & inherited_offer, "a predecessor's grant is still valid"
 
 
 def check_adoption(machine: Machine, entry: ShardEntry) -> None:
-    """Raise AssertionError unless the master may take an entry's word, and has done so."""
+    """Assert that the catalog entry is from this master's term, and that it was applied."""
     shard = machine.shard
-    # NO_FENCE: the entry of a promotion is the fence.
+    # Catches the model's NO_FENCE bug. Recording a promotion fences off earlier masters.
     assert entry.master == machine.myself.name, "a master follows its predecessor's entry"
     assert entry.master_epoch == shard.driver.master_epoch(), "a master follows an earlier term"
     foreign = machine.catalog.view.topology.slots & ~entry.slots
@@ -73,20 +73,20 @@ def check_grant(machine: Machine, move: SlotMove) -> None:
     assert move.is_requested, "slots are granted before the target has their keys"
     assert not move.slots & _find_served(machine), "the source serves slots that it grants"
     if shard.is_serving and machine.catalog.is_binding:
-        # GRANT_BEFORE_COMMIT
+        # Catches the model's GRANT_BEFORE_COMMIT bug.
         assert shard.table is not None
         assert not move.slots & shard.table.owned, "the source's log has the slots that it grants"
         assert _is_confirmed(machine, move), "the source grants slots before it has committed that"
 
 
 def check_outcome(machine: Machine, move: SlotMove, has_moved: bool) -> None:
-    """Raise AssertionError if a granted move ends with an outcome that is not decided."""
+    """Raise AssertionError if a granted move ends before its outcome has been decided."""
     shard = machine.shard
     mine = move.slots & slot_bits(machine.myself.slots)
     if move.is_export and has_moved:
         assert not mine, "the source deletes the keys of slots that it has"
     if not move.peer_shard or not shard.is_serving or machine.myself.is_replica:
-        return  # Redis's rules decide, or the successor
+        return  # Redis's rules or this master's successor decide the outcome
     entry = shard.entry
     assert entry is not None, "a move ends without the catalog's word"
     if move.is_export:

@@ -50,14 +50,14 @@ REPLICATING: Final = "replicating"
 WAITING_TO_PAUSE: Final = "waiting-to-pause"
 PAUSED: Final = "failover-paused"
 GRANTED: Final = "failover-granted"
-# States of an import, in order. It is GRANTED at the end, too.
+# States of an import, in order. REQUESTED is followed by GRANTED, as for an export.
 WAITING_FOR_ACK: Final = "waiting-for-ack"
 RECEIVING: Final = "receiving-snapshot"
 WAITING_FOR_PAUSED: Final = "waiting-for-paused"
 REQUESTED: Final = "failover-requested"
-CLEANING: Final = "cleaning-up"  # deletes the keys of a failed import
-OBSERVED: Final = "occurring-on-primary"  # on a replica, and while a file is loaded
-# Final states of both.
+CLEANING: Final = "cleaning-up"  # the keys of a failed import are being deleted
+OBSERVED: Final = "occurring-on-primary"  # an import as seen by a replica, or in a loading file
+# Final states of exports and imports.
 SUCCESS: Final = "success"
 FAILED: Final = "failed"
 CANCELLED: Final = "cancelled"
@@ -105,11 +105,11 @@ class SlotMove:
         self.name = name  # 40 hexadecimal digits, the same on all nodes
         self.is_export = is_export
         self.ranges = ranges
-        self.slots = combine_ranges(ranges)  # the same as bits
-        self.source = source  # names of nodes
+        self.slots = combine_ranges(ranges)  # `ranges` as bits
+        self.source = source  # `source` and `target` are node names
         self.target = target
         self.state = CONNECTING if is_export else WAITING_FOR_ACK
-        self.message = ""  # why it has failed
+        self.message = ""  # why the move has failed
         self.created = 0
         self.updated = 0  # when the state last changed
         self.last_received_at = 0  # when the other side last sent something
@@ -117,12 +117,12 @@ class SlotMove:
         self.probed_at = 0  # when the source pinged the target after the grant; 0: not yet
         self.paused_at = 0  # when the source began to postpone writes; 0: it has not
         self.final_state = FAILED  # what follows CLEANING: FAILED or CANCELLED
-        self.subscribers = 0  # of an import: the subscriptions that routers had at the source
-        # With synchronous replication:
-        self.peer_shard = ""  # the other side's shard; "": it takes no part
+        self.subscribers = 0  # for an import: how many subscriptions routers had at the source
+        # The remaining fields are used only with synchronous replication.
+        self.peer_shard = ""  # the other side's shard; "" if the catalog does not decide the move
         self.peer_catalog = ""
-        self.grant_epoch = 0  # the source's epoch of the catalog when it granted the slots
-        self.grant_offset = 0  # of this side's log, when the move became GRANTED
+        self.grant_epoch = 0  # the catalog epoch at the source when it granted the slots
+        self.grant_offset = 0  # this node's replication offset when the move became GRANTED
         self.is_prepared = False  # the target has committed all keys
         self.is_requested = False  # the target has sent REQUEST-FAILOVER
         self.is_lost = False  # the connection has closed after the grant
@@ -161,7 +161,7 @@ def is_grant_valid(move: SlotMove, topology: CatalogTopology) -> bool:
 
 
 class MoveRefused(Exception):
-    """The move cannot begin; the text is for the other node, or for the operator."""
+    """The move cannot begin. The message is meant for the other node or for the operator."""
 
 
 class TryAgain(Exception):
@@ -178,7 +178,7 @@ class MigrationDriver:
         """
 
     def disconnect(self, move: SlotMove) -> None:
-        """Close the connection, without a further event."""
+        """Close the move's connection without reporting an event."""
 
     def send_message(self, move: SlotMove, *words: str) -> None:
         """Send a message after all data that was queued before."""
@@ -191,26 +191,26 @@ class MigrationDriver:
         """
 
     def is_caught_up(self, move: SlotMove) -> bool:
-        """Return whether so little is left to be sent that writes may be postponed."""
+        """Return whether the backlog of unsent data is small enough to pause writes."""
         return True
 
     def pause(self, slots: int) -> None:
-        """Postpone all requests that may change keys of exactly these slots. 0: none."""
+        """Pause writes to ``slots``, as bits, and to no other slots. 0 ends the pause."""
 
     def withhold(self, granted: int, refused: int) -> None:
         """Postpone all requests for the ``granted`` slots, but refuse those for ``refused``."""
 
     def is_empty(self, move: SlotMove) -> bool:
-        """Return whether the slots are free of keys from when this node last owned them.
+        """Return whether the slots have no leftover keys from when this node last owned them.
 
-        If not, start deleting those keys. The source retries afterwards.
+        If they do, start deleting the keys. The source retries afterwards.
         """
         return True
 
     def prepare(self, move: SlotMove) -> None:
-        """Find out whether the disk has room for a change of owners.
+        """Check that the disk has room to save the slots' new owner.
 
-        Calls :meth:`SlotMoves.prepared` if it has, otherwise :meth:`SlotMoves.fail`.
+        Calls :meth:`SlotMoves.prepared` if it does, otherwise :meth:`SlotMoves.fail`.
         """
 
     def hide_keys(self, move: SlotMove) -> None:
@@ -226,7 +226,7 @@ class MigrationDriver:
         """Delete the hidden keys. Calls :meth:`SlotMoves.discarded` when that is done."""
 
     def is_loading(self) -> bool:
-        """Return whether the data are incomplete, because they are being loaded."""
+        """Return whether the dataset is still being loaded."""
         return False
 
     def is_intact(self, move: SlotMove) -> bool:
@@ -235,20 +235,19 @@ class MigrationDriver:
 
 
 class SlotMoves:
-    """All moves to and from this node, and the recent ones that have ended.
+    """All moves to and from this node, including recent moves that have ended.
 
-    A slot is part of at most one active import. ``all`` holds the newest move first, and at most
-    ``max_log_length`` that have ended.
+    A slot is part of at most one active import. ``all`` holds the newest move first, and keeps at
+    most ``max_log_length`` moves that have ended.
     """
 
     def __init__(self, machine: Machine, driver: MigrationDriver) -> None:
         self.driver = driver
         self.max_log_length = 1000  # cluster-slot-migration-log-max-len
         self.timeout = 60_000  # repl-timeout: how long the other side may be silent
-        # For tests: no export postpones writes, and no import takes the slots.
+        # For tests: keep exports from pausing writes, and keep imports from taking the slots.
         self.prevents_pause = False
         self.prevents_failover = False
-        # The newest first.
         self.all: list[SlotMove] = []
         self._machine = machine
         self._state = machine.state
@@ -263,12 +262,12 @@ class SlotMoves:
 
     @property
     def any_granted(self) -> bool:
-        """Return whether another master may take slots of this one at any moment."""
+        """Whether an export is granted, so that its target may take the slots at any moment."""
         return any(move.is_export and move.state == GRANTED for move in self.all)
 
     @property
     def granted(self) -> int:
-        """The slots, as bits, that another master may take or have taken."""
+        """The slots, as bits, of granted exports. Their target may already have taken them."""
         slots = 0
         for move in self.all:
             if move.is_export and move.state == GRANTED:
@@ -286,7 +285,7 @@ class SlotMoves:
 
     @property
     def withheld(self) -> int:
-        """The slots, as bits, that this master does not serve because another may own them."""
+        """The slots, as bits, that this master does not serve, as another master may own them."""
         return self.granted | self._machine.shard.withheld
 
     @property
@@ -337,10 +336,10 @@ class SlotMoves:
                 slots |= move.slots
         return slots
 
-    # Beginning.
+    # Starting a move.
 
     def export(self, ranges: list[tuple[int, int]], target: ClusterNode, now: int) -> SlotMove:
-        """Begin to move slots of this node. The caller has checked them."""
+        """Begin to export slots to ``target``. The caller has validated the ranges."""
         self._machine.now = now
         name = random_name(self._machine.random)
         move = SlotMove(name, True, ranges, self._machine.myself.name, target.name)
@@ -351,7 +350,7 @@ class SlotMoves:
     def establish(
         self, name: str, ranges: list[tuple[int, int]], source: str, now: int
     ) -> SlotMove:
-        """Begin an import, which the source asks for. Raises MoveRefused and TryAgain."""
+        """Begin an import at the source's request. Raises MoveRefused and TryAgain."""
         machine = self._machine
         machine.now = now
         state = self._state
@@ -402,7 +401,7 @@ class SlotMoves:
         return ""
 
     def observe(self, name: str, ranges: list[tuple[int, int]], source: str, now: int) -> None:
-        """Note an import of this replica's master, or one that is replayed from a file."""
+        """Track an import that this replica's master runs, or that is replayed from a file."""
         self._machine.now = now
         master = self._machine.myself.master or self._machine.myself
         move = SlotMove(name, False, ranges, source, master.name)
@@ -411,7 +410,7 @@ class SlotMoves:
         self.driver.hide_keys(move)
 
     def observe_end(self, name: str, state: str, message: str, now: int) -> None:
-        """Note how an observed import has ended. The keys of a failed one are deleted by now."""
+        """Note how an observed import has ended. If it failed, its keys are already deleted."""
         self._machine.now = now
         for move in self.all:
             if move.name == name and move.state == OBSERVED:
@@ -429,10 +428,10 @@ class SlotMoves:
         move.created = move.updated = move.last_received_at = self._machine.now
         self.all.insert(0, move)
 
-    # Events of the connection.
+    # Events on a move's connection.
 
     def accepted(self, move: SlotMove, now: int) -> None:
-        """Begin to send the keys."""
+        """Begin to send the keys, now that the target has accepted the export."""
         self._machine.now = move.last_received_at = now
         if self._machine.failures.may_lack_data:
             self.fail(move, RESTARTED.format("source"))
@@ -445,7 +444,7 @@ class SlotMoves:
         self._set_state(move, SNAPSHOTTING)
 
     def snapshot_sent(self, move: SlotMove, now: int) -> None:
-        """Tell the target that changes follow."""
+        """Tell the target that the snapshot is complete, and that the writes since then follow."""
         self._machine.now = now
         if move.state == SNAPSHOTTING:
             self.driver.send_message(move, "SNAPSHOT-EOF")
@@ -458,8 +457,9 @@ class SlotMoves:
             return
         if move.is_export and move.state == GRANTED:
             move.is_lost = True
-            # The target has decided by now, and writes stay paused until its claim arrives. Its own
-            # link to this node may have failed, so ping it: the pong uses this node's link.
+            # The target has decided by now, and writes stay paused until its claim arrives. The
+            # target's own bus link to this node may have failed, so ping it: the pong comes back on
+            # the link that this node opened.
             target = self._state.find(move.target)
             if target is not None and target.link is not None:
                 self._machine.gossip.ping(target.link, PING)
@@ -467,7 +467,7 @@ class SlotMoves:
         self.fail(move, LOST.format("target" if move.is_export else "source"))
 
     def receive(self, move: SlotMove, word: str, now: int) -> None:
-        """Process a message of the other side."""
+        """Process a CLUSTER SYNCSLOTS message from the other side of a move."""
         self._machine.now = move.last_received_at = now
         if move.has_ended or move.state == CLEANING or word == "ACK":
             if move.state == WAITING_FOR_ACK:
@@ -504,7 +504,8 @@ class SlotMoves:
         machine = self._machine
         shard = machine.shard
         if machine.manual_failover.has_successor:
-            # The replica would take these slots as well, and lose its writes to them.
+            # The replica that is taking over would claim these slots as well, and its writes to
+            # them would be lost.
             self.fail(move, FAILING_OVER.format("source"))
             return
         if shard.is_frozen:
@@ -523,7 +524,7 @@ class SlotMoves:
                 return
             move.grant_epoch = machine.catalog.epoch
         if target is not None:
-            # If these slots have come from there, its claims to them are valid again.
+            # If these slots were once imported from the target, its claims to them are valid again.
             target.transferred_slots &= ~move.slots
         self._set_state(move, GRANTED)
         if shard.is_serving:
@@ -545,13 +546,13 @@ class SlotMoves:
         self.driver.send_message(move, "CAPA", IN_SYNC, *words)
 
     def prepared(self, move: SlotMove, now: int) -> None:
-        """Let the source postpone writes to the slots, once this node is able to take them."""
+        """Ask the source to pause writes, now that this node is able to take the slots."""
         self._machine.now = now
         if move.state == WAITING_FOR_PAUSED:
             self.driver.send_message(move, "REQUEST-PAUSE")
 
     def pause_if_ready(self, move: SlotMove) -> None:
-        """Postpone writes to the slots if the target has nearly everything."""
+        """Pause writes to the slots if the target has almost caught up."""
         if self.prevents_pause or self._machine.driver.is_busy():
             return
         if move.state == WAITING_TO_PAUSE and self.driver.is_caught_up(move):
@@ -574,7 +575,7 @@ class SlotMoves:
         self.driver.pause(slots & ~refused)
 
     def _take_over(self, move: SlotMove) -> None:
-        """Take the slots. Nothing is announced before that is on disk."""
+        """Take the slots after the grant. The new ownership is announced once it is on disk."""
         if self.prevents_failover:
             return
         machine = self._machine
@@ -600,7 +601,7 @@ class SlotMoves:
             self._claim(move)
 
     def settle_grants(self, entry: ShardEntry) -> None:
-        """End the granted moves that the catalog has decided. ``entry`` is this shard's."""
+        """End the granted moves that the catalog has decided. ``entry`` is this shard's entry."""
         catalog = self._machine.catalog
         topology = catalog.view.topology
         for move in [move for move in self.all if move.state == GRANTED and move.peer_shard]:
@@ -615,7 +616,7 @@ class SlotMoves:
                 self._end(move, "The source has revoked its grant")
 
     def _claim(self, move: SlotMove) -> None:
-        """Take the slots by Redis's rules."""
+        """Take the slots by Redis's rules: claim them on the bus in a new config epoch."""
         self._machine.ownership.take_slots(move.slots, self._state.find(move.source))
         self._complete_import(move)
 
@@ -631,14 +632,14 @@ class SlotMoves:
         self.driver.report_end(move)
         self.driver.disconnect(move)
 
-    # Ending.
+    # Ending a move.
 
     def fail(self, move: SlotMove, message: str, final_state: str = FAILED) -> None:
         """End a move. The source keeps the slots, and the target deletes what it has received."""
         if move.has_ended or move.state == CLEANING:
             return
         if move.state == GRANTED and (not move.is_export or move.peer_shard):
-            return  # the catalog decides, or the target's commit
+            return  # once granted, the catalog or the target's commit decides
         self._end(move, message, final_state)
 
     def _end(self, move: SlotMove, message: str, final_state: str = FAILED) -> None:
@@ -660,7 +661,7 @@ class SlotMoves:
             self.driver.report_end(move)
 
     def cancel(self, now: int, name: str | None = None) -> int:
-        """Cancel the move with that name, or all, and return how many could be cancelled."""
+        """Cancel the named move, or all moves, and return how many could be cancelled."""
         self._machine.now = now
         count = 0
         for move in self.active():
@@ -708,7 +709,7 @@ class SlotMoves:
         move.acked_at = self._machine.now
         self.driver.send_message(move, "ACK")
 
-    # Time, and changes of the cluster.
+    # Timeouts, and reactions to changes of the cluster.
 
     def advance(self) -> None:
         """Send ACKs, and end moves that take too long. Called in each tick."""
@@ -750,11 +751,11 @@ class SlotMoves:
             self.fail(move, FLUSHED)
 
     def _resolve_grant(self, move: SlotMove) -> None:
-        """Keep slots that the target was allowed to take, if it has not.
+        """Keep the slots of an expired grant, if the target has not taken them.
 
         That is certain once the target answers a ping sent after the grant expired, without
-        claiming them. It is also assumed if the target is unreachable while this node reaches a
-        majority of masters, which would have relayed a claim.
+        claiming the slots. It is also assumed if the target is unreachable while this node reaches
+        a majority of masters, which would have relayed a claim.
         """
         target = self._state.find(move.target)
         if self._machine.shard.is_frozen:
@@ -781,7 +782,7 @@ class SlotMoves:
 
     def _succeed(self, move: SlotMove) -> None:
         if self._state.myself.is_master:
-            # Even those without keys, which an old file may have.
+            # Mark even empty slots as stale, because an old data file may have keys in them.
             self._state.stale_slots |= move.slots
             self._machine.save()
         move.message = ""
@@ -790,7 +791,7 @@ class SlotMoves:
         self.driver.disconnect(move)
 
     def leave_to_successor(self) -> None:
-        """Stop deciding about moves, because this node is no longer its shard's recorded master."""
+        """Leave moves to the next master, because this node is no longer the recorded master."""
         if not self._machine.shard.is_active:
             self.continue_without_catalog()
             return
@@ -804,14 +805,17 @@ class SlotMoves:
                 self.fail(move, FAILING_OVER.format("source"))
 
     def continue_without_catalog(self) -> None:
-        """Let Redis's rules end the granted moves."""
+        """Let Redis's rules decide the active moves, because no catalog applies any more."""
         for move in self.active():
             move.peer_shard = ""
             if move.state == GRANTED and not move.is_export:
                 self._claim(move)
 
     def abandon_grants(self) -> None:
-        """End the granted exports of an earlier term as master. The slot table has their slots."""
+        """End the granted exports of an earlier term as master.
+
+        The slot table still tracks their slots.
+        """
         for move in self.active():
             if move.is_export and move.state == GRANTED:
                 self._end(move, FAILING_OVER.format("source"))
@@ -831,7 +835,7 @@ class SlotMoves:
                 continue
             if move.state == GRANTED and (not move.is_export or move.peer_shard):
                 if myself.is_master or not move.is_export:
-                    continue  # the catalog decides, or the target's commit
+                    continue  # once granted, the catalog or the target's commit decides
                 self._end(move, FAILING_OVER.format("source"))
                 continue
             if move.state == PAUSED and move.is_requested and myself.is_master:
@@ -853,9 +857,10 @@ class SlotMoves:
                 self.fail(move, "Slots are no longer owned by myself")
 
     def _resolve_inherited_import(self, move: SlotMove) -> None:
-        """Decide about an import of this node's former master, or its own before a restart.
+        """Finish an import that was begun by the former master, or by this node before a restart.
 
-        If this node owns any of the slots, the import succeeded, and the rest have moved since.
+        If this node owns any of the slots, the import succeeded, and the other slots have moved
+        away since.
         """
         machine = self._machine
         lost = move.slots & ~slot_bits(machine.myself.slots)
@@ -873,7 +878,7 @@ class SlotMoves:
 
 
 def parse_ranges(bounds: list[int]) -> list[tuple[int, int]]:
-    """Return (first, last) pairs from a list of all bounds."""
+    """Return (first, last) pairs from a flat list of range bounds."""
     return list(zip(bounds[::2], bounds[1::2], strict=True))
 
 

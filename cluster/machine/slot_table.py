@@ -1,7 +1,8 @@
 """The slot table: what a shard's replicated log says about its slots.
 
-Under synchronous replication the table is a part of the data, so each node that may be promoted has
-it. The master logs *entries*: a whole table, or the changes since the last entry. Both are JSON.
+Under synchronous replication the table is part of the data, so every node that may be promoted has
+it. The master logs *entries* in JSON. An entry holds either the whole table or the changes since
+the last entry.
 """
 
 from __future__ import annotations
@@ -22,12 +23,12 @@ class SlotTable:
 
     catalog     the ID of the catalog that decides on the shard's slots, or ""
     owned       the slots that the shard serves
-    offered     those that it has stopped serving, so that the catalog may give them to another
+    offered     the slots that it has stopped serving, so that the catalog may reassign them
     stale       see ``State.stale_slots``
-    migrating   by slot, the ID of the node to which it moves key by key
-    importing   by slot, the ID of the node from which it does
-    sent        as keys, "database key" for each key of which MIGRATE may have left a copy
-    fences      by a source's shard, the greatest fencing token that its MIGRATE has presented
+    migrating   by slot, the ID of the target of a key-by-key move
+    importing   by slot, the ID of the source of a key-by-key move
+    sent        a set of "database key" names: keys that MIGRATE may have copied to the target
+    fences      by source shard, the greatest fencing token that a MIGRATE from it has presented
 
     >>> old, new = SlotTable("s", owned=0b0111), SlotTable("s", owned=0b1110, migrating={"1": "n"})
     >>> new.encode_changes(old)
@@ -73,7 +74,7 @@ class SlotTable:
 
 
 def apply_entry(table: SlotTable | None, entry: bytes) -> SlotTable | None:
-    """Return the table after an entry, which may change ``table`` in place. Raises ValueError."""
+    """Apply a log entry, possibly in place, and return the resulting table. Raises ValueError."""
     try:
         changes = json.loads(entry)
         if "shard" in changes:

@@ -1,4 +1,4 @@
-"""Hash slots: the slot of a pattern, a tag for each, and ranges of them as replies contain them."""
+"""Hash slots: the slot of a key pattern, a hash tag for each slot, and slot ranges for replies."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def pattern_slot(pattern: bytes) -> int | None:
 
 # The characters of a slot's tag, in the order of preference.
 _LETTERS: Final = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
-# The CRC of each byte, and the byte by the lower bits of its CRC, which are all different.
+# The CRC of each byte, and the reverse map from a CRC's low 14 bits (which are unique) to its byte.
 _CRCS: Final = [crc_hqx(bytes([byte]), 0) for byte in range(256)]
 _BYTES: Final = {crc & (SLOTS - 1): byte for byte, crc in enumerate(_CRCS)}
 
@@ -64,7 +64,7 @@ def slot_tag(slot: int) -> bytes:
 
 
 def _find_last(crc: int, slot: int) -> int:
-    """Return the letter that completes a text with that CRC so that it is in the slot, or 0."""
+    """Return the letter to append to a string with CRC ``crc`` so it hashes to ``slot``, or 0."""
     byte = _BYTES.get((crc << 8 ^ slot) & (SLOTS - 1))
     if byte is None:
         return 0
@@ -73,7 +73,7 @@ def _find_last(crc: int, slot: int) -> int:
 
 
 class SlotRanges:
-    """Ranges of slots (first, last) in order. They never change, so each format is encoded once."""
+    """Sorted, immutable (first, last) ranges of slots. Each format is encoded once and cached."""
 
     __slots__ = ("pairs", "_text", "_wire")
 

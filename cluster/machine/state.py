@@ -38,9 +38,9 @@ MEET: Final = 1 << 7
 MIGRATE_TO: Final = 1 << 8  # a master to which replicas may migrate
 NOFAILOVER: Final = 1 << 9
 EXTENSIONS: Final = 1 << 10
-VALKEY: Final = 1 << 11  # set by Valkey's nodes, which can take a message with a shorter header
-ADDRESSES: Final = 1 << 16  # known by MFLAG_ADDRESSES; not a flag on the bus
-SYNC: Final = 1 << 17  # known by MFLAG_SYNC; not a flag on the bus
+VALKEY: Final = 1 << 11  # set by Valkey nodes, which accept messages with a shorter header
+ADDRESSES: Final = 1 << 16  # learned from MFLAG_ADDRESSES; not a flag on the bus
+SYNC: Final = 1 << 17  # learned from MFLAG_SYNC; not a flag on the bus
 
 NO_ADDRESS: Final[Address] = ("", 0, 0, 0)
 
@@ -91,13 +91,13 @@ class ClusterNode:
     def __init__(self, name: str, flags: int, now: int) -> None:
         # 40 hexadecimal digits. Random during a handshake, until the node sends its name.
         self.name = name
-        self.flags = flags  # the bits above; never both MASTER and REPLICA
+        self.flags = flags  # a set of MYSELF, MASTER etc.; never both MASTER and REPLICA
         self.created = now
-        # The name of the node's shard, which a master and its replicas share. Random until the
-        # node sends it. Nodes of Redis 7.0 never do.
+        # The name of the node's shard, which a master and its replicas share. Random until the node
+        # sends it, which Redis 7.0 never does.
         self.shard = ""
 
-        # Where other nodes and clients connect to. Empty and 0 while the address is unknown.
+        # The address that other nodes and clients connect to. Empty and 0 while it is unknown.
         self.ip = ""
         self.port = 0
         self.bus_port = 0
@@ -105,9 +105,11 @@ class ClusterNode:
         # What the node announces by cluster-announce-hostname and -human-nodename.
         self.hostname = ""
         self.human_name = ""
-        # What it announces to clients by cluster-announce-for and -client-...
+        # The addresses that the node announces to clients (cluster-announce-for and
+        # cluster-announce-client-*).
         self.client_addresses = UNIFORM
-        # The releases and data formats of its modules, separated by commas. None: not yet heard.
+        # The releases and data formats of the node's modules, separated by commas. None until the
+        # node has reported them.
         self.module_features: str | None = None
 
         # The epoch of a master's claim to its slots. Of two claims to a slot, the one with the
@@ -116,15 +118,16 @@ class ClusterNode:
         # The slots that are assigned to the node, as a bitmap. Each change replaces the object.
         self.slots = NO_SLOTS
         self.slot_count = 0  # the number of bits that are set in `slots`
-        # The slots in the last claim received from or about the node as a master, as a bitmap.
-        # None before the first claim. Slots that are in `slots` alone have moved to a master that
-        # is still unknown (see State.unclaimed), or the claim is outdated.
+        # The slots in the last claim received from or about the node as a master, as a bitmap. None
+        # before the first claim. If a slot is in `slots` but not here, it has moved to a master
+        # that is still unknown (see State.unclaimed), or the claim is outdated.
         self.claims: bytes | None = None
         # Slots, as bits, that CLUSTER SETSLOT has assigned to the node here, and that the node has
         # not claimed since.
         self.unconfirmed_slots = 0
-        # Slots, as bits, that CLUSTER SETSLOT has moved from the node to this one, and that the
-        # node has claimed in each packet since. And when CLUSTER SETSLOT last did so.
+        # Slots, as bits, that CLUSTER SETSLOT has moved from the node to the local node, and that
+        # the node has kept claiming in every packet since. `transferred_at` is when the last one
+        # moved.
         self.transferred_slots = 0
         self.transferred_at = 0
         # Cache of `slot_ranges`: the ranges of the bitmap `_cached_bitmap`.
@@ -137,16 +140,16 @@ class ClusterNode:
 
         # When the oldest unanswered ping was sent, or connecting began. 0: no ping is pending.
         self.ping_sent = 0
-        self.pong_received = 0  # when this node, or one that reported it, last received a pong
+        self.pong_received = 0  # when the node's last pong arrived, here or according to gossip
         self.data_received = 0  # when the last packet of any type was received
-        self.dialed_at = 0  # when a link to the node was last begun or lost
-        self.used_at = 0  # when a packet other than a ping or pong was last sent on that link
+        self.dialed_at = 0  # when a connection to the node was last started or lost
+        self.used_at = 0  # when a packet other than a ping or pong was last sent to the node
         self.failed_at = 0  # when FAIL was last set
-        self.voted_at = 0  # when this node last voted for a replica of this master
+        self.voted_at = 0  # when the local node last voted for a replica of this master
         self.orphaned_at = 0  # when this master was found to be orphaned; 0: it is not
-        self.gained_at = 0  # when a claim or CLUSTER SETSLOT last assigned it slots
+        self.gained_at = 0  # when a claim or CLUSTER SETSLOT last assigned slots to the node
         self.demoted_at = 0  # when the node last turned from a master into a replica
-        self.offset = 0  # its replication offset in bytes, as last received
+        self.offset = 0  # the node's last reported replication offset, in bytes
         # Masters that report the node as PFAIL or FAIL, and when each last did. Expired reports
         # stay until FailureDetector.count_reports removes them.
         self.reports: dict[ClusterNode, int] = {}
@@ -174,7 +177,7 @@ class ClusterNode:
 
     @property
     def suspect(self) -> bool:
-        """Return whether this node cannot reach it (PFAIL)."""
+        """Whether the local node cannot reach this node (PFAIL)."""
         return self.flags & PFAIL != 0
 
     @property
@@ -201,7 +204,7 @@ class ClusterNode:
 
     @property
     def slot_ranges(self) -> SlotRanges:
-        """The node's slots as ranges: the same object until they change."""
+        """The node's slots as ranges. The object is cached until the slots change."""
         if self._cached_bitmap is not self.slots:
             self._cached_bitmap = self.slots
             self._ranges = SlotRanges(find_ranges(slot_bits(self.slots)))
@@ -221,7 +224,7 @@ class ClusterNode:
         return text
 
     def client_port(self, secure: bool) -> int:
-        """Return the port for clients with or without TLS. 0: it has none."""
+        """Return the node's client port with or without TLS, or 0 if it has no such port."""
         return self.tls_port if secure else self.port
 
     @property
@@ -233,7 +236,7 @@ class ClusterNode:
         self.ip, self.port, self.bus_port, self.tls_port = address
 
 
-# The bus, which is not compiled, derives its links from this class.
+# The bus, which mypyc does not compile, subclasses this class.
 @mypyc_attr(allow_interpreted_subclasses=True)
 class ClusterLink:
     """A connection to or from another node's bus."""
@@ -250,7 +253,7 @@ class ClusterLink:
 
 
 class State:
-    """All that this node knows of the cluster, itself included."""
+    """Everything that this node knows about the cluster, including itself."""
 
     def __init__(self, myself: ClusterNode) -> None:
         self.myself = myself
@@ -264,10 +267,10 @@ class State:
         # unknown. Any master's claim to them is accepted, whatever its epoch.
         self.unclaimed = 0
 
-        # Slots, as bits, that this master has lost with their keys. Any keys that it still has
-        # there, even from an old file, are outdated. A bit is cleared when the node gets the slot
-        # back or imports it again. A promoted replica does not know which keys are outdated, so it
-        # deletes none.
+        # Slots, as bits, that this master has lost along with their keys. Any keys that it still
+        # has in these slots, even from an old file, are stale. A bit is cleared when the node gets
+        # the slot back or imports it again. A promoted replica does not know which keys are stale,
+        # so it deletes none.
         self.stale_slots = 0
 
         # Open slots of this node (CLUSTER SETSLOT): the target of each slot that is being
@@ -275,11 +278,11 @@ class State:
         self.migrating: dict[int, ClusterNode] = {}
         self.importing: dict[int, ClusterNode] = {}
 
-        # The nodes connect to each other with TLS (tls-cluster). Then a node's port with TLS comes
-        # first in packets and in nodes.conf, and the other one second.
+        # Whether nodes connect to each other with TLS (tls-cluster). If so, a node's TLS port comes
+        # first in packets and in nodes.conf, and its plain port second.
         self.tls = False
 
-        # Groups clients by the addresses announced to them. None if all get the same.
+        # Groups clients by the addresses announced to them. None if all get the same addresses.
         self.audiences: Audiences | None = None
 
         # The largest epoch that this node has received or taken. Only a hard reset lowers it.
@@ -295,9 +298,9 @@ class State:
 
         # Whether the cluster is up. Set by FailureDetector.update_cluster_state.
         self.up = False
-        # This master has just loaded its data, and a replica may yet turn out to have more.
+        # Whether this master has just loaded its data, and a replica may yet report more data.
         self.awaits_replicas = False
-        self.size = 0  # the number of masters with slots, of which a majority decides
+        self.size = 0  # the number of masters with slots; the quorum is a majority of them
 
         # Slots whose owner has changed, as bits. The component that reads them clears them.
         self.moved = 0
@@ -336,12 +339,12 @@ class State:
             self.find_audiences()
 
     def set_client_addresses(self, node: ClusterNode, addresses: ClientAddresses) -> None:
-        """Set what a node announces to clients."""
+        """Set the addresses that a node announces to clients."""
         node.client_addresses = addresses
         self.find_audiences()
 
     def find_audiences(self) -> None:
-        """Set :attr:`audiences`, after the nodes or what they announce have changed."""
+        """Recompute :attr:`audiences` after nodes or their client addresses have changed."""
         self.audiences = None
         announced = [other.client_addresses for other in self.nodes.values()]
         if any(each.text for each in announced):
@@ -362,7 +365,7 @@ class State:
         return slots
 
     def count_failing(self) -> tuple[int, int]:
-        """Return the number of slots whose owner is FAIL, and of those whose owner is PFAIL."""
+        """Return how many slots have an owner marked FAIL, and how many an owner marked PFAIL."""
         failed = suspect = 0
         for node in self.nodes.values():
             if node.flags & FAIL:

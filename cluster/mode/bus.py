@@ -1,14 +1,14 @@
 """The cluster bus's connections: they pass packets between sockets and the machine.
 
-Two tasks serve each link: one reads, and one writes what the socket did not take at once. Most
-packets are written directly, because waking a task costs an idle node more than the packet. The
-rest waits in the link's queue.
+Two tasks serve each link: one reads, and one writes what the socket did not accept at once. Most
+packets are written directly, because on an idle node waking a task costs more than sending the
+packet. The remaining data wait in the link's queue.
 
 Packets that are sent while the machine has unsaved state are held by a barrier until that state is
-on disk. Later packets wait behind them, so the order stays.
+on disk. Later packets wait behind them, which preserves the order.
 
 With `cluster-secret`, the machine learns of a link only once it is authenticated
-(:mod:`.bus_auth`), and packets are encrypted as they enter its queue.
+(:mod:`.bus_auth`), and packets are encrypted as they enter the link's queue.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ MAX_UNIDENTIFIED_LINKS: Final = 1000
 # The most bytes that are buffered for an unknown peer, in each direction. A ping with gossip about
 # a thousand nodes fits.
 MAX_UNKNOWN_BYTES: Final = 128 * 1024
-# Timeout for the handshakes of an inbound link: that of `tls-cluster`, and of `cluster-secret`.
+# The timeout for an inbound link's handshakes, for `tls-cluster` and `cluster-secret` together.
 HANDSHAKE_TIMEOUT_SECONDS: Final = 10.0
 
 
@@ -61,11 +61,11 @@ class BusLink(ClusterLink):
         self.queue: deque[bytes] = deque()  # packets that the writing task has not taken yet
         self.queued = 0  # bytes not written yet, including those that the task is writing
         self.tls: LinkTls | None = (
-            None  # of `cluster-secret`. None: plain, or not authenticated yet
+            None  # the TLS of `cluster-secret`; None if plain or not authenticated yet
         )
         self.splitter = PacketSplitter()
         self.wake = trio.Event()  # set when `queue` has packets
-        self.scope = trio.CancelScope()  # of the link's tasks
+        self.scope = trio.CancelScope()  # cancels the link's tasks
 
 
 class Bus:
@@ -92,9 +92,9 @@ class Bus:
         self._machine: Machine | None = None
         self._nursery: trio.Nursery | None = None
         self.listeners: list[trio.abc.Listener[trio.SocketStream]] = []  # set before run()
-        self.links: dict[BusLink, None] = {}  # all that are open or connecting, in order
+        self.links: dict[BusLink, None] = {}  # all open or connecting links, oldest first
         self.limit = 0  # cluster-link-sendbuf-limit: queued bytes for a link; 0: unlimited
-        self.limit_exceeded = 0  # how many links were closed because of it
+        self.limit_exceeded = 0  # how many links were closed for exceeding `limit`
         self.source_address = ""  # bind-source-addr
         self.authenticator = BusAuthenticator(log, now)
         self.barrier: SaveBarrier[tuple[BusLink, bytes]] = SaveBarrier(self._queue)
@@ -110,13 +110,13 @@ class Bus:
 
     @property
     def memory(self) -> int:
-        """Bytes that all links have queued, or have received of incomplete packets."""
+        """The bytes in all links' output queues and incomplete incoming packets."""
         return sum(link.queued + link.splitter.size for link in self.links)
 
     # Sending.
 
     def send(self, link: ClusterLink, data: bytes) -> None:
-        """Send a packet as soon as the barrier permits."""
+        """Send a packet once all cluster state that is unsaved now is on disk."""
         assert isinstance(link, BusLink)
         self.barrier.send((link, data))
 
@@ -127,7 +127,7 @@ class Bus:
         if link.tls is not None:
             data = link.tls.encrypt(data)
         if link.write is not None and not link.queued:
-            # The link's tasks run into the same error, and handle it.
+            # Ignore errors here: the link's tasks will run into the same error and handle it.
             with contextlib.suppress(OSError):
                 data = data[link.write(data) :]
             if not data:
@@ -152,7 +152,7 @@ class Bus:
         """Begin to connect to a node. The machine decides how long the attempt may take."""
         link = BusLink(node, False, self._now())
         self.links[link] = None
-        # On a busy machine, the first tick can come before `run`, which then connects the link.
+        # On a busy host, the first tick can come before `run` starts. `run` then connects the link.
         if self._nursery is not None:
             self._nursery.start_soon(self._connect, link, node.ip, node.bus_port)
         return link
@@ -253,7 +253,7 @@ class Bus:
             link.tls, received = await authenticator.authenticate(stream, link.inbound)
         except BaseException as error:
             await trio.aclose_forcefully(stream)
-            # An outbound link that may be plain has not failed yet.
+            # An outbound link that can fall back to a plain connection has not failed yet.
             if isinstance(error, Malformed) and (link.inbound or not authenticator.admits_plain):
                 authenticator.note_failure(link.peer, str(error))
             if isinstance(error, Malformed | trio.BrokenResourceError):
@@ -278,7 +278,10 @@ class Bus:
             self._handle_loss(link)
 
     async def _serve(self, link: BusLink, stream: trio.abc.Stream, received: bytes) -> None:
-        """Read and write until the link is disconnected. ``received``: plain data read ahead."""
+        """Read and write until the link is disconnected.
+
+        ``received`` is plaintext that was already read during the handshake.
+        """
         # The secret may have changed during the handshake.
         if link not in self.links or not self.authenticator.admits(link.tls):
             await trio.aclose_forcefully(stream)
@@ -364,7 +367,7 @@ class Bus:
 
 
 async def _receive(stream: trio.abc.Stream) -> bytes:
-    """Receive data. Empty: the connection has ended."""
+    """Receive data. Return b"" if the connection has ended."""
     try:
         return await receive_when_ready(stream, READ_BYTES)
     except (trio.BrokenResourceError, trio.ClosedResourceError):

@@ -28,18 +28,18 @@ if TYPE_CHECKING:
     from sentrio.cluster.mode.bus_tls import BusContexts, LinkTls
     from sentrio.node.system.log import Log
 
-# The start of a TLS handshake. A node without a secret, or Redis's, closes such a link at once.
+# The first byte of a TLS handshake. Redis, and a node without a secret, close such a link at once.
 HANDSHAKE_SIGNATURE: Final = b"\x16"
 HANDSHAKE_READ_BYTES: Final = 4096
-# A node that is refused tries again ten times a second.
+# Warnings are rate-limited, because a refused node retries ten times a second.
 WARNING_INTERVAL_MS: Final = 60_000
 MAX_WARNINGS_PER_INTERVAL: Final = 20
 
 
 class BusAuthenticator:
-    """The secrets of one node. ``now`` returns milliseconds.
+    """Authenticates bus links with this node's secrets. ``now`` returns milliseconds.
 
-    It imports :mod:`.bus_tls` only for a secret, which saves other nodes the time and memory
+    :mod:`.bus_tls` is imported only if a secret is set, which saves other nodes the time and memory
     that the cryptography library takes.
     """
 
@@ -49,7 +49,8 @@ class BusAuthenticator:
         self._contexts: BusContexts | None = None
         self.admits_plain = True
         self.failures = 0  # links that were refused by either end, or were tampered with
-        self._warned: set[tuple[str, str]] = set()  # the peers and reasons of this interval
+        # The (peer, reason) pairs that have been logged in the current interval.
+        self._warned: set[tuple[str, str]] = set()
         self._interval_end = 0
 
     @property
@@ -66,7 +67,7 @@ class BusAuthenticator:
             self._contexts = BusContexts([secret, previous] if previous else [secret])
 
     def admits(self, tls: LinkTls | None) -> bool:
-        """Return whether an encrypted link, or a plain one, may stay open."""
+        """Return whether a link may stay open. ``tls`` is None for a plain link."""
         if tls is None:
             return self.admits_plain
         return self._contexts is not None and tls.peer_certificate in self._contexts.trusted
@@ -74,7 +75,7 @@ class BusAuthenticator:
     async def authenticate(
         self, stream: trio.abc.Stream, is_inbound: bool
     ) -> tuple[LinkTls | None, bytes]:
-        """Return a new link's TLS, or None if it is plain, and the plain data read ahead.
+        """Authenticate a new link. Return its TLS (None if plain) and the plaintext read ahead.
 
         This node must have a secret. Raises Malformed, or trio.BrokenResourceError.
         """
@@ -114,7 +115,7 @@ async def _answer(stream: trio.abc.Stream, tls: LinkTls, data: bytes) -> bool:
     try:
         return tls.shake_hands(data)
     finally:
-        # After a failure this is the alert, which tells the other node what to log.
+        # After a failure the output is a TLS alert, which tells the other node what to log.
         if output := tls.take_output():
             await stream.send_all(output)
 

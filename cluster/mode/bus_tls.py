@@ -40,7 +40,7 @@ WRONG_SECRET: Final = "it has another cluster-secret"
 
 
 class BusContexts:
-    """Presents the certificate of the first secret, and trusts those of all."""
+    """TLS contexts that present the first secret's certificate, and trust that of any secret."""
 
     def __init__(self, secrets: Sequence[bytes]) -> None:
         keys = [_derive_key(secret) for secret in secrets]
@@ -62,14 +62,14 @@ class BusContexts:
                 context.load_cert_chain(certificate, key)
 
     def begin(self, *, is_server: bool) -> LinkTls:
-        """Return one end of a new link."""
+        """Return the TLS state for this end of a new link."""
         return LinkTls(self._server if is_server else self._client, is_server)
 
 
 class LinkTls:
-    """One end of a link. Its methods raise Malformed if the other end cannot be trusted.
+    """The TLS state of one end of a link. Its methods raise Malformed if the peer is untrusted.
 
-    OpenSSL's memory buffers never shrink, so they are given one record at a time.
+    OpenSSL's memory buffers never shrink, so they are given one TLS record at a time.
     """
 
     def __init__(self, context: ssl.SSLContext, is_server: bool) -> None:
@@ -94,11 +94,11 @@ class LinkTls:
         return True
 
     def take_output(self) -> bytes:
-        """Return the messages of the handshake that are to be sent, or the alert that ends it."""
+        """Return the handshake messages to send, or the TLS alert if the handshake has failed."""
         return self._outgoing.read()
 
     def encrypt(self, data: bytes) -> bytes:
-        """Return the records for ``data``."""
+        """Encrypt ``data``, and return the TLS records."""
         records = []
         for start in range(0, len(data), MAX_RECORD_BYTES):
             self._tls.write(data[start : start + MAX_RECORD_BYTES])
@@ -106,7 +106,7 @@ class LinkTls:
         return b"".join(records)
 
     def decrypt(self, data: bytes) -> bytes:
-        """Return the contents of the records that are complete, also those behind the handshake."""
+        """Decrypt all complete TLS records, including any that arrived with the handshake."""
         parts = []
         for start in range(0, len(data) or 1, MAX_RECORD_BYTES):
             self._incoming.write(data[start : start + MAX_RECORD_BYTES])
@@ -133,8 +133,8 @@ def _derive_key(secret: bytes) -> Ed25519PrivateKey:
 
 
 def _certify(key: Ed25519PrivateKey) -> x509.Certificate:
-    """Return a self-signed certificate. Ed25519 signs alike each time, so it is always the same."""
-    # OpenSSL finds trusted certificates by name, so those of two secrets need different ones.
+    """Return a self-signed certificate. It is reproducible, because Ed25519 is deterministic."""
+    # OpenSSL looks up trusted certificates by name, so each secret needs a different name.
     label = key.public_key().public_bytes_raw()[:8].hex()
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, f"sentrio-bus-{label}")])
     return (
@@ -151,7 +151,10 @@ def _certify(key: Ed25519PrivateKey) -> x509.Certificate:
 
 @contextlib.contextmanager
 def _open_pipe(content: bytes) -> Iterator[str]:
-    """Yield a path from which a short text can be read once. `ssl` loads keys only from paths."""
+    """Yield a path from which the short ``content`` can be read once.
+
+    The `ssl` module loads keys only from paths.
+    """
     reading, writing = os.pipe()
     try:
         with os.fdopen(writing, "wb") as pipe:

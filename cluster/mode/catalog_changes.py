@@ -1,7 +1,7 @@
 """Makes the commands that change the cluster wait for the sentinels' catalog.
 
-Such a command is postponed until a majority of the sentinels has answered, and is refused if none
-does. Its reply then waits until the catalog has the change.
+Such a command is postponed until a majority of the sentinels has answered, and is refused if no
+majority answers in time. The command's reply then waits until the catalog has the change.
 """
 
 from __future__ import annotations
@@ -20,11 +20,13 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
 
-# Both are less than a tool, or the source of an import, waits for a reply.
+# Both timeouts are shorter than the time that a tool, or the source of an import, waits for a
+# reply.
 MAX_PREPARATION_MS: Final = 2_000
 CONFIRMATION_TIMEOUT_MS: Final = 2_500
-MAX_JOIN_WAIT_MS: Final = 1_500  # for an empty master's replicas to join its in-sync set
-REFUSAL_MS: Final = 100  # for how long postponed commands are refused once their time is up
+# How long an empty master waits for its replicas to join the in-sync set before it takes slots.
+MAX_JOIN_WAIT_MS: Final = 1_500
+REFUSAL_MS: Final = 100  # how long postponed commands are refused after they time out
 NO_QUORUM: Final = (
     b"TRYAGAIN The cluster cannot be changed, because no majority of sync-sentinels answers. Start "
     b"them, or check sync-sentinels and the credentials for them."
@@ -41,14 +43,18 @@ UNCONFIRMED: Final = Error(refusals.CATALOG_UNCONFIRMED)
 
 
 class CatalogChanges(Component):
-    """The commands that wait. ``first_slot_at``: when this empty master was first offered slots."""
+    """Tracks the commands that wait for the catalog.
+
+    ``first_slot_at`` is when this node, as an empty master, was first offered slots.
+    """
 
     def __init__(self, server: Server, cluster: ClusterMode) -> None:
         super().__init__(server.engine)
         self.first_slot_at = 0
         self._server = server
         self._cluster = cluster
-        self._obstacles: list[Callable[[], bytes]] = []  # of the postponed commands
+        # For each postponed command, a callback that returns why it cannot run yet, or b"".
+        self._obstacles: list[Callable[[], bytes]] = []
         self._postponed_at = 0
         self._refusing_until = 0
         self._waits: dict[Wait, Callable[[], Reply]] = {}
@@ -61,8 +67,9 @@ class CatalogChanges(Component):
     ) -> bool:
         """Return whether a change may begin. If not, the caller postpones its command.
 
-        With ``gains_slots``, an empty master first gets its record, and gives its replicas time to
-        join the in-sync set. ``source`` is the slots' owner. Raises ReplyError.
+        With ``gains_slots``, an empty master first waits until the sentinels have a record of its
+        shard, and gives its replicas time to join the in-sync set. ``source`` is the slots' current
+        owner. Raises ReplyError.
         """
         cluster = self._cluster
         machine = cluster.machine
@@ -82,7 +89,8 @@ class CatalogChanges(Component):
         if not obstacle:
             return True
         if session.deny_blocking or now < self._refusing_until:
-            # After TRYAGAIN, a router would keep its client waiting, and then hide the reason.
+            # After TRYAGAIN, a router would keep its client waiting and then hide the reason, so a
+            # router gets a final error instead.
             is_final = session.is_proxy and obstacle == NO_QUORUM
             raise ReplyError(refusals.CATALOG_HAS_NO_QUORUM if is_final else obstacle)
         self._obstacles.append(find_obstacle)
@@ -93,7 +101,7 @@ class CatalogChanges(Component):
         return False
 
     def _find_obstacle(self, gains_slots: bool, is_from_peer: bool, cannot_wait: bool) -> bytes:
-        """Return the error for a change that cannot begin yet, or nothing."""
+        """Return the error for a change that cannot begin yet, or b"" if it can begin."""
         machine = self._cluster.machine
         catalog, shard = machine.catalog, machine.shard
         if catalog.is_binding or is_from_peer:
@@ -119,11 +127,14 @@ class CatalogChanges(Component):
     def await_outcome(
         self, session: Session, argv: list[bytes], find_reply: Callable[[], Reply], early: Reply
     ) -> Reply:
-        """Block a client while ``find_reply`` returns NO_REPLY. A transaction gets ``early``."""
+        """Block a client while ``find_reply`` returns NO_REPLY.
+
+        A client that cannot block, as in a transaction, gets the reply ``early`` at once.
+        """
         self._cluster.settle()
         reply = early if session.deny_blocking else find_reply()
         if reply is NO_REPLY:
-            # A router would repeat a request after TRYAGAIN.
+            # A router would retry after TRYAGAIN, so it gets a different error.
             timeout_reply = UNCONFIRMED if session.is_proxy else NOT_CONFIRMED
             wait = self.engine.blocking.wait(session, argv, CONFIRMATION_TIMEOUT_MS, timeout_reply)
             wait.unblockable = False

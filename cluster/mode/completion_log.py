@@ -1,7 +1,9 @@
 """Connects the completion records (:mod:`sentrio.cluster.machine.completions`) with the server.
 
-Only the recorded master of a shard with synchronous replication records. A stream lasts for one
-term of that master: when the role changes, its requests are refused, and the router opens another.
+A completion record is the stored reply to a write, and a *stream* is a router's connection whose
+replies are recorded. Only the recorded master of a shard with synchronous replication keeps such
+records. A stream lasts for one term of that master: when the node's role changes, the stream's
+requests are refused, and the router opens a new stream.
 """
 
 from __future__ import annotations
@@ -42,12 +44,15 @@ if TYPE_CHECKING:
     from sentrio.node.protocol.resp import Reply
 
 COMPLETIONS: Final = b"sentrio-completions"
-RETENTION_NS: Final = 600_000_000_000  # of a closed stream
+RETENTION_NS: Final = 600_000_000_000  # how long the records of a closed stream are kept
 MAX_DROPS_PER_TICK: Final = 1000
 
 
 class CompletionLog(Component):
-    """The driver of :class:`CompletionTable`, which it registers as a :class:`LoggedState`."""
+    """Records the replies to routers' writes, so that routers can fetch them after a failure.
+
+    This is the driver of :class:`CompletionTable`, which it registers as a :class:`LoggedState`.
+    """
 
     def __init__(self, cluster: ClusterMode) -> None:
         super().__init__(cluster.engine)
@@ -58,15 +63,20 @@ class CompletionLog(Component):
         self._is_enabled = sync.is_enabled
         self._streams: dict[Session, RecordedStream] = {}
         self._closed_sessions: list[Session] = []  # their streams are released in the next tick
-        self._by_name: dict[bytes, RecordedStream] = {}  # those with a name
-        self._closed_ns: dict[bytes, int] = {}  # when this master saw them closed, oldest first
-        # Lines that wait until the log may grow. The table does not depend on their order.
+        self._by_name: dict[bytes, RecordedStream] = {}  # the streams that have a name
+        # When this master saw each stream close, by stream name, oldest first.
+        self._closed_ns: dict[bytes, int] = {}
+        # Table entries that cannot be logged yet, because of a pause or a script. The table does
+        # not depend on their order.
         self._unlogged: list[bytes] = []
-        self._acknowledged: dict[RecordedStream, None] = {}  # their floors are not logged yet
+        # The streams whose latest acknowledgement (their floor) is not logged yet.
+        self._acknowledged: dict[RecordedStream, None] = {}
         self._serial = 0
-        self._inherited_serial = 0  # streams up to this one went to earlier masters
+        # Streams with serial numbers up to this one were opened at earlier masters.
+        self._inherited_serial = 0
         self._secrets = 0
-        # Derived without a draw, so that a simulation's seed determines it.
+        # The key is derived from the random generator's state, without drawing a number, so that a
+        # simulation's seed determines it.
         self._key = sha256(repr(self.engine.keyspace.random.getstate()).encode()).digest()
         self.engine.keyspace.logged_states[COMPLETIONS] = self
         self.engine.recorder.make_entry = self._make_entry
@@ -74,7 +84,7 @@ class CompletionLog(Component):
         sync.on_take_over.append(self._begin)
         sync.on_event.append(self._check_role)
 
-    # The table.
+    # Saving, loading and logging the table.
 
     def dump(self) -> bytes:
         return self.table.encode()
@@ -86,7 +96,7 @@ class CompletionLog(Component):
 
     def replay(self, entry: bytes) -> None:
         if self._is_serving:
-            return  # DEBUG LOADAOF
+            return  # a serving master replays its own log only for DEBUG LOADAOF
         try:
             self.table.apply(entry)
         except ValueError as error:
@@ -108,7 +118,7 @@ class CompletionLog(Component):
         return encode_entry(COMPLETIONS, entry)
 
     def _log_waiting(self) -> None:
-        """Log the waiting lines, unless a pause or a script demands that the log stays as it is."""
+        """Log the pending table entries, unless a pause or a script forbids changes to the log."""
         if self._unlogged and not self.engine.keyspace.expiry_inhibitors:
             lines, self._unlogged = self._unlogged, []
             self._log(b"".join(lines))
@@ -117,7 +127,7 @@ class CompletionLog(Component):
         self._secrets += 1
         return sha256(b"%b%d" % (self._key, self._secrets)).hexdigest()[:20].encode()
 
-    # Roles.
+    # Changes of this node's role.
 
     def _begin(self) -> None:
         self._end_streams()
@@ -150,12 +160,14 @@ class CompletionLog(Component):
     # Streams.
 
     def open(self, session: Session) -> None:
-        """Make a connection a stream, and reply with its ID. Its first reply is the one after this.
+        """Turn a connection into a stream, and reply with the stream's ID.
+
+        The stream's first reply is the one after the ID.
 
         Without synchronous replication, the ID is empty. A node that is not the recorded master
-        replies null, and refuses all requests for data on that connection. A user who cannot write
-        needs no records, and gets an empty ID too: otherwise that user could fill the table and the
-        log.
+        replies null, and refuses all data requests on that connection. A user who cannot write
+        needs no records and also gets an empty ID, because that user could otherwise fill the table
+        and the log.
         """
         name = stream_id = b""
         is_recording = self._is_serving and self.table.epoch != b""
@@ -182,7 +194,10 @@ class CompletionLog(Component):
             session.set_gate(GATE_STREAM, True)
 
     def _note_denial(self, session: Session, denial: Denial, context: bytes) -> None:
-        """Keep a router from writing without records if its user gains rights after OPEN."""
+        """Make a router's connection read-only if its user was denied CLUSTER COMPLETIONS.
+
+        Otherwise the router could write without completion records once the user gains rights.
+        """
         is_router = denial.subject == COMMAND_NAME and session.is_proxy
         if is_router and not session.user.may_write and not self.is_open(session):
             stream = RecordedStream(session, b"")
@@ -208,7 +223,8 @@ class CompletionLog(Component):
             return
         del self._by_name[stream.name]
         if self._is_serving and not stream.is_ended:
-            # Only this master needs the records of requests that have logged nothing.
+            # The remaining records are for requests that logged nothing. Only this master needs
+            # them, so they are added to the table without being logged.
             self.table.add(stream.name, stream.floor, stream.last_index, stream.encode_records())
             self._unlogged.append(encode_close(stream.name))
             self._closed_ns[stream.name] = self.engine.ended_ns
@@ -227,7 +243,8 @@ class CompletionLog(Component):
             return [UNKNOWN]
         if not self._is_serving or self.engine.suspension.is_active:
             return [LATER]
-        # The reply acknowledges writes, so they need enough copies. Inherited ones have had them.
+        # The reply acknowledges writes, so those writes must be on enough nodes. Writes inherited
+        # from an earlier master already are.
         is_inherited = read_serial(name) <= self._inherited_serial
         is_safe = is_inherited or self._cluster.shard_log.is_writable()
         if not is_safe and sync.availability.is_postponing:
@@ -241,7 +258,8 @@ class CompletionLog(Component):
         session.marks.next |= ACCESS_WRITE if is_safe and not is_inherited else ACCESS_READ
         floor, replies = found
         for runaway in sync.stalls.runaways.values():
-            # Without a record, the request has had no effect, and the router would send it again.
+            # A request that hung its master has no record, since it had no effect. Report an error
+            # for it, or the router would send it again.
             if runaway.stream == tag_stream(name) and runaway.index >= floor:
                 replies = {runaway.index: encode_error(RUNAWAY_REQUEST)} | replies
         items: list[Reply] = [FOUND, floor]
@@ -250,11 +268,12 @@ class CompletionLog(Component):
                 items += [index, wire if is_safe else NOT_KEPT]
         return items
 
-    # Time.
+    # Periodic work.
 
     def tick(self, now_ns: int) -> None:
         # A session and its stream refer to each other. The cycle cannot be broken when the session
-        # closes, because a request that is still running must be recorded. None runs during a tick.
+        # closes, because a request that is still running must be recorded. No request runs during a
+        # tick, so the cycle is broken here.
         while self._closed_sessions:
             session = self._closed_sessions.pop()
             session.stream = None

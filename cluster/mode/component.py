@@ -1,7 +1,8 @@
-"""The cluster component: connects the machine with the server.
+"""The cluster component, which connects the cluster's state machine with the server.
 
-The component is the machine's :class:`.machine.machine.ClusterDriver`. It gives the machine time,
-the bus, replication and the keys of a slot, and has its state saved (:mod:`.saving`).
+The component is the machine's :class:`.machine.machine.ClusterDriver`. It gives the machine access
+to the clock, the bus, replication and the keys of each slot, and saves the machine's state
+(:mod:`.saving`).
 """
 
 from __future__ import annotations
@@ -94,9 +95,9 @@ SECRET_DIRECTIVES: Final = ("cluster-secret", "cluster-previous-secret", "cluste
 
 
 class ClusterMode(Component, ClusterDriver):
-    """The node's part in the cluster.
+    """The component that makes this node a member of a cluster.
 
-    It is made before the data is loaded, from the cluster configuration file.
+    It is created from the cluster configuration file, before the data is loaded.
     """
 
     def __init__(self, server: Server, node: NodeComponents) -> None:
@@ -117,9 +118,9 @@ class ClusterMode(Component, ClusterDriver):
         # Offset from the monotonic clock to Unix milliseconds, unaffected by wall clock jumps.
         self._epoch_ms = int(self._clock.wall() * 1000) - self._clock.monotonic_ns() // 1_000_000
         self._next_tick_ns = 0
-        self._slots_to_delete = 0  # lost slots, as bits, whose keys have still to be deleted
+        self._slots_to_delete = 0  # bit mask of lost slots whose keys are not deleted yet
         self._deletion_requested = trio.Event()
-        # Called with slots, as bits, whose owner has changed.
+        # Callbacks that get the bit mask of the slots whose owner has changed.
         self.on_slots_moved: list[Callable[[int], None]] = []
         settings = Settings()
         self.file = ClusterConfigFile(
@@ -162,7 +163,7 @@ class ClusterMode(Component, ClusterDriver):
         return self.machine.state
 
     def sections(self) -> Sequence[Section]:
-        # By this field, a router counts the memory of each host once.
+        # A router uses this field to count each host's memory only once.
         fields: Fields = [("host_id", identify_host())]
         return (Section("Memory", lambda: fields, watch=int),)
 
@@ -170,10 +171,10 @@ class ClusterMode(Component, ClusterDriver):
         """Return the machine's time: Unix milliseconds, counted by the monotonic clock."""
         return self._epoch_ms + self._clock.monotonic_ns() // 1_000_000
 
-    # The file.
+    # Loading the cluster configuration file.
 
     def _load(self) -> State:
-        """Load the state from the file, or make that of a new node. Raises ConfigFileError."""
+        """Load the state from the file, or create a new node's state. Raises ConfigFileError."""
         name = self._config.text("cluster-config-file")
         random = self.engine.keyspace.random
         try:
@@ -197,7 +198,7 @@ class ClusterMode(Component, ClusterDriver):
         if state is not None:
             self._log.notice(f"Node configuration loaded, I'm {state.myself.name}")
             for node in state.masters():
-                if not node.shard:  # the file of a 7.0 node
+                if not node.shard:  # files of Redis 7.0 have no shard IDs
                     for member in state.shard_of(node):
                         member.shard = node.shard = node.shard or random_name(random)
             return state
@@ -227,7 +228,8 @@ class ClusterMode(Component, ClusterDriver):
             if not content:
                 raise
         else:
-            # An operator who resets or clones a node removes the state file as well.
+            # An operator who resets or clones a node also removes `sync-state-file`. So if that
+            # file still exists, the cluster configuration file was lost by accident.
             is_lost = self._server.files.length(self._config.path("sync-state-file")) is not None
             content = restore("it is missing or empty") if is_lost else b""
         return parse_state(content, self.now()) if content else None
@@ -236,7 +238,8 @@ class ClusterMode(Component, ClusterDriver):
         """Run the machine's pending decisions, and schedule a save if its state has changed."""
         machine = self.machine
         machine.settle(self.now())
-        self.engine.suspension.defer_if_active(self.settle)  # some decisions wait for a script
+        # Some decisions cannot be made while a script runs, so settle again when it ends.
+        self.engine.suspension.defer_if_active(self.settle)
         self.saver.hold_packets()
         self.describe_shard()
         if self.state.moved:
@@ -247,7 +250,10 @@ class ClusterMode(Component, ClusterDriver):
     # Synchronous replication.
 
     def describe_shard(self) -> None:
-        """Tell synchronous replication the shard's ID, and whether it needs a record."""
+        """Tell synchronous replication the shard's ID, and whether the shard needs a record.
+
+        The record is the sentinels' entry that names a shard's master and its in-sync replicas.
+        """
         machine = self.machine
         myself = machine.myself
         has_slots = bool(myself.slot_count or self.state.importing) or bool(
@@ -264,7 +270,7 @@ class ClusterMode(Component, ClusterDriver):
 
     def _take_over(self) -> None:
         """Replace the master, since the sentinels have recorded this node's promotion."""
-        self.settle()  # an election may have been waiting for that
+        self.settle()  # an election may have been waiting for the record
         if self.machine.myself.is_replica:
             self.machine.ownership.force_take_over(self.now())
             self.settle()
@@ -391,13 +397,13 @@ class ClusterMode(Component, ClusterDriver):
                 slots, self._slots_to_delete = self._slots_to_delete, 0
                 await self.contents.delete(slots, self._is_lost)
             if self.engine.blocking.postponed:
-                self.engine.blocking.resume_postponed()  # perhaps an import of these slots
+                self.engine.blocking.resume_postponed()  # an import may be waiting for the deletion
 
     def _is_lost(self, slot: int) -> bool:
         """Return whether this master must still delete the keys of a slot that it has lost.
 
-        The slot may have been assigned to it again, or be on its way back, whole or key by key. A
-        replica has the data of its master.
+        Meanwhile, the slot may have been reassigned to this node, or be migrating back, atomically
+        or key by key. A replica deletes nothing by itself, because it mirrors its master.
         """
         myself = self.machine.myself
         if slot in self.hidden_slots or slot in self.state.importing:
@@ -408,7 +414,8 @@ class ClusterMode(Component, ClusterDriver):
 
     def _check_data(self) -> None:
         """Check the loaded keys against slot ownership, then wait for replicas to reconnect."""
-        if not self.machine.shard.is_active:  # otherwise its promotion restores the slots
+        # With an in-sync set, the slots are restored when this node is promoted instead.
+        if not self.machine.shard.is_active:
             self.machine.ownership.verify_with_data(self.contents.used())
         self.machine.failures.await_replicas(self.now())
 
@@ -424,7 +431,7 @@ class ClusterMode(Component, ClusterDriver):
         self.machine.recheck_state()
         self._server.end_idling()
 
-    # The machine's Driver.
+    # The ClusterDriver interface, which the state machine calls.
 
     def open_link(self, node: ClusterNode) -> ClusterLink:
         return self.bus.open(node)
@@ -458,7 +465,8 @@ class ClusterMode(Component, ClusterDriver):
 
     def promote(self) -> None:
         if self.sync.is_enabled and not self._replication.is_replica:
-            self._replication.history.lacks_data = False  # a master that is reset has left, too
+            # CLUSTER RESET of a master calls leave_shard(), which has set this flag.
+            self._replication.history.lacks_data = False
         self._replication.become_master()
 
     def is_following(self, master: ClusterNode) -> bool:
@@ -496,11 +504,11 @@ class ClusterMode(Component, ClusterDriver):
         return self._replication.restart.is_withholding and not self._replication.is_replica
 
     def accept_resync(self) -> None:
-        """Let the master's data replace this replica's, even if they are older."""
+        """Let the master's data replace this replica's data, even if the master's is older."""
         self._replication.link.safeguard.allow_resync()
 
     def pause_writes(self, until: int) -> None:
-        self.engine.refresh()  # an idle node's time may be outdated
+        self.engine.refresh()  # the cached time may be outdated if the node was idle
         end = self.engine.keyspace.now + until - self.now()
         self._pause.begin(PAUSE_WRITE, end, BY_FAILOVER)
 
@@ -534,7 +542,7 @@ class ClusterMode(Component, ClusterDriver):
         else:
             self._log.debug(text)
 
-    # Slots of other shards.
+    # Slots that have moved to other shards.
 
     def _leave_slots(self) -> None:
         """Tell clients that slots have moved to another shard.
@@ -564,5 +572,5 @@ class ClusterMode(Component, ClusterDriver):
 
 
 def _identity(node: ClusterNode) -> tuple[object, ...]:
-    """Return what this node announces to others and keeps in its file."""
+    """Return the addresses and names that a node announces to others and saves in its file."""
     return (node.address, node.hostname, node.human_name, node.client_addresses.text)

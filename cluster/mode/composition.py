@@ -1,4 +1,4 @@
-"""Cluster mode, as a node installs it when it starts with ``cluster-enabled yes``."""
+"""Assembles the components of cluster mode for a node with ``cluster-enabled yes``."""
 
 from __future__ import annotations
 

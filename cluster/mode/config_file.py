@@ -1,13 +1,14 @@
 """The cluster configuration file (``cluster-config-file``): a node's state, kept over restarts.
 
 The format is Redis's: a line for each node as in CLUSTER NODES (:mod:`.description`), then ``vars
-currentEpoch N lastVoteEpoch N``. What nodes announce to clients follows there, as ``reach:NAME
-ADDRESSES``: other servers skip variables that they do not know, but refuse a node's line with an
-unknown field. Valkey has it in such fields, which are also understood here.
+currentEpoch N lastVoteEpoch N``. The addresses that nodes announce to clients are further variables
+on that line, ``reach:NAME ADDRESSES``, because other servers skip unknown variables but reject a
+node's line that has an unknown field. Valkey stores these addresses in fields of the node's line,
+and Sentrio reads those too.
 
-The first line, ``vars checksum N``, protects the rest. While the sentinels' catalog describes the
-cluster, an outdated version of the file is enough to start with. Such a node keeps a second one,
-``<file>.copy``, in case the file is damaged or lost.
+The first line, ``vars checksum N``, is a checksum of the rest. While the sentinels' catalog
+describes the cluster, a node can start from an outdated version of the file. Such a node keeps a
+copy, ``<file>.copy``, in case the file is damaged or lost.
 
 A running node keeps the file locked, so that no other node uses it. A new version of the file is
 locked before it is renamed into place.
@@ -70,7 +71,7 @@ STALE_SLOTS_VAR: Final = "left"  # the variable that stores State.stale_slots
 CATALOG_VAR: Final = "catalog"
 CLIENT_ADDRESSES_VAR: Final = "reach:"  # prefix of the variables with announced client addresses
 
-# Valkey's fields of a node, by the names that their content has in ClientAddresses.text.
+# Maps the fields in which Valkey stores client addresses to their names in ClientAddresses.text.
 VALKEY_FIELDS: Final = {
     "client-ipv4": "ipv4",
     "client-ipv6": "ipv6",
@@ -85,15 +86,15 @@ MAX_JOURNAL_CONTENT_BYTES: Final = JOURNAL_RECORD_BYTES - 100  # leaves room for
 
 
 class Corrupt(ValueError):
-    """The file is not a valid cluster configuration file. The text names the line and the fault."""
+    """The cluster configuration file is invalid. The message names the line and the problem."""
 
 
 class Locked(Exception):
-    """Another node uses the file."""
+    """Another node has locked the cluster configuration file."""
 
 
 def format_state(state: State) -> bytes:
-    """Return the content of the file."""
+    """Return the content of the cluster configuration file for ``state``."""
     text = describe_nodes(state, aux=True, tls=state.tls)
     text += f"vars currentEpoch {state.current_epoch} lastVoteEpoch {state.last_vote_epoch}"
     if state.stale_slots:
@@ -108,7 +109,7 @@ def format_state(state: State) -> bytes:
 
 
 def parse_state(content: bytes, now: int) -> State:
-    """Parse the content of the file. Raises Corrupt."""
+    """Parse the content of the cluster configuration file. Raises Corrupt."""
     try:
         text = content.decode()
     except UnicodeDecodeError:
@@ -143,7 +144,7 @@ def parse_state(content: bytes, now: int) -> State:
                 _parse_vars(state, words)
     for node in nodes.values():
         if node.is_replica and node.master is not None:
-            node.config_epoch = 0  # the line has the epoch of its master
+            node.config_epoch = 0  # a replica's line shows its master's epoch
     state.find_audiences()
     return state
 
@@ -158,7 +159,7 @@ def _at_line(number: int) -> Iterator[None]:
 
 
 def _parse_node(words: list[str], now: int) -> tuple[ClusterNode, NodeLine]:
-    """Return a node without its master and slots, and the parsed line that has them."""
+    """Parse a node's line. Return the node, still without master and slots, and the line."""
     line = parse_line(words)
     _check_name(line.id)
     bits = 0
@@ -174,7 +175,7 @@ def _parse_node(words: list[str], now: int) -> tuple[ClusterNode, NodeLine]:
     _parse_fields(node, line.fields)
     if bits & FAIL:
         node.failed_at = now
-    # Times of an earlier run are meaningless.
+    # The saved ping and pong times are from an earlier run, so replace them with the current time.
     if int(words[4]):
         node.ping_sent = now
     if int(words[5]):
@@ -207,7 +208,7 @@ def _parse_fields(node: ClusterNode, fields: list[str]) -> None:
             node.port, node.tls_port = parse_number(value, MAX_PORT), node.port
         elif key in VALKEY_FIELDS:
             announced.append(f"{VALKEY_FIELDS[key]}={value}")
-        elif key != "availability-zone":  # of Valkey
+        elif key != "availability-zone":  # a field of Valkey, which is ignored
             raise ValueError(f"unknown field '{key}'")
     node.client_addresses = parse_addresses(";".join(announced))
 
@@ -269,7 +270,7 @@ def _checksum(content: bytes) -> int:
 
 
 class ClusterConfigFile:
-    """The file of a running node. Several threads may save; the highest version wins.
+    """The configuration file of a running node. Several threads may save; the highest version wins.
 
     A reshard changes thousands of slots in a row, and a client waits for each change. An fsync for
     each would be slow, so such a change is first written to a journal, ``<file>.notes``, which is
@@ -287,20 +288,20 @@ class ClusterConfigFile:
         self._warn = None if warn is None else once_per_text(warn)
         # Held while replacing the file or a journal record, but not while syncing.
         self._lock = threading.Lock()
-        self._descriptor = -1  # of the file; it holds the lock
+        self._descriptor = -1  # the open file, which holds the file lock
         self._saved = 0  # version of the file's content; 0: from an earlier run
-        self._base = 0  # the checksum of that content
+        self._base = 0  # checksum of the file's content
         self._journal_path = f"{self.path}.notes"
         self.copy_path = f"{self.path}.copy"
-        self.has_copy = False  # this process has written it
+        self.has_copy = False  # whether this process has written the copy
         self._journal_fd = -1  # -1: there is no journal
         self._journaled = 0  # version of the last journal record
-        self._journal_content = b""  # that content
+        self._journal_content = b""  # content of the last journal record
         self._sequence = 0  # counts journal records, including those of earlier runs
 
     @property
     def needs_flush(self) -> bool:
-        """Return whether the journal has newer content than the file."""
+        """Whether the journal has newer content than the file."""
         return self._journaled > self._saved
 
     @property
@@ -329,7 +330,7 @@ class ClusterConfigFile:
         return self._read_journal() or content
 
     def restore_copy(self, fault: str, now: float, log: Log) -> bytes:
-        """Replace the open file by its copy, and return the content, or b"" if there is none.
+        """Restore the open file from its copy. Return the content, or b"" without a valid copy.
 
         ``fault`` says what is wrong with the file, and ``now`` is in Unix seconds. Raises OSError.
         """
@@ -361,7 +362,7 @@ class ClusterConfigFile:
             self._write(content, number)
 
     async def save_in_thread(self, content: bytes, number: int) -> None:
-        """Do what :meth:`save` does in a thread. Raises OSError."""
+        """Run :meth:`save` in a thread. Raises OSError."""
         await self._files.run_in_thread(partial(self.save, content), number)
 
     def _write(self, content: bytes, number: int) -> None:
@@ -382,12 +383,13 @@ class ClusterConfigFile:
                     self._remove_journal()
         finally:
             replacement.close()
-        # Even if another thread has installed newer content: it may not have synced the folder yet.
+        # Sync the folder even if another thread has installed newer content, because that thread
+        # may not have synced it yet.
         replacement.sync_folder()
         self._update_copy(content)
 
     def _update_copy(self, content: bytes) -> None:
-        """Write the copy if the content names a catalog, and else remove it."""
+        """Write the file's copy if the content names a catalog. Otherwise remove the copy."""
         self.has_copy = False
         try:
             if f" {CATALOG_VAR} ".encode() in content.rpartition(b"\nvars ")[2]:

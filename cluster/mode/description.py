@@ -18,9 +18,9 @@ from sentrio.node.protocol.slots import find_ranges
 def describe_address(
     node: ClusterNode, aux: bool, tls: bool = False, audience: Subnet | None = None
 ) -> str:
-    """Return the second field, with the port for TLS or the other one.
+    """Return the address field of a node's line. With ``tls``, it has the TLS port.
 
-    ``aux`` adds the fields that only the file has.
+    ``aux`` adds the fields that only the configuration file has.
     """
     host, port = find_host_and_port(node, ENDPOINT_IP, audience, tls)
     text = f"{host}:{port}@{node.bus_port}"
@@ -41,9 +41,10 @@ def describe_node(
     tls: bool = False,
     audience: Subnet | None = None,
 ) -> str:
-    """Return a node's line, without the line break. ``aux``: as in the file.
+    """Return a node's line, without the line break.
 
-    ``tls``: name the ports for clients with TLS. ``audience``: the clients that the line is for.
+    ``aux`` selects the format of the configuration file, and ``tls`` the ports for TLS clients.
+    ``audience`` is the subnet of the clients that the line is for.
     """
     # The file omits nodes in a handshake, so it must not refer to them.
     hidden = HANDSHAKE if aux else 0
@@ -75,7 +76,7 @@ def describe_node(
 
 
 def _sort_slots(table: dict[int, ClusterNode], hidden: int) -> list[tuple[int, ClusterNode]]:
-    """Return open slots in order, except those whose other node has a flag in ``hidden``."""
+    """Return migrating or importing slots in order, except if the peer has a ``hidden`` flag."""
     return [(slot, table[slot]) for slot in sorted(table) if not table[slot].flags & hidden]
 
 

@@ -1,7 +1,8 @@
-"""Where a client finds a node: the host and ports that redirects and CLUSTER's replies name.
+"""The hosts and ports that clients are given in redirects and in the replies to CLUSTER.
 
-By default these are the addresses that the nodes use among themselves. A node can announce others
-for some or all clients (:mod:`sentrio.node.protocol.client_addresses`).
+By default these are the addresses that the nodes use among themselves. A node can announce
+different addresses for some or all clients (:mod:`sentrio.node.protocol.client_addresses`). An
+*audience* is a subnet of clients that get the same addresses.
 """
 
 from __future__ import annotations
@@ -19,33 +20,37 @@ ENDPOINT_UNKNOWN: Final = 2
 
 
 class Endpoint:
-    """Where the clients of an audience find a node."""
+    """The addresses at which a group of clients reaches a node."""
 
     __slots__ = ("kind", "ip", "hostname", "port", "tls_port")
 
     def __init__(self, kind: int, ip: str, hostname: str, port: int, tls_port: int) -> None:
-        self.kind = kind  # which host they are given: an ENDPOINT_... constant
+        self.kind = kind  # which host name clients get: an ENDPOINT_... constant
         self.ip = ip
         self.hostname = hostname
         self.port = port
         self.tls_port = tls_port
 
     def port_for(self, secure: bool) -> int:
-        """Return the port for clients with or without TLS. 0: there is none."""
+        """Return the port for clients with or without TLS, or 0 if there is no such port."""
         return self.tls_port if secure else self.port
 
 
 def find_audience(state: State, session: Session) -> Subnet | None:
-    """Return the audience that a client belongs to. None: all clients get the same addresses."""
+    """Return the subnet that determines which node addresses a client gets.
+
+    Return None if all clients get the same addresses.
+    """
     if state.audiences is None:
         return None
     return state.audiences.find((session.caller or session).socket.address)
 
 
 def find_endpoint(node: ClusterNode, kind: int, audience: Subnet | None) -> Endpoint:
-    """Return where an audience finds a node, given the ``cluster-preferred-endpoint-type``.
+    """Return the addresses at which the clients in the subnet ``audience`` reach a node.
 
-    That type does not matter for networks that the node announces an endpoint for.
+    ``kind`` is the ``cluster-preferred-endpoint-type``. It is ignored for subnets for which the
+    node announces a host.
     """
     announced = node.client_addresses
     if audience is None or not announced.text:
@@ -72,9 +77,9 @@ def find_host_and_port(
 
 
 def choose_host(kind: int, ip: str, hostname: str) -> str | None:
-    """Return the host of a node for clients, for a ``cluster-preferred-endpoint-type``.
+    """Return the host that clients are given for a ``cluster-preferred-endpoint-type``.
 
-    None: the client uses the host that it is connected to.
+    None means that the client uses the host that it is already connected to.
     """
     if kind == ENDPOINT_IP:
         return ip

@@ -1,7 +1,8 @@
 """Keeps published messages off the cluster bus until the shard's log is committed.
 
-A message may reveal a write that is then rolled back. And a router sends PUBLISH again if the shard
-has no record of it, so it must not have been delivered by then.
+A message may reveal a write that is then rolled back. Also, a router sends PUBLISH again if the
+shard has no completion record for it, so the message must not be delivered before that record is
+committed.
 """
 
 from __future__ import annotations
@@ -21,26 +22,32 @@ if TYPE_CHECKING:
 
 MAX_HELD_BYTES: Final = 64 * 1024 * 1024  # further messages reach only this node's subscribers
 MESSAGE_OVERHEAD_BYTES: Final = 128
-NO_COMMIT: Final = object()  # for a replica's message, which waits only for earlier ones
+# Marks a replica's message, which needs no commit and only waits for earlier messages.
+NO_COMMIT: Final = object()
 
 
 class HeldMessages(Component):
-    """The messages that wait, in order. They are dropped if this master is replaced."""
+    """The queue of published messages that wait for a commit.
+
+    The messages are dropped if this master is replaced.
+    """
 
     def __init__(self, cluster: ClusterMode) -> None:
         super().__init__(cluster.engine)
         self._cluster = cluster
         self._sync = cluster.sync
-        # Each with the in-sync set that must commit it, or NO_COMMIT, and whether it is sharded.
+        # Each entry has the in-sync set that must commit the message (or NO_COMMIT), the channel,
+        # the message, and whether the channel is a shard channel.
         self._messages: list[tuple[object, bytes, bytes, bool]] = []
-        self._size = 0  # bytes, including the messages that the task has taken
+        self._size = 0  # in bytes, including the messages that run() is processing
         self._dropped = 0
         self._arrived = trio.Event()
 
     def publish(self, channel: bytes, text: bytes, is_sharded: bool) -> None:
         """Send a message to the other nodes, once all changes so far are committed."""
         size = len(channel) + len(text) + MESSAGE_OVERHEAD_BYTES
-        # A script goes on after its master has been replaced, and still marks its replies.
+        # Test `marks_replies` instead of the role: a script keeps running after this master has
+        # been replaced, and its replies still wait for a commit.
         if not self.engine.marks_replies and not self._size:
             self._send(channel, text, is_sharded)
         elif self._size > MAX_HELD_BYTES:

@@ -56,7 +56,8 @@ def _check_first(command: Command, check: Check) -> None:
 
     def checked(ctx: Session, argv: list[bytes]) -> Reply:
         try:
-            # The redirector has seen to it that the patterns of a router's SORT name keys here.
+            # For a router's SORT, the redirector has already checked that the patterns name only
+            # keys on this node.
             if check is not _check_sort or not serves_router(ctx):
                 check(argv)
         except ReplyError as error:
@@ -79,7 +80,7 @@ def _check_copy(argv: list[bytes]) -> None:
 
 
 def _check_sort(argv: list[bytes]) -> None:
-    """Refuse patterns of BY and GET that may name keys of other slots than that of the list."""
+    """Refuse BY and GET patterns that may name keys outside the slot of the sorted key."""
     args = ArgumentCursor(argv, 2)
     while args.remaining():
         word = args.take_keyword()

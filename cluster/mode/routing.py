@@ -46,7 +46,7 @@ FIRST: Final = 1  # the first argument is the only key
 SPECIFIED: Final = 2  # by the command's key specifications
 CHANNELS: Final = 3  # shard channels, which are in slots like keys
 TRANSACTION: Final = 4  # EXEC: the keys of all queued commands
-COUNTED: Final = 5  # the second argument is the number of keys, which follow it, as in EVAL
+COUNTED: Final = 5  # the second argument is the number of keys that follow, as in EVAL
 EACH: Final = 6  # all arguments are keys
 PAIRS: Final = 7  # keys and values alternate
 PATTERNS: Final = 8  # SORT: as SPECIFIED, but BY and GET may name further keys
@@ -61,7 +61,7 @@ SHARD_CHANNEL_COMMANDS: Final = frozenset((b"ssubscribe", b"sunsubscribe", b"spu
 
 
 class Redirector:
-    """The guard, with the directives that it depends on."""
+    """The guard that lets a request run on this node, or redirects its client."""
 
     __slots__ = (
         "state",
@@ -87,22 +87,25 @@ class Redirector:
         self.endpoint = ENDPOINT_IP  # cluster-preferred-endpoint-type
         self.reads_when_down = False  # cluster-allow-reads-when-down
         self.channels_when_down = True  # cluster-allow-pubsubshard-when-down
-        # Slots whose migration this node has finished in place of a tool, which may still be alive.
+        # The slots whose migration this node finished itself. The resharding tool that began the
+        # migration may still be running.
         self.finished_slots: set[int] = set()
-        # Called with a migrating slot if a router's request may have to wait until it has moved.
+        # Callbacks that get a migrating slot when a router's request may have to wait for its
+        # migration to end.
         self.on_split: list[Callable[[int], None]] = []
-        self.exports: list[int] = []  # the slots, as bits, of each atomic migration to another node
+        self.exports: list[int] = []  # a bit mask of slots for each outgoing atomic migration
         self.has_locks: Callable[[], bool] = bool  # whether any transaction holds a lock here
         # Whether another node has asked for the messages of a channel.
         self.is_wanted_elsewhere: Callable[[bytes], bool] = bool
-        self.leaving = 0  # the slots, as bits, of the atomic migrations that are about to end
+        self.leaving = 0  # bit mask of the slots whose atomic migration is about to end
         # Whether the target of an atomic migration may have taken a slot by now.
         self.is_granted: Callable[[int], bool] = lambda _: False
         self._engine = engine
         self._keyspace: Keyspace = engine.keyspace
         self._kinds: dict[Command, int] = {}  # cache of find_kind()
-        # The slots, as bits, that were served here when the running script was first suspended, and
-        # whether also for writes. The script keeps them, so that it is not stopped halfway.
+        # The bit mask of the slots that were served here when the running script was first
+        # suspended, and whether they were served for writes too. The script may keep using these
+        # slots, so that it is not stopped halfway.
         self._script_slots = 0
         self._script_writes = False
         engine.suspension.on_suspend.append(self._reserve_slots)
@@ -163,7 +166,7 @@ class Redirector:
         return self._route(session, kind, flags, [(command, argv)], asking)
 
     def _find_common_slot(self, kind: int, command: Command, argv: list[bytes]) -> int:
-        """Return the slot of all keys of a request, or -1 if they have several or there is none."""
+        """Return the slot of a request's keys, or -1 if it has no keys or they span slots."""
         if kind == FIRST:
             return key_slot(argv[1])
         if EACH <= kind <= PAIRS:
@@ -174,14 +177,17 @@ class Redirector:
         return _common_slot(keys, 0, 1) if keys else -1
 
     def _is_settled_here(self, slot: int) -> bool:
-        """Return whether this node serves a slot without conditions, as for most requests."""
+        """Return whether the cluster is up, and this node owns the slot and is not migrating it."""
         state = self.state
         if slot < 0 or not state.up or state.owners[slot] is not state.myself:
             return False
         return not state.migrating or slot not in state.migrating
 
     def serves_all_keys(self) -> bool:
-        """Return whether a request could use any key here now, so that it is sure to finish."""
+        """Return whether this node serves all slots, and none is migrating or locked.
+
+        A request can then use any key, so it is sure to finish here.
+        """
         state = self.state
         if not state.up or state.myself.slot_count != SLOTS or state.migrating or self.exports:
             return False
@@ -192,7 +198,8 @@ class Redirector:
         state = self.state
         if state.up and state.myself.slot_count == SLOTS and not (state.migrating or self.exports):
             return True
-        # A migration passes on the logged commands of its slots, and cannot divide a command.
+        # A slot migration forwards the logged commands of its slots, and cannot split a command
+        # that spans slots.
         is_logged = command.flags & (WRITE | MAY_REPLICATE) != 0
         for key in self._keys_of(command, argv):
             slot = key_slot(key)
@@ -215,16 +222,17 @@ class Redirector:
         return True
 
     def _may_be_overtaken(self, command: Command, argv: list[bytes]) -> bool:
-        """Return whether a router's later messages could reach subscribers before this request's.
+        """Return whether this is a PUBLISH whose message a router's later ones could overtake.
 
-        Routers publish at the owner of slot 0. From here, a message would take the cluster bus.
+        Routers publish at the owner of slot 0. A message from any other node has to take the
+        cluster bus.
         """
         if command.name != b"publish" or self.state.owners[0] is self.state.myself:
             return False
         return self.is_wanted_elsewhere(argv[1])
 
     def _is_queue_settled(self, session: Session, queue: list[QueuedCommand]) -> bool:
-        """Return whether this node serves all keys of a transaction without conditions."""
+        """Return whether this node can run all queued commands without further routing checks."""
         first = -1
         for queued in queue:
             command, argv = queued.command, queued.argv
@@ -271,10 +279,10 @@ class Redirector:
         return None if refusal is None else self.refuse(session, command, refusal)
 
     def _sees_watched(self, session: Session) -> bool:
-        """Return whether a change of any watched key would happen on this node.
+        """Return whether any change of the watched keys would happen on this node.
 
-        A key that moves away fails its watches. But a missing one may be created on another node,
-        and the client may not know yet that its slot is moving or has moved.
+        A key that migrates away fails its watches. But a key that does not exist may be created on
+        another node, and the client may not know yet that the key's slot is moving or has moved.
         """
         state = self.state
         for watch in session.watched.watches:
@@ -292,14 +300,17 @@ class Redirector:
         return True
 
     def refuse(self, session: Session, command: Command, refusal: Error) -> Reply:
-        """Return a guard's reply for an error that makes clients send the request again."""
+        """Return a guard's reply for an error after which clients resend the request.
+
+        For EXEC, this also discards the transaction.
+        """
         if command.name != b"exec":
             return refusal
         session.discard_transaction()
         note_refusal(session, refusal)
         command.rejected += 1
         self._engine.statistics.count_error(refusal.text)
-        # Encoded here, because EXEC would wrap an error in its own words (EXECABORT).
+        # Encode the error here, because EXEC would otherwise wrap it in an EXECABORT.
         return Encoded(encode_error(refusal.text))
 
     def _route(
@@ -348,7 +359,8 @@ class Redirector:
             return None
         if is_migrate and kind != TRANSACTION and slot in self.finished_slots:
             if not any(key in session.db.table for key in keys):
-                return None  # The reply is NOKEY, after which a tool goes on. MOVED would stop it.
+                # MIGRATE replies NOKEY, so a resharding tool continues. MOVED would stop the tool.
+                return None
         if owner is state.myself.master and not flags & WRITE:
             if session.modes.read_only or kind == CHANNELS:
                 return None
@@ -376,8 +388,8 @@ class Redirector:
     ) -> Error | None:
         """Route requests for a slot that is being migrated or imported.
 
-        ``multi_key``: the requests name more than one key. Return SERVE_HERE, an error, or None if
-        the usual rules apply.
+        ``multi_key`` says whether the requests name more than one key. Return SERVE_HERE, an error,
+        or None if the usual rules apply.
         """
         present = missing = 0
         if kind != CHANNELS:
@@ -399,8 +411,9 @@ class Redirector:
                     else:
                         present += 1
         if target is not None and missing:
-            # A router can follow ASK only with a request that leaves no state on its connection.
-            # Of a command that is being queued, the other keys are not known yet.
+            # A router can follow ASK only if the request leaves no state on its connection. It
+            # cannot for a command that is being queued, since the transaction's other keys are not
+            # known yet.
             is_queued = session.transaction is not None and kind != TRANSACTION
             is_stateful = requests[0][0].name == b"watch" or session.gate & GATE_CACHING != 0
             if multi_key or is_queued or is_stateful:
@@ -408,7 +421,8 @@ class Redirector:
             if present:
                 return TRY_AGAIN
             if self._engine.marks_replies:
-                # A successor may still have the key, unless its deletion here is committed.
+                # Hold the ASK until the key's deletion here is committed. Until then, a promoted
+                # replica might still have the key.
                 session.marks.next |= ACCESS_READ
             return self.redirect(session, b"ASK", slot, target)
         if asked:
@@ -469,8 +483,8 @@ class Redirector:
     def redirect_waiting(self) -> None:
         """Unblock clients whose keys are in slots that this node no longer serves.
 
-        While the cluster is down, all are unblocked, even if reads are allowed: no write could
-        serve them. (``clusterRedirectBlockedClientIfNeeded``.)
+        While the cluster is down, all clients are unblocked, even if reads are allowed, because no
+        write could serve them (``clusterRedirectBlockedClientIfNeeded``).
         """
         state = self.state
         blocking = self._engine.blocking
@@ -496,9 +510,9 @@ class Redirector:
 
 
 def _spans_databases(command: Command, argv: list[bytes], db: Database) -> bool:
-    """Return whether a command uses keys of another database than ``db``, the selected one."""
+    """Return whether a command uses keys outside ``db``, the selected database."""
     if len(db.keyspace.databases) == 1:
-        return False  # the handler refuses it
+        return False  # with one database, the handler refuses such commands
     if command.name == b"copy":
         args = ArgumentCursor(argv, 3)
         while args.remaining() >= 2:
@@ -541,9 +555,10 @@ def find_kind(command: Command) -> int:
         return TRANSACTION
     if command.name in SHARD_CHANNEL_COMMANDS:
         return CHANNELS
-    if command.name == b"clusterscan":  # its cursor is in the slot that it continues with
+    if command.name == b"clusterscan":  # its cursor hashes to the next slot to scan
         return FIRST
-    if command.name == b"move":  # may have to wait although its only key can be served here
+    # MOVE uses a second database, so it may have to wait even if its key can be served here.
+    if command.name == b"move":
         return SPECIFIED
     if command.name in (b"sort", b"sort_ro"):
         return PATTERNS

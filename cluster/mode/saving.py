@@ -1,14 +1,15 @@
 """Saves the machine's state to the cluster configuration file, and holds back what depends on it.
 
-- Packets leave once the state is on disk that the machine had when it sent them (rule 1 of
-  :mod:`.machine`). :class:`.bus.Bus` holds them while a thread writes the file.
+- A packet is sent only once the state that the machine had when it produced the packet is on disk
+  (rule 1 of :mod:`sentrio.cluster.machine.machine`). :class:`.bus.Bus` holds packets while a thread
+  writes the file.
 - Replies to commands that change the cluster are sent once the change is on disk. The file is
   written once for all clients of a batch.
 - Replies to CLUSTER SETSLOT, ADDSLOTS and DELSLOTS mostly wait only until the change is journaled
-  (:class:`.config_file.ClusterConfigFile`), and the disk follows a moment later. A reshard sends
+  (:class:`.config_file.ClusterConfigFile`), and the file is synced a moment later. A reshard sends
   thousands of these commands.
-- While the sentinels' catalog decides on all nodes, the file is merely a cache. No packet waits for
-  it, and it is written at most once a second.
+- While the sentinels' catalog is the authority for all nodes, the file is merely a cache. No packet
+  waits for it, and it is written at most once a second.
 """
 
 from __future__ import annotations
@@ -51,12 +52,13 @@ class Saver:
         self._log = log
         self._settle = settle
         self._urgent = urgent
-        self._version = file.latest_version  # of the newest state that is saved or has to be
+        # The version of the newest state, whether it is saved already or still has to be.
+        self._version = file.latest_version
         self._wanted = trio.Event()  # set when the thread has to write the file
         self._may_debounce = False  # the state is journaled, so the thread may batch changes
-        self._is_cache = False  # the last change needs no place on disk
-        self._must_save = False  # before the replies of the batch
-        self._must_flush = False  # sync the file instead of only journaling
+        self._is_cache = False  # whether the last change is only cached, so no packet waits for it
+        self._must_save = False  # whether to save before the current batch's replies are sent
+        self._must_flush = False  # whether that save must sync the file, not only journal
 
     def save_now(self, flush: bool = True) -> None:
         """Write the file before returning. Raises OSError.
@@ -141,7 +143,8 @@ class Saver:
             self._wanted = trio.Event()
             number = self._version
             content = format_state(self._machine.state)
-            self._urgent.add(self)  # Packets that other nodes may be waiting for are held.
+            # Run ahead of clients, because other nodes may be waiting for the held packets.
+            self._urgent.add(self)
             try:
                 await self._file.save_in_thread(content, number)
             except OSError as error:

@@ -1,4 +1,7 @@
-"""Connects a shard's slots (:mod:`sentrio.cluster.machine.shard_slots`) with log and sentinels."""
+"""Connects a shard's slot table with its log and the sentinels.
+
+The state machine is :mod:`sentrio.cluster.machine.shard_slots`.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ NOT_RECORDED: Final = (
 
 
 class ShardLog(TaskComponent, ShardDriver):
-    """The driver of :class:`ShardSlots`, and its table as a :class:`LoggedState`."""
+    """The driver of :class:`ShardSlots`. It also logs the slot table, as a :class:`LoggedState`."""
 
     def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
         super().__init__(server.engine)
@@ -58,7 +61,7 @@ class ShardLog(TaskComponent, ShardDriver):
             nursery.start_soon(self._sentinels.run)
             await super().run()
 
-    # The table.
+    # Saving and loading the slot table.
 
     def replay(self, entry: bytes) -> None:
         try:
@@ -95,10 +98,10 @@ class ShardLog(TaskComponent, ShardDriver):
             if not self._sync.is_enabled:
                 self._shard.table = None
 
-    # Commands.
+    # Helpers for command handlers.
 
     def check_master(self) -> None:
-        """Raise ReplyError if the shard has an in-sync set, and this master is not its master."""
+        """Raise ReplyError if this master's shard has an in-sync set that it does not lead."""
         if self._cluster.machine.myself.is_master and self._shard.is_frozen:
             raise ReplyError(NOT_RECORDED)
 
@@ -110,16 +113,17 @@ class ShardLog(TaskComponent, ShardDriver):
             session.marks.next |= ACCESS_WRITE
 
     def confirm_keys(self, session: Session, slot: int) -> None:
-        """Hold a reply about a migrating slot's keys like a read. Raises ReplyError.
+        """Hold a reply about a migrating slot's keys until the log is committed, as for a read.
 
-        Tools reassign the slot when they find it empty, which must therefore be committed.
+        Tools reassign a slot when they find it empty, so the deletion of its keys must be committed
+        first. Raises ReplyError.
         """
         if slot in self._cluster.state.migrating:
             self.check_master()
             if self._shard.is_serving:
                 session.marks.next |= ACCESS_READ
 
-    # The driver.
+    # The ShardDriver interface, which the state machine calls.
 
     def membership(self) -> Membership:
         sync = self._sync
@@ -127,7 +131,7 @@ class ShardLog(TaskComponent, ShardDriver):
         if not sync.is_enabled:
             return Membership.NONE
         if machine is None:
-            return Membership.MEMBER  # its state file has not been read yet
+            return Membership.MEMBER  # `sync-state-file` has not been read yet
         if machine.in_sync is not None:
             return Membership.MASTER
         if machine.record is None or not machine.has_members:
@@ -195,7 +199,8 @@ class ShardLog(TaskComponent, ShardDriver):
         self._shard.record()
         if is_durable and self.has_aof():
             sync.sync_aof()
-        _, offset = sync.position()  # pings and messages after the last write need no commit
+        # This offset includes any pings and messages after the last write, which need no commit.
+        _, offset = sync.position()
         if await await_commit(sync):
             await wait_for_script(self.engine)
             if sync.in_sync is in_sync:

@@ -29,7 +29,8 @@ class SlotContents:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._databases = engine.keyspace.databases
-        self.flushing_slots: list[int] = []  # slots that FLUSHSLOT is emptying; one may occur twice
+        # The slots that FLUSHSLOT is emptying. A slot may be listed twice.
+        self.flushing_slots: list[int] = []
 
     def count(self, slots: Sequence[int]) -> int:
         """Return the number of keys in these slots."""
@@ -53,9 +54,9 @@ class SlotContents:
         return found & slots
 
     def batches(self, slots: Sequence[int]) -> Iterator[tuple[Database, list[bytes]]]:
-        """Yield the keys of these slots in batches, each with its database, one after the other.
+        """Yield the keys of these slots in batches, each with its database.
 
-        The data may change between two batches. Every key that exists all the time is yielded, but
+        The data may change between two batches. Every key that exists throughout is yielded, but
         some may be yielded twice.
         """
         for db in self._databases:
@@ -77,11 +78,11 @@ class SlotContents:
     async def delete(
         self, slots: int, should_delete: Callable[[int], bool], announce: bool = False
     ) -> None:
-        """Delete the keys of these slots, as bits. Other tasks run after each batch.
+        """Delete the keys in the bit mask ``slots``. Other tasks run after each batch.
 
-        A slot is left alone from the moment when ``should_delete`` returns False for it. The
-        deletions are logged, so replicas follow. ``announce`` emits keyspace events, which is wrong
-        for keys that live on at another node.
+        A slot is skipped as soon as ``should_delete`` returns False for it. The deletions are
+        logged, so replicas follow. ``announce`` emits keyspace events, and must be False for keys
+        that have only moved to another node.
         """
         await wait_for_script(self._engine)
         left = BATCH_KEYS

@@ -20,7 +20,7 @@ from sentrio.node.protocol.slots import SLOTS, find_ranges, iterate_slots, key_s
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry
 
-# Bytes in the index for an entry, and for the list of a slot that has keys.
+# The index's memory in bytes for each entry, and for the list of each nonempty slot.
 ENTRY_BYTES: Final = 9
 LIST_BYTES: Final = 88
 
@@ -30,7 +30,7 @@ ONE: Final = ord("1")
 
 @cache
 def unused_slots() -> list[list[Entry] | None]:
-    """Return the list that all indexes without keys share, and never change."""
+    """Return the table of empty slots that all empty indexes share. It must not be changed."""
     return [None] * SLOTS
 
 
@@ -71,13 +71,14 @@ class ForeignSlots:
 
     def __init__(self, state: State) -> None:
         self._state = state
-        # The last slots of which all were this shard's, and its bitmap then. Each SCAN asks, and
-        # arithmetic on 16,384 bits would take longer than the scan.
+        # A cache: the last bit mask that contained only this shard's slots, and the shard's slot
+        # bitmap at that time. Every SCAN calls select(), and arithmetic on 16,384 bits would take
+        # longer than the scan itself.
         self._within_own = 0
         self._own = b""
 
     def select(self, slots: int) -> int:
-        """Filter a bit mask of slots."""
+        """Return the subset of the bit mask ``slots`` that is foreign."""
         state = self._state
         own = (state.myself.master or state.myself).slots
         if own == self._own and slots == self._within_own:
@@ -134,7 +135,7 @@ class SlotIndex(KeyIndex):
         # ASCII digits of a binary number whose bit n is set if slot n has keys. Parsing it is
         # faster than scanning the lists, which matters while clients wait for a slot handover.
         self._digits = bytearray()
-        self._used = 0  # the same as an integer, or -1 if that is out of date
+        self._used = 0  # `_digits` as an integer, or -1 if it must be parsed again
         self._drained = 0  # slots below this one have been freed by drain()
         self._staged: dict[bytes, None] = {}  # the keys that begin with STAGED_PREFIX
 
@@ -215,9 +216,9 @@ class SlotIndex(KeyIndex):
         return [key for key in keys if not bitmap[(slot := key_slot(key)) >> 3] >> (slot & 7) & 1]
 
     def _find_unlisted(self) -> int:
-        """Return the slots with keys that a cluster's client would also see on another node.
+        """Return the nonempty slots whose keys must not be listed, since another node lists them.
 
-        A former owner and its replicas have such keys until they have deleted them.
+        A slot's former owner and its replicas have such keys until they have deleted them.
         """
         used = self.used()
         return used & self._hidden_slots.bits | self._select_foreign(used)
@@ -285,7 +286,7 @@ class SlotIndex(KeyIndex):
     def allocated_size(self, slot: int, max_samples: int) -> int:
         """Return how many bytes the keys of a slot take, with their values.
 
-        This is an estimate if there are more than ``max_samples``.
+        The result is an estimate if the slot has more than ``max_samples`` keys.
         """
         entries = self._slots[slot]
         if entries is None:
@@ -295,14 +296,14 @@ class SlotIndex(KeyIndex):
         return size * len(entries) // len(samples)
 
     def next_used(self, slot: int, end: int) -> int:
-        """Return the first slot that has keys from ``slot`` to before ``end``, or ``end``."""
+        """Return the first nonempty slot in ``range(slot, end)``, or ``end`` if there is none."""
         slots = self._slots
         while slot < end and slots[slot] is None:
             slot += 1
         return slot
 
     def used(self) -> int:
-        """Return the slots that have keys, as bits."""
+        """Return the bit mask of the nonempty slots."""
         if self._used < 0:
             self._used = int(bytes(self._digits), 2)
         return self._used

@@ -15,7 +15,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.protocol.slots import SLOTS, iterate_slots, key_slot
 
-MULTI_EXEC_BYTES: Final = 29  # of the requests MULTI and EXEC
+MULTI_EXEC_BYTES: Final = 29  # the encoded size of MULTI plus EXEC
 SELECT_HEAD: Final = b"*2\r\n$6\r\nSELECT\r\n"
 
 
@@ -45,7 +45,7 @@ class SlotStats:
         self.received: list[int] = []
         self.sent: list[int] = []
         self._transaction = -1  # the slot of the running transaction, if it has one
-        self._replied = 0  # bytes of its replies so far
+        self._replied = 0  # bytes of the transaction's replies so far
         self._logging = -1  # the slot of the command whose changes are logged next, if any
         self.reset()
 
@@ -56,7 +56,7 @@ class SlotStats:
         self.sent = [0] * SLOTS
 
     def forget(self, slots: int) -> None:
-        """Set the costs of these slots, as bits, to 0."""
+        """Reset the costs of the slots in this bit mask."""
         for slot in iterate_slots(slots):
             self.time[slot] = self.received[slot] = self.sent[slot] = 0
 
@@ -91,7 +91,7 @@ class SlotStats:
         self.sent[slot] += reply
 
     def end_transaction(self, session: Session) -> None:
-        """Add what a transaction costs besides its commands, after EXEC."""
+        """Add the bytes of MULTI, EXEC and the reply's array header to the transaction's slot."""
         slot = self._transaction
         if slot >= 0:
             self.received[slot] += MULTI_EXEC_BYTES
@@ -111,6 +111,6 @@ class SlotStats:
         self._logging = -1
         if slot >= 0:
             size = len(wire)
-            if wire.startswith(SELECT_HEAD):  # it belongs to no slot
+            if wire.startswith(SELECT_HEAD):  # SELECT belongs to no slot
                 size -= wire.find(b"*", 1)
             self.sent[slot] += size * self._count_replicas()

@@ -20,21 +20,26 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
     from sentrio.node.services.pubsub import PubSub, Subscribers
 
-LINK_CHECK_MS: Final = 10  # while other nodes are linking to this one
+LINK_CHECK_MS: Final = 10  # the poll interval while waiting for other nodes to link to this one
 
 
 class AnnouncedSubscriptions(Component):
-    """Announces channels and patterns, and holds the reply to SUBSCRIBE until they are known."""
+    """Announces this node's subscribed channels and patterns to the other nodes.
+
+    The reply to SUBSCRIBE is held until the other nodes know of the subscription.
+    """
 
     def __init__(self, cluster: ClusterMode, pubsub: PubSub) -> None:
         super().__init__(cluster.engine)
         self._now = cluster.now
         self._announcer = cluster.machine.announcer
-        # A router subscribes to keyspace events at every master. The master that counts the
-        # receivers of a message has such a subscription itself, so those here must not count.
+        # The routers' subscriptions to keyspace events, which are left out of the announced counts.
+        # A router subscribes to these events at every master, so the master that counts a message's
+        # receivers already has the same subscription itself.
         self._repeated: dict[Topic, set[Session]] = {}
         self._links = cluster.machine.catalog.links
-        self._unlinked: list[Callable[[], None]] = []  # confirmations that wait for links
+        # Held replies to SUBSCRIBE that wait for other nodes to link to this one.
+        self._unlinked: list[Callable[[], None]] = []
         self._changed = trio.Event()
         pubsub.on_change.append(self._note)
         pubsub.on_subscribed.append(self._hold_replies)
@@ -52,10 +57,14 @@ class AnnouncedSubscriptions(Component):
         self._changed.set()
 
     def _hold_replies(self, session: Session) -> None:
-        """Hold the client's output. Unlike blocking the client, that works inside MULTI, too."""
+        """Hold the client's output until the other nodes know of its subscriptions.
+
+        Unlike blocking the client, this also works inside MULTI.
+        """
         if serves_router(session):
-            # A router takes a client's subscriptions one at a time. Celery subscribes to the result
-            # of each task and does not wait, so a backlog of subscriptions would lose results.
+            # A router forwards a client's subscriptions one at a time, so make sure that the next
+            # ones need not wait. Celery subscribes to each task's result without waiting for the
+            # reply, so a backlog of subscriptions would lose results.
             self._announcer.expect_more(self._now())
         if self._announcer.has_subscribers:
             self._links.become_hub(self._now())

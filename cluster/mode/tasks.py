@@ -25,7 +25,8 @@ class TaskComponent(Component):
             try:
                 await trio.sleep_forever()
             finally:
-                self._nursery = None  # before it closes, since the hub may still ask for tasks
+                # Clear this before the nursery closes, since the hub may still call spawn().
+                self._nursery = None
 
     def spawn(self, work: Callable[..., Awaitable[None]], *arguments: object) -> bool:
         """Start a task. Return False instead if the server has not started yet, or is stopping."""

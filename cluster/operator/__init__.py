@@ -1,9 +1,9 @@
 """The operator's programs, which share one model of a running deployment.
 
-- :mod:`.up`: `sentrio up`. It forms its cluster with the tool, and shows it with `top`.
+- :mod:`.up`: `sentrio up`. It forms its cluster with :mod:`.tool`, and shows it with :mod:`.top`.
 - :mod:`.tool`, :mod:`.top`, :mod:`.chaos`: `sentrio cluster`, `sentrio top` and `sentrio chaos`.
 - :mod:`.console`: `sentrio console`, which offers all of the above in a browser.
-- :mod:`.cli`: the options and the output that their command lines share.
+- :mod:`.cli`: the options and the output that these programs' command lines share.
 - :mod:`.observer`: the live model that `top` and the console show.
-- :mod:`.deployment`: the nodes and sentinels that they work on.
+- :mod:`.deployment`: the nodes and sentinels that these programs work on.
 """

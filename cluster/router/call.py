@@ -1,4 +1,4 @@
-"""One request of a client, as the guard has classified it."""
+"""A client's request, with the routing facts that are worked out once for it."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from typing import Final
 from sentrio.node.engine.command import Command
 from sentrio.node.protocol.slots import key_slot
 
-# Slots of requests whose keys are not in one slot.
+# Placeholders for the slot of a request that has no keys, or has keys in several slots.
 NO_SLOT: Final = -1
 MULTI_SLOT: Final = -2
-# Commands that the router executes, including those of their subcommands that have no handler.
+# Commands that the router's own engine executes. Subcommands with a routing handler are exceptions.
 LOCAL: Final = frozenset(
     (
         *(b"client", b"command", b"credentials", b"echo", b"lolwut"),
@@ -22,12 +22,12 @@ LOCAL: Final = frozenset(
 class Call:
     """A client's request, with what the router has found out about it.
 
-    A request that has to wait passes the engine's checks again, but keeps this record.
+    A postponed request passes the engine's checks again, but keeps the same ``Call``.
 
-    - ``slot``: that of all its keys, NO_SLOT or MULTI_SLOT.
-    - ``has_current_rules``: its user's rules have just been read for it.
-    - ``rules_error``: its reply if those rules could not be read, or empty.
-    - ``has_fresh_slots``: the slot map has been refreshed for it.
+    - ``slot``: the slot of all its keys, NO_SLOT or MULTI_SLOT.
+    - ``has_current_rules``: the user's ACL rules have just been fetched for this request.
+    - ``rules_error``: the error reply if the rules could not be fetched, or empty.
+    - ``has_fresh_slots``: the slot map has been refreshed for this request.
     """
 
     __slots__ = (

@@ -33,7 +33,7 @@ NO_TOUCH: Final = [b"CLIENT", b"NO-TOUCH", b"ON"]
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class ClientTracker:
-    """Makes the nodes track what a client reads over its own connections."""
+    """The interface of a client's CLIENT TRACKING, which uses private connections to nodes."""
 
     def open_pool(self, identity: Identity) -> Pool:
         """Return new connections for the client, with tracking enabled."""
@@ -43,7 +43,7 @@ class ClientTracker:
         """Handle a lost connection or a moved slot, after which invalidations may be missed."""
 
     def invalidate_keys(self, keys: list[bytes]) -> None:
-        """Keep the client from caching keys that it has read, but that no node tracks."""
+        """Invalidate keys that the client has read in a way that no node tracks."""
 
     def on_new_masters(self) -> None:
         """Handle the appearance of new masters."""
@@ -55,27 +55,29 @@ class ClientTracker:
 class Client(Sender):
     """The routing state of one client connection.
 
-    - ``resumed``: a request that has waited, and is about to reach the guard again.
+    - ``resumed``: a postponed request that is about to be routed again.
     - ``pool``: the upstream connections for its requests, usually shared with other clients.
     - ``pool_is_current``: ``pool`` matches its user, protocol and database. Enables the fast path.
     - ``own_pool``: private connections for per-connection state, or None until they are needed.
     - ``watched``: the slots of its watched keys.
     - ``watch_lost``: a watching connection broke or a watched slot moved, so EXEC must fail.
     - ``user``, ``password``: its credentials; empty if it has not authenticated.
-    - ``is_admitted``: a node has accepted it, with or without a password.
+    - ``is_admitted``: a node has accepted the client, with or without a password.
     - ``blocking_pool``: connections borrowed for blocking commands, or None.
-    - ``withdraw``: tries to end its blocking command without an effect; None if it has none.
-    - ``pop_depth``: the place of the key that served its last pop on several shards, from 1.
-    - ``skipped_attempts``: how many of its next blocking commands are expected to find nothing.
+    - ``withdraw``: a callback that tries to end its blocking command without an effect, or None.
+    - ``pop_depth``: the 1-based position of the key that served its last cross-shard blocking pop.
+    - ``skipped_attempts``: how many of its next blocking commands skip the non-blocking attempt,
+      because they are expected to find nothing.
     - ``home_slot``: the slot whose owner executes its keyless requests.
     - ``pubsub_pool``: the connections that carry its subscriptions, or None.
     - ``pubsub_node``: the node that serves its channel and pattern subscriptions.
     - ``tracker``: None unless it has sent CLIENT TRACKING ON.
     - ``caching_request``: a CLIENT CACHING to send along with the next request, or empty.
-    - ``caching_target``: that next request; empty until it arrives.
-    - ``is_new_login``: its user's rules have not been read since it logged in.
-    - ``is_fenced``: its next request waits for all replies (:meth:`try_fence`).
-    - ``has_unordered``: some unanswered requests may not be linked (``router-order key``).
+    - ``caching_target``: the request to which ``caching_request`` applies; empty until it arrives.
+    - ``is_new_login``: its user's ACL rules have not been fetched since it logged in.
+    - ``is_fenced``: its next request waits for all pending replies (:meth:`try_fence`).
+    - ``has_unordered``: some in-flight requests may have been sent without ordering (``router-order
+      key``).
     - ``needs_plan``: a node has refused its last watched transaction, so the next is distributed.
     - ``window``: the maximum number of its requests in flight.
     """
@@ -126,8 +128,9 @@ class Client(Sender):
         self.pop_depth = 1
         self.skipped_attempts = 0
         self.is_admitted = False
-        # The same for all clients of all routers, so that publishers and subscribers meet at one
-        # node. A message then needs no hop on the bus, and its number of receivers is exact.
+        # All clients of all routers have the same home slot, so that publishers and subscribers
+        # meet at one node. A message then needs no hop on the cluster bus, and PUBLISH counts its
+        # receivers exactly.
         self.home_slot = 0
         self.pubsub_pool: Pool | None = None
         self.pubsub_node: UpstreamNode | None = None
@@ -175,7 +178,10 @@ class Client(Sender):
             self.session.closing = True
 
     def note_request(self, command: Command, argv: list[bytes]) -> None:
-        """Keep CLIENT CACHING for one request or transaction, which may have to begin again."""
+        """Apply a pending CLIENT CACHING to one request or transaction, and drop it afterwards.
+
+        It stays pending if the same request is postponed and routed again.
+        """
         if not self.caching_target:
             if command.name != b"multi" and not command.name.startswith(b"client|"):
                 self.caching_target = argv
@@ -229,18 +235,19 @@ class Client(Sender):
             self.note_loss(None)
         self.pool_is_current = False
 
-    # Sending.
+    # Forwarding requests to nodes.
 
     def forward(self, call: Call, slot: int) -> Reply:
-        """Send a request to the owner of a slot, promise the reply, and return NO_REPLY.
+        """Send a request to the owner of a slot, reserve its reply's place, and return NO_REPLY.
 
-        With NO_SLOT, any node can execute it. With MULTI_SLOT, a transaction does.
+        With NO_SLOT, any node can execute the request. With MULTI_SLOT, it runs as a distributed
+        transaction.
         """
         self.send(self.make_request(call.command, call.argv, slot))
         return NO_REPLY
 
     def make_request(self, command: Command, argv: list[bytes], slot: int) -> Request:
-        """Return the request that :meth:`forward` would send. Its reply has been promised."""
+        """Build an upstream request, and reserve a place for its reply, without sending it."""
         request = self.dispatcher.make(argv, slot, bool(command.flags & READONLY), self)
         if slot < 0:
             request.slot = self.home_slot
@@ -255,18 +262,19 @@ class Client(Sender):
     def send(self, request: Request) -> None:
         """Send a request so that it takes effect after the client's earlier ones."""
         if self.own_pool is not None and self.pool is self.own_pool:
-            # Tracking and CLIENT NO-TOUCH apply only to what the client's connections carry.
+            # Tracking and CLIENT NO-TOUCH apply only to requests on the client's private
+            # connections, so a request that one node can execute must not join a batch.
             request.may_share = request.may_share and request.is_distributed
         request.earlier = self.last
         self.last = request
         self.dispatcher.send(self.pool, request)
 
-    # Waiting.
+    # Postponing requests.
 
     def block(self, call: Call, timeout_ms: int = 0, timeout_reply: Reply = NO_REPLY) -> Wait:
-        """Execute no further request of the client until the returned wait ends.
+        """Block the client: execute none of its requests until the returned wait ends.
 
-        Without a ``timeout_reply``, CLIENT UNBLOCK does not end it.
+        CLIENT UNBLOCK can end the wait only if there is a ``timeout_reply``.
         """
         session = self.session
         session.running = call.command
@@ -276,7 +284,7 @@ class Client(Sender):
         return wait
 
     def postpone(self, call: Call) -> PostponedCall:
-        """Block the client until the caller resumes the result, which routes the request again."""
+        """Block the client, and return a handle whose ``resume`` routes the request again."""
         return PostponedCall(self, call, self.block(call))
 
     def wait_for_replies(self, call: Call) -> Reply:
@@ -285,7 +293,10 @@ class Client(Sender):
         return NO_REPLY
 
     def wait_for_window(self, call: Call) -> Reply:
-        """Like :meth:`wait_for_replies`, and resize the window to those replies."""
+        """Postpone a request until all earlier ones are answered. Return NO_REPLY.
+
+        The client's window is then resized according to the size of those replies.
+        """
         count, received = self.count, self.received
         postponed = self.postpone(call)
 
@@ -303,10 +314,11 @@ class Client(Sender):
         return NO_REPLY
 
     def try_fence(self, call: Call, needs_refresh: bool = True) -> bool:
-        """Return whether a request that may touch any key can be sent now, or route it again later.
+        """Return True if a request that may touch any key can be sent now, else postpone it.
 
-        It waits for the client's earlier requests, and later requests wait for it. Nodes never
-        redirect a broadcast, so with ``needs_refresh`` it also waits for a fresh slot map.
+        The request waits for the client's earlier requests, and later requests wait for its reply.
+        Nodes never redirect a broadcast, so with ``needs_refresh`` the request also waits for a
+        fresh slot map.
         """
         if self.count:
             self.wait_for_replies(call)

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from sentrio.node.system.log import Log
     from sentrio.node.system.network import Network
 
-# Commands that the nodes execute. The router has their declarations only.
+# The command groups that the nodes execute. The router installs them only for their metadata.
 REMOTE: Final[Sequence[Group]] = (
     *DATA_GROUPS,
     acl.GROUP,

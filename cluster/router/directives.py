@@ -1,4 +1,4 @@
-"""What `sentrio router` makes of its directives: its nodes, and those that it must refuse."""
+"""Checks the configuration of `sentrio router`, and reads its seed nodes from it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ if TYPE_CHECKING:
     from sentrio.node.client.address import Address
     from sentrio.node.config import Config
 
-# The sections about data, and those directives in them that concern a router, too.
+# The configuration sections about data, which a router refuses. ROUTER_DIRECTIVES are the
+# exceptions: directives in these sections that also apply to a router.
 NODE_SECTIONS: Final = (
     *(directives.MONITORING, directives.MEMORY, directives.ENCODINGS),
     *(section for _, section in (*durability.SECTIONS, *replication.SECTIONS, *cluster.SECTIONS)),
@@ -22,13 +23,13 @@ ROUTER_DIRECTIVES: Final = frozenset(
         *("maxmemory-clients", "latency-tracking-info-percentiles"),
     )
 )
-# Directives for nodes in the other sections.
+# Directives that only apply to nodes, although they are not in NODE_SECTIONS.
 NODE_DIRECTIVES: Final = (
     *("aclfile", "acl-pubsub-default", "acllog-max-len", "tls-auth-clients-user"),
     "tracking-table-max-keys",
     *("slow-read-threshold", "slow-read-max-children", "slow-read-max-memory"),
 )
-# The directives that redis-py's parameters in a URL stand for.
+# Maps redis-py's TLS parameters in a URL to the equivalent directives.
 URL_FILES: Final = {
     "ssl_ca_certs": "tls-ca-cert-file",
     "ssl_certfile": "tls-cert-file",
@@ -55,7 +56,10 @@ def refuse_ignored(config: Config) -> None:
 
 
 def read_seeds(config: Config) -> list[Address]:
-    """Return the nodes in `cluster`, and adopt what their URLs imply. Raises ConfigFileError."""
+    """Return the seed nodes in the `cluster` directive. Raises ConfigFileError.
+
+    Credentials and TLS settings in the nodes' URLs are copied into the configuration.
+    """
     seeds = [parse_address_or_url(word) for word in config.text("cluster").split(",") if word]
     if not seeds:
         raise ConfigFileError("A router needs the addresses of nodes: --cluster HOST:PORT,...")
@@ -67,5 +71,5 @@ def read_seeds(config: Config) -> list[Address]:
         for name, value in implied.items():
             if value:
                 config.adopt(name, value)
-    config.adopt("cluster", ",".join(map(str, seeds)))  # without passwords
+    config.adopt("cluster", ",".join(map(str, seeds)))  # rewrite the URLs without passwords
     return seeds

@@ -28,7 +28,7 @@ def read_text(wire: bytes) -> bytes:
 
 
 def write_text(text: bytes, model: bytes) -> bytes:
-    """Encode a text like the reply ``model``: as a verbatim string or as a bulk string."""
+    """Encode text as a verbatim string if the reply ``model`` is one, else as a bulk string."""
     if model[0] == 61:
         return b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text)
     return b"$%d\r\n%b\r\n" % (len(text), text)

@@ -1,4 +1,4 @@
-"""The router component: creates the parts of all layers, and gives them their periodic work."""
+"""The router component, which wires up the parts of all layers and runs their periodic work."""
 
 from __future__ import annotations
 
@@ -61,13 +61,14 @@ class Router(Component):
     """Serves the clients of a router."""
 
     def __init__(self, server: Server, seeds: Iterable[Address], connections: Connections) -> None:
-        """``seeds`` are the nodes from which the router discovers the cluster."""
+        """Build the router's parts. It discovers the cluster from the nodes in ``seeds``."""
         super().__init__(server.engine)
         config = server.config
         self._nursery: trio.Nursery | None = None
         self._delayed = trio.Event()  # set when a request has been delayed
-        self._pool_limit = MIN_POOL_LIMIT  # with more shared pools, unused ones are closed
-        # The connections to nodes and their bytes. Counted in each tick, to keep INFO cheap.
+        self._pool_limit = MIN_POOL_LIMIT  # above this many shared pools, unused ones are closed
+        # The number of connections to nodes, and their memory use. Both are computed in each tick,
+        # to keep INFO cheap.
         self._links = self._link_memory = 0
         self.dispatcher = Dispatcher(
             server.engine,
@@ -131,7 +132,8 @@ class Router(Component):
 
     def _log_in(self) -> None:
         config = self.engine.config
-        # With a name, AUTH also succeeds at nodes that need no password.
+        # Always send a user name, because AUTH with a name also succeeds at nodes that need no
+        # password.
         user = config.text("masteruser") or "default"
         password = config.text("masterauth") or config.text("requirepass")
         default_password = password if user == "default" else None
@@ -221,7 +223,7 @@ class Router(Component):
     def session_closed(self, session: Session) -> None:
         self.session_reset(session)
         if isinstance(session.promises, Client):
-            session.promises.last = None  # the request refers back to the client
+            session.promises.last = None  # break the reference cycle between request and client
 
     def session_reset(self, session: Session) -> None:
         """Close the client's own connections."""
@@ -267,7 +269,7 @@ class Router(Component):
             try:
                 await self._keep_retrying()
             finally:
-                self._nursery = None  # before it closes, since the hub may still ask for tasks
+                self._nursery = None  # the hub may still call `_start` while the nursery closes
 
     async def _keep_retrying(self) -> None:
         while True:
@@ -277,7 +279,7 @@ class Router(Component):
                 await trio.sleep(RETRY_DELAY_NS / 1e9)
 
     async def _identify_masters(self) -> None:
-        """Have masters that do not run Sentrio logged at the start, before a request meets them."""
+        """Identify the masters at startup, so that non-Sentrio servers are logged right away."""
         await self.discovery.known.wait()
         await self._peers.identify(master for _, master in self.dispatcher.masters())
 

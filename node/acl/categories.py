@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
 
-# Redis's own, in the order in which it lists them. A group of commands may bring another one.
+# Redis's categories, in the order in which Redis lists them. A command group may add further
+# categories.
 CATEGORIES: Final = (
     "keyspace",
     "read",

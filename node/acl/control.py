@@ -1,9 +1,11 @@
-"""What `protected-control` reserves for those who log in with `cluster-secret`.
+"""The commands that `protected-control` reserves for clients that log in with `cluster-secret`.
 
-These are the deployment's own programs and its operators. Everyone else is an application's user,
-whatever its ACL rules say, and must be unable to influence a failover or to learn the secret.
+These clients are the deployment's own programs and its operators. Every other client is an
+application's user, whatever its ACL rules say, and must be unable to influence a failover or to
+learn the secret.
 
-The lists name what stays available, so a new administrative command is reserved from the start.
+The administrative commands that stay available are listed explicitly, so a new administrative
+command is reserved by default.
 """
 
 from __future__ import annotations
@@ -33,10 +35,11 @@ UNRESERVED: Final = frozenset(
         b"sentinel|sync-sets",
     )
 )
-# Steps of slot moves that Redis does not flag as administrative. MIGRATE also makes the node
-# connect to any address, and wait for it.
+# Commands for slot migration, which are reserved although Redis does not flag them as
+# administrative. MIGRATE also makes the node connect to any address and wait for it.
 SLOT_MOVE_COMMANDS: Final = (b"migrate", b"restore-asking", b"trimslots")
-# A user that may run one of these can cause a failover in any case. Every sentinel's user has one.
+# Commands with which a user can cause a failover. The user of every sentinel is allowed at least
+# one of them.
 FAILOVER_COMMANDS: Final = (
     *(b"slaveof", b"replicaof", b"cluster|failover"),
     *(b"sentinel|is-master-down-by-addr", b"sentinel|is-primary-down-by-addr"),

@@ -1,8 +1,8 @@
 """Selectors: rules that say which commands, keys, channels and databases a user may use.
 
-A user has one selector of their own, and may have more in parentheses. A request is allowed if one
-of them allows all of it. The words are those of ACL SETUSER, and their effects those of
-``ACLSetSelector`` and ``ACLSelectorCheckCmd`` (acl.c) in Redis 7.2, and in Valkey 9.1 for ``db=``.
+A user has one root selector, and may have more in parentheses. A request is allowed if a single
+selector allows all of it. The rule syntax is that of ACL SETUSER. The behavior follows
+``ACLSetSelector`` and ``ACLSelectorCheckCmd`` (acl.c) in Redis 7.2, and Valkey 9.1 for ``db=``.
 """
 
 from __future__ import annotations
@@ -23,14 +23,17 @@ BOTH: Final = READ | WRITE
 
 MAX_DATABASE: Final = 2**31 - 1
 
-# Some of Sentrio's own commands come with other rights, because rules that were written for Redis
-# do not name them. A router sends these as its client's user.
+# Some of Sentrio's own commands are implied by other permissions (`Selector._implies`), because ACL
+# rules that were written for Redis do not name them. A router sends these three under its client's
+# login.
 COMPLETIONS: Final = b"cluster|completions"
 COVERAGE: Final = b"cluster|coverage"
 RESUBSCRIBED: Final = b"cluster|resubscribed"
-# A node sends this as the user that it replicates with. Slots stay locked until it gets an answer.
+# A node sends this command as its replication user. Slots stay locked until the node gets an
+# answer.
 TRANSACTION_STATUS: Final = b"cluster|transaction_status"
-# And this after a power cut. Like an import of slots, it can change keys.
+# A node sends this command as its replication user after a power cut. Like a slot import, it can
+# change keys.
 TRANSACTION_RECOVERY: Final = b"cluster|transaction_recovery"
 # The commands that count or list all keys. A router sends COVERAGE before them.
 KEY_REPORTS: Final = (b"dbsize", b"info", b"keys", b"randomkey")
@@ -48,7 +51,7 @@ REDUNDANT_CHANNEL_PATTERN: Final = _REDUNDANT % (b"allchannels", b"resetchannels
 
 
 class RuleError(Exception):
-    """A rule that cannot be applied. ``text`` is Redis's reason."""
+    """An ACL rule is invalid. ``text`` is the reason, in Redis's wording."""
 
     def __init__(self, text: bytes) -> None:
         super().__init__(text.decode())
@@ -73,8 +76,8 @@ class Patterns:
     def __init__(self, patterns: Sequence[bytes]) -> None:
         self._texts: set[bytes] = set()  # patterns without a special character
         self._prefixes: set[bytes] = set()  # patterns of the form ``prefix*``, without the star
-        # For each first byte, the index in ``_groups`` of the prefixes that begin with it. It fits
-        # into a byte, because no pattern begins with a zero or a space.
+        # For each first byte, the index in ``_groups`` of the prefixes that begin with it. The
+        # index fits into a byte, because no pattern begins with a zero byte or a space.
         self._starts = bytes(256)
         self._groups = [_Group()]
         self._others: list[Callable[[bytes], bool]] = []
@@ -115,7 +118,11 @@ class Patterns:
 
 
 class _Group:
-    """Prefixes with the same first byte: the only one, or the lengths of several."""
+    """The prefixes that share a first byte.
+
+    ``only`` is the prefix if there is just one, and otherwise empty. ``lengths`` lists the distinct
+    lengths of the prefixes.
+    """
 
     __slots__ = ("only", "lengths")
 
@@ -149,22 +156,23 @@ class Selector:
     )
 
     def __init__(self, all_channels: bool = False) -> None:
-        # Commands, by full name (``config|get``).
+        # Permissions for commands, which are identified by their full names (``config|get``).
         self.allows_by_default = False  # +@all: commands are allowed unless in `exceptions`
         self.exceptions: set[bytes] = set()
         # Commands that are allowed only with one of these first arguments, in lower case.
         self.first_arguments: dict[bytes, list[bytes]] = {}
-        self.rules: list[bytes] = []  # the words after +@all or -@all that are still effective
+        self.rules: list[bytes] = []  # the command rules after +@all or -@all that still apply
         self.uses_data = False  # an allowed command reads or changes data, or publishes
         self.may_write = False  # an allowed command changes data or publishes
 
         self.all_keys = False
-        self.keys: dict[bytes, int] = {}  # patterns, with READ, WRITE or BOTH
+        self.keys: dict[bytes, int] = {}  # key patterns, each with READ, WRITE or BOTH
         self.all_channels = all_channels
-        self.channels: dict[bytes, None] = {}  # patterns
-        self.databases: list[int] | None = None  # in ascending order; None: all
+        self.channels: dict[bytes, None] = {}  # channel patterns
+        self.databases: list[int] | None = None  # sorted; None allows all databases
 
-        # The patterns in a form that is fast to compare with, by what they must allow.
+        # Caches of the compiled patterns. Key patterns are cached by the access that they must
+        # allow.
         self._patterns: dict[int, Patterns] = {}
         self._channels: Patterns | None = None
 
@@ -194,10 +202,13 @@ class Selector:
             and self.databases is None
         )
 
-    # Rules.
+    # Applying rules.
 
     def apply(self, rule: bytes, commands: Mapping[bytes, Command]) -> None:
-        """Apply a word of ACL SETUSER. ``commands`` are all commands. Raises RuleError."""
+        """Apply one rule of ACL SETUSER. Raises RuleError.
+
+        ``commands`` is the server's command table, by name.
+        """
         word = rule.lower()
         if word in (b"allkeys", b"~*"):
             self.all_keys = True
@@ -237,7 +248,7 @@ class Selector:
             raise RuleError(SYNTAX)
 
     def reapply(self, commands: Mapping[bytes, Command]) -> None:
-        """Apply the rules for commands to another set of commands. Raises RuleError."""
+        """Apply the command rules again, to a changed command table. Raises RuleError."""
         for rule in self.describe_commands().split():
             self.apply(rule, commands)
 
@@ -333,7 +344,7 @@ class Selector:
                         return
 
     def _record(self, word: bytes) -> None:
-        """Add a word to the rules. It replaces those for the same commands or a part of them."""
+        """Append a rule to ``rules``, dropping earlier rules for the same name or subcommands."""
         name = word[1:]
         inside = name + b"|"
         self.rules = [
@@ -341,7 +352,7 @@ class Selector:
         ]
         self.rules.append(word)
 
-    # Checks.
+    # Checking permissions.
 
     def allows(self, name: bytes) -> bool:
         """Return whether the command with this full name is allowed with any arguments."""
@@ -368,7 +379,7 @@ class Selector:
         return name == COMPLETIONS and self.uses_data
 
     def allows_key(self, key: bytes, access: int) -> bool:
-        """Return whether a pattern allows this access to a key: a set of READ and WRITE."""
+        """Return whether a pattern allows ``access``, a mask of READ and WRITE, to a key."""
         return self.all_keys or self.find_patterns(access).match(key)
 
     def find_patterns(self, access: int) -> Patterns:
@@ -392,7 +403,7 @@ class Selector:
         return self.all_keys
 
     def allows_channel(self, channel: bytes, is_pattern: bool) -> bool:
-        """Return whether a channel is allowed, or a pattern of channels, which must be a rule."""
+        """Return whether a channel is allowed. A pattern must equal one of the rules exactly."""
         if self.all_channels:
             return True
         if is_pattern:
@@ -401,21 +412,21 @@ class Selector:
             self._channels = Patterns(list(self.channels))
         return self._channels.match(channel)
 
-    # Description.
+    # Describing the rules, for ACL GETUSER and ACL LIST.
 
     def describe_commands(self) -> bytes:
         """Return the rules for commands, as ACL GETUSER does."""
         return b" ".join([b"+@all" if self.allows_by_default else b"-@all", *self.rules])
 
     def describe_keys(self) -> bytes:
-        """Return the patterns of keys."""
+        """Return the key patterns as ACL rules."""
         if self.all_keys:
             return b"~*"
         marks = {READ: b"%R~", WRITE: b"%W~", BOTH: b"~"}
         return b" ".join([marks[access] + pattern for pattern, access in self.keys.items()])
 
     def describe_channels(self) -> bytes:
-        """Return the patterns of channels."""
+        """Return the channel patterns as ACL rules."""
         if self.all_channels:
             return b"&*"
         return b" ".join([b"&" + pattern for pattern in self.channels])
@@ -442,7 +453,7 @@ class Selector:
 
 
 def describe_databases(databases: Sequence[int]) -> bytes:
-    """Return the word that allows these databases."""
+    """Return the ACL rule that allows exactly these databases."""
     if not databases:
         return b"resetdbs"
     return b"db=" + b",".join([b"%d" % number for number in databases])
@@ -462,5 +473,5 @@ def _parse_databases(text: bytes) -> list[int]:
 
 
 def _has_space(text: bytes) -> bool:
-    """Return whether a text contains whitespace or a zero byte, which a rule cannot."""
+    """Return whether text contains whitespace or a zero byte, which are invalid in a rule."""
     return len(text.split()) > 1 or text.strip() != text or b"\0" in text

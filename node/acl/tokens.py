@@ -1,12 +1,13 @@
 """Login tokens, with which a router's client stays logged in after its password has been removed.
 
-A connection to Redis outlasts its password. But a router opens new connections for a client long
-after its AUTH: after a failover, or for a blocking command. If a node refuses the password then,
-the router sends a token in its place. The token says that the nodes have accepted this password
-earlier, and is signed with a credential that the router and the nodes share.
+In Redis, a connection stays logged in when its password is removed. But a router opens new
+connections for a client long after the client's AUTH: after a failover, or for a blocking command.
+If a node refuses the password then, the router sends a token in its place. The token says that the
+nodes have accepted this password earlier, and is signed with a credential that the router and the
+nodes share.
 
-A token is PREFIX, the role, the password's SHA-256, and an HMAC over these and the user's name.
-Hashes are in hexadecimal digits.
+A token consists of PREFIX, the role, the password's SHA-256, and an HMAC over these parts and the
+user's name. Hashes are written in hexadecimal.
 
 >>> token = make_token(b"secret", b"shop", b"old", False)
 >>> is_signed(token, b"secret", b"shop"), is_signed(token, b"secret", b"admin")

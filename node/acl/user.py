@@ -4,8 +4,8 @@
 a strategy for each command once, and caches it until the rules change. A single-key request then
 costs one dictionary lookup and one pattern match.
 
-The words and texts are those of ``ACLSetUser``, ``ACLDescribeUser`` and ``ACLCheckAllUserPerm``
-(acl.c) in Redis 7.2.
+The rule syntax and the error messages follow ``ACLSetUser``, ``ACLDescribeUser`` and
+``ACLCheckAllUserPerm`` (acl.c) in Redis 7.2.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from sentrio.node.protocol.words import quote, split_words
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Command, KeySpec
 
-# What a user may lack, in ascending order: of several selectors, the greatest is reported.
+# The kinds of denial. If all of a user's selectors deny a request, the highest kind is reported.
 DATABASE: Final = 1
 COMMAND: Final = 2
 KEY: Final = 3
@@ -36,8 +36,8 @@ _PAIRS: Final = 2 << 2
 _ALWAYS: Final = 3 << 2  # allowed with any arguments
 _FULL_CHECK: Final = _ALWAYS + 1  # no shortcut: check all selectors
 
-# Commands whose first argument is a channel: whether more channels follow, and whether they are
-# patterns. Ending a subscription is always allowed.
+# The commands whose first argument is a channel, as name -> (more channels follow, the channels are
+# patterns). Unsubscribing is always allowed.
 _CHANNELS: Final[dict[bytes, tuple[bool, bool]]] = {
     b"publish": (False, False),
     b"spublish": (False, False),
@@ -49,7 +49,7 @@ _CHANNELS: Final[dict[bytes, tuple[bool, bool]]] = {
 _ALL_DATABASES: Final = frozenset(
     (b"flushall", b"cluster|migrateslots", b"cluster|cancelslotmigrations", b"cluster|migration")
 )
-_accesses: Final[dict[tuple[str, ...], int]] = {}  # the results of find_access
+_accesses: Final[dict[tuple[str, ...], int]] = {}  # the cache of `find_access`
 _READING: Final = frozenset(("access",))
 _WRITING: Final = frozenset(("insert", "delete", "update"))
 
@@ -62,10 +62,11 @@ NO_SUCH_PASSWORD: Final = b"The password you are trying to remove from the user 
 
 
 class Denial:
-    """What a user may not do.
+    """The reason why the ACL denies a request.
 
-    kind     DATABASE, COMMAND, KEY or CHANNEL
-    subject  the command's full name, the key, the channel, or the argument that names the database
+    - ``kind``: DATABASE, COMMAND, KEY or CHANNEL.
+    - ``subject``: the command's full name, the key, the channel, or the argument that names the
+      database.
     """
 
     __slots__ = ("kind", "subject", "position")
@@ -73,7 +74,7 @@ class Denial:
     def __init__(self, kind: int, subject: bytes, position: int = 0) -> None:
         self.kind = kind
         self.subject = subject
-        self.position = position  # of the subject in the request
+        self.position = position  # the subject's index in the request's arguments
 
     def explain(self, user: bytes) -> bytes:
         """Return the text of the error. It does not repeat keys, which may be secret."""
@@ -86,7 +87,7 @@ class Denial:
         return b"No permissions to access database"
 
     def detail(self, user: bytes) -> bytes:
-        """Return the text with the subject, as ACL DRYRUN does."""
+        """Return the error text including the denied key or channel, as ACL DRYRUN does."""
         if self.kind == COMMAND:
             return self.explain(user)
         if self.kind == DATABASE:
@@ -124,14 +125,14 @@ class User:
     def __init__(self, name: bytes, all_channels: bool = False) -> None:
         self.name = name
         self.enabled = False
-        self.needs_no_password = False  # any password is right
+        self.needs_no_password = False  # `nopass`: any password is accepted
         # sanitize-payload or skip-sanitize-payload. It has no effect: payloads are always checked.
         self.payload_rule = b"sanitize-payload"
-        self.passwords: dict[bytes, None] = {}  # their SHA-256 in hexadecimal digits
-        self.selectors = [Selector(all_channels)]  # the first is always there
+        self.passwords: dict[bytes, None] = {}  # the passwords' SHA-256 hashes, in hexadecimal
+        self.selectors = [Selector(all_channels)]  # the root selector, then any others
         self.unlimited = False  # the user may do everything, and requests are not checked
         self._strategies: dict[Command, int] = {}
-        # Of commands with one key, the patterns that allow it.
+        # A cache for single-key commands: the key patterns that allow each command's access.
         self._patterns: dict[Command, Patterns] = {}
 
     def copy(self) -> User:
@@ -155,7 +156,7 @@ class User:
         self._strategies = {}
         self._patterns = {}
 
-    # Passwords.
+    # Checking and setting passwords.
 
     @property
     def is_open(self) -> bool:
@@ -179,15 +180,15 @@ class User:
         self.needs_no_password = not password
         self.passwords = {digest_password(password): None} if password else {}
 
-    # Rules.
+    # Applying rules.
 
     def apply(
         self, rule: bytes, commands: Mapping[bytes, Command], all_channels: bool = False
     ) -> None:
-        """Apply a word of ACL SETUSER. Raises RuleError.
+        """Apply one rule of ACL SETUSER. Raises RuleError.
 
-        commands      all commands by name
-        all_channels  whether a new selector allows all channels (``acl-pubsub-default``)
+        ``commands`` is the server's command table, by name. ``all_channels`` says whether a new
+        selector allows all channels (``acl-pubsub-default``).
         """
         word = rule.lower()
         if word in (b"on", b"off"):
@@ -223,7 +224,7 @@ class User:
         for rule in (b"reset", b"on", b"nopass", b"+@all", b"~*", b"&*"):
             self.apply(rule, {})
 
-    # Checks.
+    # Checking permissions.
 
     def permits(self, command: Command, argv: list[bytes]) -> bool:
         """Return True if the cached single-key fast path allows a request.
@@ -234,7 +235,7 @@ class User:
         return patterns is not None and patterns.match(argv[1])
 
     def check(self, command: Command, argv: list[bytes], database: int) -> Denial | None:
-        """Return what the user lacks for a request in a database, or None if it is allowed."""
+        """Return the denial for a request in a database, or None if the request is allowed."""
         strategy = self._strategies.get(command, -1)
         if strategy < 0:
             strategy = self._strategies[command] = self._choose_strategy(command)
@@ -282,7 +283,10 @@ class User:
         return _FULL_CHECK
 
     def _check_all(self, command: Command, argv: list[bytes], database: int) -> Denial | None:
-        """Try each selector. Return the denial of the highest kind, then of the last position."""
+        """Return None if any selector allows a request, and otherwise the denial to report.
+
+        That is the denial of the highest kind, and among these the one for the latest argument.
+        """
         worst: Denial | None = None
         keys: list[tuple[int, int]] | None = None
         for selector in self.selectors:
@@ -340,7 +344,7 @@ class User:
         """Return whether a client may stay subscribed to a channel or a pattern of channels."""
         return any(selector.allows_channel(channel, is_pattern) for selector in self.selectors)
 
-    # Description.
+    # Describing the user, for ACL GETUSER, ACL LIST and the ACL file.
 
     def flags(self) -> list[bytes]:
         """Return the user's flags in Redis's order."""
@@ -351,7 +355,7 @@ class User:
         return found
 
     def describe(self) -> bytes:
-        """Return the line that defines the user in a file."""
+        """Return the line that defines the user in an ACL file."""
         own, *others = [selector.describe() for selector in self.selectors]
         words = [b"user", self.name, *self.flags(), *(b"#" + each for each in self.passwords), own]
         return b" ".join([*words, *map(_parenthesize, others)])
@@ -399,7 +403,7 @@ def join_selectors(words: Sequence[bytes]) -> Iterator[bytes]:
         raise RuleError(parts[0])
 
 
-# Requests.
+# Finding the keys, databases and channels that a request uses.
 
 
 def find_access(flags: tuple[str, ...]) -> int:
@@ -426,9 +430,10 @@ def find_keys(command: Command, argv: list[bytes]) -> list[tuple[int, int]]:
 
 
 def _begins_request(keys: KeySpec, has_finder: bool) -> bool:
-    """Return whether the keys are exactly where their specification says, from argument 1 on.
+    """Return whether a key spec locates its keys exactly, starting at argument 1.
 
-    With variable flags, a key finder only determines the flags.
+    A key finder rules that out, unless the spec has variable flags: the finder then determines only
+    the flags.
     """
     if keys.index != 1 or keys.unknown or keys.keyword is not None or keys.keynum is not None:
         return False

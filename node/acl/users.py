@@ -1,6 +1,6 @@
-"""All users of a server, and the lines that define them in files.
+"""The ACL users of a server, and the reading and writing of the ACL file.
 
-The texts are those of ``ACLLoadFromFile`` and ``ACLSetUser`` (acl.c) in Redis 7.2.
+The error messages are those of ``ACLLoadFromFile`` and ``ACLSetUser`` (acl.c) in Redis 7.2.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
 
 DEFAULT: Final = b"default"
-MAX_DELETED_USERS: Final = 10_000  # that are remembered
+MAX_DELETED_USERS: Final = 10_000  # how many names of deleted users are remembered
 BAD_NAME: Final = b"Usernames can't contain spaces or null characters"
 UNCHANGED: Final = (
     b"WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
@@ -37,21 +37,23 @@ class Users:
         self.operator = self.default.copy()
         self._secrets: Sequence[bytes] = ()
         self.set_secrets([])
-        self.requirepass = b""  # signs the tokens of routers that lack the secret
-        # The names of deleted users, each with the hashes of all passwords that a new user of this
-        # name has had. The deleted user's clients must not become the new user.
+        # The key with which routers sign login tokens if they do not know `cluster-secret`.
+        self.requirepass = b""
+        # The names of deleted users. Each name maps to the hashes of all passwords that a recreated
+        # user of that name has had, so that the deleted user's clients cannot become the new user.
         self._deleted: dict[bytes, set[bytes]] = {}
-        self.is_control_protected = False  # see :mod:`.control`
-        # All commands by their original names, which rules refer to. Set when they are installed.
+        self.is_control_protected = False  # the value of `protected-control` (:mod:`.control`)
+        # All commands by their original names, which ACL rules use. Set when the commands are
+        # installed.
         self.commands: Mapping[bytes, Command] = {}
         self.all_channels = False  # new users may use all channels (acl-pubsub-default)
-        # Called when a user lacks a right, with the context: toplevel, multi, lua or module.
+        # Called when a request is denied, with the ACL LOG context: toplevel, multi, lua or module.
         self.on_denial: list[Callable[[Session, Denial, bytes], None]] = []
 
     def check(
         self, session: Session, command: Command, argv: list[bytes], context: bytes
     ) -> Denial | None:
-        """Return what the client's user lacks for a request, after reporting it, or None."""
+        """Check a request against the user's ACL. Report and return the denial, or None."""
         denial = session.user.check(command, argv, find_database(session))
         if denial is not None:
             for notify in self.on_denial:
@@ -59,9 +61,10 @@ class Users:
         return denial
 
     def use_commands(self, commands: Mapping[bytes, Command]) -> None:
-        """Replace `commands`, so that rules such as ``-@write`` also cover those of a new module.
+        """Replace `commands`, so that rules such as ``-@write`` cover a new module's commands.
 
-        Raises RuleError, and changes nothing, if a rule names a command or category that is gone.
+        Raises RuleError, and changes nothing, if a rule names a command or category that no longer
+        exists.
         """
         drafts = [user.copy() for user in self.named.values()]
         for draft in drafts:
@@ -76,14 +79,14 @@ class Users:
         return self.named.get(name)
 
     def set_secrets(self, secrets: Sequence[bytes]) -> None:
-        """Replace the passwords of the operator. Without any, no client can log in as it."""
+        """Replace the operator's passwords. With none, no client can log in as the operator."""
         self._secrets = secrets
         self.operator.apply(b"resetpass", {})
         for secret in secrets:
             self.operator.apply(b">" + secret, {})
 
     def find_login(self, name: bytes, password: bytes) -> User | None:
-        """Return the user that a name and a password stand for, or None if they are wrong."""
+        """Return the user that a name and a password log in as, or None if they are wrong."""
         if name == DEFAULT and self.operator.accepts(password):
             return self.operator
         user = self.named.get(name)
@@ -92,7 +95,10 @@ class Users:
         return self._find_by_token(name, password) if password.startswith(PREFIX) else None
 
     def _find_by_token(self, name: bytes, token: bytes) -> User | None:
-        """Return the user of a router's token. A key gives no more rights than as a password."""
+        """Return the user that a router's login token is for, or None if the token is invalid.
+
+        A token grants no more rights than its signing key would grant as a password.
+        """
         if any(is_signed(token, secret, name) for secret in self._secrets):
             if token.startswith(OPERATOR_PREFIX):
                 return self.operator
@@ -104,9 +110,10 @@ class Users:
         return self.find_former_login(name, read_digest(token))
 
     def find_former_login(self, name: bytes, digest: bytes) -> User | None:
-        """Return the user of a router's client whose password, with this hash, was right earlier.
+        """Return the user for a router's client that once logged in with a valid password.
 
-        Return None if the user is disabled, or has been deleted since.
+        ``digest`` is the hash of that password. Return None if the user is disabled, or has been
+        deleted since.
         """
         user = self.named.get(name)
         if user is None or not user.enabled:
@@ -122,17 +129,20 @@ class Users:
             del self._deleted[next(iter(self._deleted))]
 
     def is_application(self, session: Session) -> bool:
-        """Return whether `protected-control` restricts a client."""
+        """Return whether `protected-control` is on and treats the client as a non-operator."""
         return self.is_control_protected and not (
             session.user is self.operator or session.is_replaying
         )
 
     def may_disturb(self, session: Session, other: Session) -> bool:
-        """Return False if an application aims at a connection that carries control traffic."""
+        """Return whether ``session`` may kill, unblock or redirect invalidations to ``other``.
+
+        With `protected-control`, an application must not interfere with a control connection.
+        """
         return not self.is_application(session) or self.is_application(other)
 
     def may_be_sentinel(self, session: Session) -> bool:
-        """Return whether a client has the rights of a sentinel. ``&*`` is not enough."""
+        """Return whether a client has a sentinel's rights. Access to all channels is not enough."""
         if self.is_application(session):
             return False
         return (
@@ -147,7 +157,11 @@ class Users:
         )
 
     def _has_command(self, name: bytes) -> bool:
-        """Return whether this server has a command. ``+@all -@admin`` allows all others."""
+        """Return whether this server has a command or subcommand with this name.
+
+        The check is needed because ``+@all -@admin`` also allows names that the server does not
+        have.
+        """
         container, _, rest = name.partition(b"|")
         command = self.commands.get(container)
         return command is not None and (not rest or rest in (command.subcommands or {}))
@@ -157,12 +171,12 @@ class Users:
         return [self.named[name] for name in sorted(self.named)]
 
     def draft(self, name: bytes) -> User:
-        """Return a copy of a user to change, or a new user if there is none of this name."""
+        """Return an editable copy of the user with this name, or a new user if there is none."""
         user = self.named.get(name)
         return User(name, self.all_channels) if user is None else user.copy()
 
     def apply(self, user: User, rules: Sequence[bytes]) -> None:
-        """Apply the words of ACL SETUSER or of a line in a file. Raises SetUserError."""
+        """Apply the rules of ACL SETUSER or of a file's line to ``user``. Raises SetUserError."""
         try:
             joined = list(join_selectors(rules))
         except RuleError as error:
@@ -220,7 +234,7 @@ class Users:
         return list(found.values())
 
     def _define(self, user: User, words: Sequence[bytes]) -> list[bytes]:
-        """Apply the rules of a line. Return the errors of all that cannot be applied."""
+        """Apply the rules of one line of an ACL file. Return an error for each invalid rule."""
         try:
             rules = list(join_selectors([word for word in words if word]))
         except RuleError:
@@ -242,7 +256,7 @@ class Users:
 
 
 def find_database(session: Session) -> int:
-    """Return the database in which a client's next request will run, after a queued SELECT."""
+    """Return the database that a client's next request will use, counting a queued SELECT."""
     transaction = session.transaction
     if transaction is None or transaction.database < 0:
         return session.db.index
@@ -250,7 +264,7 @@ def find_database(session: Session) -> int:
 
 
 def find_context(session: Session) -> bytes:
-    """Return the context that ACL LOG names for a client's own request."""
+    """Return the ACL LOG context of a request that the client has sent directly."""
     return b"toplevel" if session.transaction is None else b"multi"
 
 
@@ -264,7 +278,7 @@ class SetUserError(Exception):
 
 
 class UsersFileError(Exception):
-    """A file with errors. ``text`` lists all of them."""
+    """An ACL file has errors. ``text`` lists all of them."""
 
     def __init__(self, text: bytes) -> None:
         super().__init__(text.decode(errors="replace"))
@@ -272,5 +286,5 @@ class UsersFileError(Exception):
 
 
 def has_bad_name(name: bytes) -> bool:
-    """Return whether a user cannot have this name, because no file could define the user."""
+    """Return whether a user name is invalid because an ACL file could not represent it."""
     return len(name.split()) > 1 or name.strip() != name or b"\0" in name

@@ -16,7 +16,7 @@ class Address(NamedTuple):
     port: int
 
     def on(self, host: str) -> Address:
-        """Return the same address, or if it has no host, the port on this one."""
+        """Return this address, with ``host`` filled in if the address has no host."""
         return self if self.host else Address(host, self.port)
 
     def __str__(self) -> str:
@@ -25,9 +25,9 @@ class Address(NamedTuple):
 
 
 class NodeAddress(Address):
-    """The address of a known node of a cluster. It equals the plain address.
+    """The address and ID of a known cluster node. It compares equal to the plain address.
 
-    A connection to it fails if another server answers there.
+    Connecting to this address fails if a server with another ID answers there.
     """
 
     node_id: str

@@ -59,7 +59,7 @@ class BlockingConnection:
         self._source = (source, 0) if source else None
         self._socket: socket.socket | None = None
         self._reader = ReplyReader(decode=decode)
-        self._pending = 0  # requests whose replies have not been read
+        self._pending = 0  # the number of requests whose replies have not been read
 
     def call(self, *words: Word) -> Reply:
         """Send a request and return its reply. Raises ErrorReply."""
@@ -72,7 +72,7 @@ class BlockingConnection:
         The next call must be :meth:`receive`.
         """
         with self._close_on_failure():
-            # While no reply is due, only the end of the connection can arrive.
+            # No reply is pending, so a readable socket means that the server has closed it.
             if self._socket is None or select.select([self._socket], [], [], 0)[0]:
                 self._open()
             self._write(*requests)

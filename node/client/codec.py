@@ -52,7 +52,7 @@ class ReplyReader:
             notEnoughData=INCOMPLETE,
         )
         self._max_bytes = max_bytes
-        self._pending_bytes = 0  # fed since the last complete reply
+        self._pending_bytes = 0  # bytes fed since the last complete reply
 
     def feed(self, data: bytes) -> None:
         """Add bytes that were received."""
@@ -70,14 +70,14 @@ class ReplyReader:
 
 
 def raise_if_error(reply: Reply) -> Reply:
-    """Return a reply of a pipeline, or raise it if it is an ErrorReply."""
+    """Return ``reply``, or raise it if it is an ErrorReply."""
     if isinstance(reply, ErrorReply):
         raise reply
     return reply
 
 
 def finish_call(address: Address, request: Request, reply: Reply) -> Reply:
-    """Return the reply to a single call. Raises ErrorReply, with its origin."""
+    """Return the reply to a single call. If it is an ErrorReply, set ``origin`` and raise it."""
     if isinstance(reply, ErrorReply):
         command = request[0].decode() if isinstance(request[0], bytes) else request[0]
         reply.origin = f"{address}: {command}"
@@ -87,8 +87,8 @@ def finish_call(address: Address, request: Request, reply: Reply) -> Reply:
 def parse_pairs(reply: Reply) -> dict[str, Any]:
     """Return a flat list of names and values, such as the reply to CONFIG GET, as a dict.
 
-    Strings are decoded; nested lists stay as they are. Raises ErrorReply if the reply is one, and
-    ValueError if it is anything else but such a list.
+    Strings are decoded; nested lists stay as they are. Raises ErrorReply for an error reply, and
+    ValueError for any other reply that is not such a list.
     """
     if not isinstance(raise_if_error(reply), list) or len(reply) % 2:
         raise ValueError("not a list of fields")

@@ -98,7 +98,7 @@ class AsyncConnection:
         return replies
 
     async def exchange(self, wire: bytes, count: int, extra_timeout: float = 0.0) -> list[Reply]:
-        """Like :meth:`pipeline`, for ``count`` encoded requests, which are all sent at once."""
+        """Send ``count`` encoded requests in one write. Return replies as :meth:`pipeline` does."""
         with self._expect("answer", self._timeout + extra_timeout):
             stream = await self._open()
             await stream.send_all(wire)
@@ -134,13 +134,13 @@ class AsyncConnection:
     async def wait_closed(self) -> None:
         """Wait until the server closes the connection, which must be idle.
 
-        Wait forever if it is not open.
+        Wait forever if the connection is not open.
         """
         sock = socket_of(self._stream)
         if sock is None:
             await trio.sleep_forever()
         else:
-            # Nothing but the end can arrive while no request is pending.
+            # No request is pending, so the socket becomes readable only when it is closed.
             await trio.lowlevel.wait_readable(sock)
             self.close()
 
@@ -154,7 +154,11 @@ class AsyncConnection:
 
     @contextlib.contextmanager
     def _expect(self, what: str, timeout: float) -> Iterator[None]:
-        """Limit a wait for ``what``, and turn the network's errors into Unreachable."""
+        """Apply a timeout to the block, and turn network errors into Unreachable.
+
+        ``what`` names the awaited event in the timeout's message. Any failure closes the
+        connection.
+        """
         try:
             with trio.fail_after(timeout):
                 yield

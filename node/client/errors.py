@@ -32,7 +32,7 @@ class Unreachable(ConnectionError):
 
 
 class Disconnected(Unreachable):
-    """An established connection was closed or reset. The server may be well."""
+    """An established connection was closed or reset. The server may still be healthy."""
 
 
 class StillLoading(Unreachable):

@@ -21,7 +21,7 @@ def parse_info(reply: object) -> dict[str, str]:
 
 
 def parse_subfields(value: str) -> dict[str, str]:
-    """Return the parts of a field's value, such as ``keys=3,expires=0``."""
+    """Parse an INFO value such as ``keys=3,expires=0`` into a dict."""
     return dict(part.partition("=")[::2] for part in value.split(","))
 
 
@@ -41,7 +41,7 @@ def list_replicas(info: Mapping[str, str]) -> list[Address]:
         if name.startswith("slave") and name[5:].isdecimal():
             if "ip=" in value:
                 parts = parse_subfields(value)
-            else:  # before Redis 2.8
+            else:  # the format before Redis 2.8
                 parts = dict(zip(("ip", "port"), value.split(","), strict=False))
             host, port = parts.get("ip", ""), parse_integer(parts.get("port", ""))
             if host and port is not None and 0 < port <= MAX_PORT:

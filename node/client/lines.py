@@ -15,7 +15,7 @@ class LineReader:
     def __init__(self, max_bytes: int) -> None:
         self._max_bytes = max_bytes
         self._buffer = b""
-        self._start = 0  # of the next line in the buffer
+        self._start = 0  # where the next line begins in the buffer
 
     @property
     def unread(self) -> bytes:
@@ -28,7 +28,10 @@ class LineReader:
         self._start = 0
 
     def read(self) -> bytes | None:
-        """Return the next line without its ending, or None for now. Raises InvalidReply."""
+        """Return the next line without its ending, or None if it is still incomplete.
+
+        Raises InvalidReply if the line is too long.
+        """
         start = self._start
         end = self._buffer.find(b"\n", start)
         if end < 0:

@@ -1,7 +1,7 @@
 """The requests that prepare a new connection: AUTH, CLUSTER MYID and SELECT.
 
-A connection sends them one at a time, and checks each reply before it goes on. So no request of its
-user reaches the wrong node or the wrong database.
+A connection sends these requests one at a time, and checks each reply before it continues. So none
+of the caller's requests can reach the wrong node or the wrong database.
 """
 
 from __future__ import annotations
@@ -16,7 +16,10 @@ IDENTIFY: Final = ("CLUSTER", "MYID")
 
 
 class Credentials(NamedTuple):
-    """A user and its password. Without a user, the default one; without a password, no AUTH."""
+    """A user name and a password.
+
+    An empty name means the default user. With an empty password, no AUTH is sent.
+    """
 
     user: str = ""
     password: str = ""
@@ -28,7 +31,7 @@ class Credentials(NamedTuple):
         return [self.user, self.password] if self.user else [self.password]
 
     def migrate_words(self) -> list[str]:
-        """Return the same credentials as arguments of MIGRATE."""
+        """Return the credentials as the AUTH or AUTH2 option of MIGRATE."""
         if not self.password:
             return []
         return ["AUTH2" if self.user else "AUTH", *self.words()]
@@ -49,7 +52,7 @@ def plan_login(address: Address, credentials: Credentials, database: int = 0) ->
 def check_login(address: Address, request: Request, reply: Reply) -> None:
     """Check the reply to a request of :func:`plan_login`.
 
-    Raises Unreachable, also as WrongPassword and StillLoading.
+    Raises Unreachable, or its subclass WrongPassword or StillLoading.
     """
     if request == IDENTIFY:
         _check_identity(address, reply)
@@ -62,7 +65,10 @@ def check_login(address: Address, request: Request, reply: Reply) -> None:
 
 
 def _check_identity(address: Address, reply: Reply) -> None:
-    """Raise Unreachable unless the expected node answers, or one that may not tell its ID."""
+    """Raise Unreachable unless the reply to CLUSTER MYID is the expected node's ID.
+
+    A server that refuses to tell its ID (NOAUTH, NOPERM or BUSY) is accepted.
+    """
     if not isinstance(reply, ErrorReply):
         expected = get_node_id(address)
         if reply not in (expected, expected.encode()):

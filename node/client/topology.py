@@ -24,13 +24,13 @@ _NO_SLOTS: Final[Mapping[int, str]] = {}
 
 
 class NotClusterNodes(ValueError):
-    """A text that is not the reply to CLUSTER NODES."""
+    """The input is not a valid reply to CLUSTER NODES."""
 
 
 class NodeLine:
-    """One line of CLUSTER NODES: what a node reports of another node, or of itself.
+    """One line of CLUSTER NODES: what a node reports about another node, or about itself.
 
-    A replica has the epoch of its master.
+    A replica's line shows the config epoch of its master.
     """
 
     __slots__ = (
@@ -56,13 +56,13 @@ class NodeLine:
         self.port = 0
         self.bus_port = 0
         self.hostname = ""
-        self.fields: list[str] = []  # the auxiliary fields of later versions, as name=value
+        self.fields: list[str] = []  # auxiliary name=value fields of newer Redis versions
         self.flags: frozenset[str] = frozenset()
         self.master = ""  # the master's id, "" for masters
         self.epoch = 0
         self.is_connected = False
         self.slots = 0  # bit n is set if the node claims slot n
-        # Open slots of the reporting node, each with the id of the other node.
+        # The slots that the reporting node is migrating or importing, each with the peer's ID.
         self.migrating = _NO_SLOTS
         self.importing = _NO_SLOTS
         self._slot_set: frozenset[int] | None = None
@@ -74,7 +74,7 @@ class NodeLine:
 
     @property
     def slot_set(self) -> frozenset[int]:
-        """The numbers of ``slots``, computed on first use."""
+        """The slot numbers in the bitmap ``slots``, computed on first use."""
         if self._slot_set is None:
             self._slot_set = frozenset(iterate_slots(self.slots))
         return self._slot_set
@@ -103,7 +103,7 @@ class NodeLine:
 
     @property
     def is_usable(self) -> bool:
-        """True if the node is a member, and has a port at which it may answer."""
+        """True if the handshake with the node is complete, and its port is known."""
         return self.is_member and self.port > 0 and "noaddr" not in self.flags
 
     @property
@@ -115,8 +115,9 @@ class NodeLine:
 class View:
     """One node's view of its cluster.
 
-    ``lines`` are all lines of its CLUSTER NODES by node ID, in the order of the reply. ``own`` is
-    the one about itself, and the only one with open slots.
+    ``lines`` has all lines of the node's CLUSTER NODES by node ID, in the order of the reply.
+    ``own`` is the node's line about itself, which is the only line that lists migrating and
+    importing slots.
     """
 
     def __init__(self, own: NodeLine, lines: dict[str, NodeLine]) -> None:
@@ -143,7 +144,7 @@ class View:
         return 2 * sum(not line.is_failing for line in owners) > len(owners)
 
     def ownership(self) -> frozenset[tuple[str, int]]:
-        """Return the ID and the slots of each owner. Nodes that agree return equal values."""
+        """Return (node ID, slot bitmap) of each owner. Views that agree return equal sets."""
         return frozenset((line.id, line.slots) for line in self.lines.values() if line.slots)
 
 
@@ -195,7 +196,7 @@ def parse_slot_map(reply: Any, host: str) -> list[tuple[int, int, list[NodeAddre
 
 
 def parse_line(words: list[str]) -> NodeLine:
-    """Parse the fields of a line. Raises ValueError."""
+    """Parse one line of CLUSTER NODES, already split into words. Raises ValueError."""
     if len(words) < _FIELDS:
         raise ValueError("fewer than eight fields")
     if not words[0]:
@@ -264,7 +265,7 @@ def parse_number(word: str, maximum: int) -> int:
 
 
 def read_redirect(error: ErrorReply, sender: Address) -> Address:
-    """Return the address in MOVED or ASK. One without a host is on the sender's.
+    """Return the address in a MOVED or ASK error. An empty host means the sender's host.
 
     Raises IndexError or ValueError if the error has no address.
     """

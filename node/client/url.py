@@ -15,9 +15,9 @@ SCHEMES: Final = {"redis": False, "rediss": True, "valkey": False, "valkeys": Tr
 
 
 class ServerUrl(Address):
-    """An address, with what a URL says about connecting to it. It equals the plain address.
+    """An address with the connection settings of a URL. It compares equal to the plain address.
 
-    ``parameters`` are those of the query, such as redis-py's `ssl_ca_certs`.
+    ``parameters`` holds the URL's query parameters, such as redis-py's `ssl_ca_certs`.
     """
 
     credentials: Credentials
@@ -45,7 +45,8 @@ def parse_address_or_url(text: str) -> Address:
         parts = urlsplit(text)
         host, port = parts.hostname, parts.port
         database = parts.path.strip("/")
-        is_cut = parts.fragment or "@" in parts.query.partition("=")[0]  # within the password
+        # An unescaped `#` or `?` in the password makes `urlsplit` cut the URL in the wrong place.
+        is_cut = parts.fragment or "@" in parts.query.partition("=")[0]
         if not host or port == 0 or is_cut or not (database or "0").isdecimal():
             raise ValueError
     except ValueError:

@@ -25,13 +25,13 @@ _AUXILIARY: Final = frozenset("!#$%&()*+:;<>?@[]^{|}~,=\"'\\")
 
 
 def check_snapshot_name(name: str) -> None:
-    """Check a file name, which must not contain a folder."""
+    """Check `dbfilename`, which must not contain a folder."""
     if "/" in name or "\\" in name:
         raise ConfigError("dbfilename can't be a path, just a filename")
 
 
 def check_log_name(name: str) -> None:
-    """Check a file name, which must not be empty or contain a folder."""
+    """Check `appendfilename`, which must not be empty or contain a folder."""
     if not name:
         raise ConfigError("appendfilename can't be empty")
     if "/" in name or "\\" in name:
@@ -39,7 +39,7 @@ def check_log_name(name: str) -> None:
 
 
 def check_log_folder(name: str) -> None:
-    """Check the name of a folder in the working directory."""
+    """Check `appenddirname`, which must be a folder's name and not a path."""
     if not name:
         raise ConfigError("appenddirname can't be empty")
     if "/" in name or "\\" in name:
@@ -66,13 +66,13 @@ def check_address(address: str) -> None:
 
 
 def check_client_ipv4(address: str) -> None:
-    """Check an IPv4 address, or an empty text."""
+    """Check that the value is an IPv4 address, or empty."""
     if address and not is_ip(address, IPV4_BITS):
         raise ConfigError("Invalid IPv4 address")
 
 
 def check_client_ipv6(address: str) -> None:
-    """Check an IPv6 address without an interface, or an empty text."""
+    """Check that the value is an IPv6 address without an interface, or empty."""
     if address and not is_ip(address, IPV6_BITS):
         raise ConfigError("Invalid IPv6 address")
 
@@ -100,9 +100,9 @@ def check_node_name(name: str) -> None:
 
 
 def check_title_template(template: str) -> None:
-    """Check a text with known variables in braces; `{{` stands for a literal brace.
+    """Check `proc-title-template`: only known variables may appear in braces.
 
-    Besides blanks and {title}, the template must contain something.
+    `{{` stands for a literal brace. The template must contain more than blanks and {title}.
     """
     rest = template
     valid = bool(template.replace("{title}", "").strip(" "))
@@ -124,7 +124,7 @@ def check_shutdown_flags(flags: tuple[str, ...]) -> None:
 
 
 def check_zone(name: str) -> None:
-    """Check for a text that fits into one line of INFO."""
+    """Check that `availability-zone` has no line break, because INFO prints it on one line."""
     if "\r" in name or "\n" in name:
         raise ConfigError("availability-zone must not contain a line break")
 

@@ -197,7 +197,8 @@ CLUSTER: Final[list[Directive]] = [
         "cluster-transaction-chunk-size",
         128 * 1024,
         128,
-        256 * 1024,  # two chunks fit the lowest `proto-max-bulk-len` and query buffer limit
+        # Two chunks of the maximum size fit the lowest `proto-max-bulk-len` and query buffer limit.
+        256 * 1024,
         "A larger value moves between shards in chunks of about this size.",
     ),
     Text(

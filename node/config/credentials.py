@@ -41,11 +41,11 @@ STAGES: Final = (ADD, USE, RETIRE)
 
 @dataclass(slots=True)
 class CredentialChange:
-    """The change of one credential from ``old`` to ``new``. The lists have SHA-256 hashes.
+    """The rotation of one credential from ``old`` to ``new``. The lists hold SHA-256 hashes.
 
-    - ``replaced``: the values that were in use when this change began.
-    - ``retired``: the values that were out of use before it.
-    - ``accepted``: the default user's passwords when it began, which are valid until RETIRE.
+    - ``replaced``: the values that were in use when this rotation began.
+    - ``retired``: the values that were already out of use when it began.
+    - ``accepted``: the default user's passwords when it began. They stay valid until RETIRE.
     """
 
     stage: str
@@ -61,7 +61,10 @@ class CredentialChange:
         return {*self.replaced, *self.retired, hash_value(self.new)}
 
     def renew(self, value: str) -> str:
-        """Return what to log in with in place of ``value``, which may be ``value`` itself."""
+        """Return the credential to log in with at this stage, given the configured ``value``.
+
+        The result may be ``value`` itself.
+        """
         digest = hash_value(value)
         if self.stage == ADD:
             return self.old if digest in self.retired else value
@@ -74,7 +77,10 @@ def hash_value(value: str) -> str:
 
 
 def read_changes(path: str, files: Files = SYSTEM_FILES) -> dict[str, CredentialChange]:
-    """Return the changes by kind, or none without a file. Raises OSError, ValueError."""
+    """Return the recorded changes by kind (PASSWORD or SECRET), or {} if the file is missing.
+
+    Raises OSError or ValueError.
+    """
     try:
         content = json.loads(COMMENT_SEAL.check(read_file(path, files)))
         changes = {kind: CredentialChange(**fields) for kind, fields in content.items()}
@@ -89,6 +95,6 @@ def read_changes(path: str, files: Files = SYSTEM_FILES) -> dict[str, Credential
 
 
 def write_changes(path: str, changes: Mapping[str, CredentialChange], files: Files) -> None:
-    """Replace the file, which only its owner may read. Raises OSError."""
+    """Write the changes to a new credentials file that only its owner may read. Raises OSError."""
     content = json.dumps({kind: asdict(change) for kind, change in changes.items()}, indent=2)
     replace_file(path, COMMENT_SEAL.add(content.encode() + b"\n"), 0o600, files)

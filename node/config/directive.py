@@ -120,15 +120,16 @@ class Directive:
         return self.parse(words, current)
 
     def write(self, value: Value) -> str:
-        """Return the value as CONFIG GET replies it."""
+        """Format the value for the reply to CONFIG GET."""
         if isinstance(value, tuple):
             return " ".join(value)
         return str(value)
 
     def lines(self, value: Value) -> list[tuple[bytes, bool]]:
-        """Return the lines for CONFIG REWRITE, each with whether to append it if the file has none.
+        """Return the lines for CONFIG REWRITE, as (line, force) pairs.
 
-        An empty list removes the directive's lines from the file.
+        With ``force``, the line is appended if the file has no line for the directive. An empty
+        list removes the directive's lines from the file.
         """
         return [(encode(f"{self.name} {self.write(value)}"), value != self.default)]
 
@@ -137,12 +138,12 @@ class Directive:
         return not self.has_effect and value != self.default
 
     def bounds(self) -> str:
-        """Describe the allowed values for the reference."""
+        """Describe the allowed values, for the reference documentation."""
         return ""
 
 
 class Bool(Directive):
-    """`yes` or `no`."""
+    """A directive whose value is `yes` or `no`."""
 
     __slots__ = ("check",)
 
@@ -161,7 +162,7 @@ class Bool(Directive):
         self.check = check
 
     def parse(self, words: Sequence[str], current: Value) -> Value:
-        """Return True or False."""
+        """Parse `yes` or `no` into a bool."""
         word = words[0].lower()
         if word not in ("yes", "no"):
             raise ConfigError("argument must be 'yes' or 'no'")
@@ -217,7 +218,7 @@ class Integer(Directive):
         return max(self.clamp[0], min(self.clamp[1], number))
 
     def bounds(self) -> str:
-        """Return the range without the natural limits of the integer types."""
+        """Describe the allowed range, omitting bounds that are just the limits of C's types."""
         lower, upper = self.clamp if self.clamp is not None else (self.lower, self.upper)
         low = "" if lower == INT_MIN else str(lower)
         high = "" if upper in (INT_MAX, UINT_MAX) or upper >= INT64_MAX else str(upper)
@@ -291,18 +292,18 @@ class Memory(Integer):
         return self.validate(size)
 
     def write(self, value: Value) -> str:
-        """Return the number of bytes, or the percentage with its sign."""
+        """Return the number of bytes, or the percentage followed by `%`."""
         assert isinstance(value, int)
         return f"{-value}%" if value < 0 and self.percent else str(value)
 
     def lines(self, value: Value) -> list[tuple[bytes, bool]]:
-        """Return the size in the largest unit that divides it."""
+        """Return the config line, with the size in the largest unit that divides it."""
         assert isinstance(value, int)
         size = format_memory(value) if value >= 0 else self.write(value)
         return [(encode(f"{self.name} {size}"), value != self.default)]
 
     def bounds(self) -> str:
-        """Return the range in bytes."""
+        """Describe the minimum size, and whether a percentage is allowed."""
         if self.lower < 0 and not self.percent:
             return f"≥ {self.lower}"
         low = format_memory(max(self.clamp[0] if self.clamp is not None else self.lower, 0))
@@ -310,10 +311,10 @@ class Memory(Integer):
 
 
 class Enum(Directive):
-    """One of several words, in upper or lower case; held as it is spelled in `choices`.
+    """One of several words, matched case-insensitively and stored as spelled in `choices`.
 
-    `synonyms` maps further words to choices. `listed` contains the words for errors and the
-    reference.
+    `synonyms` maps further words to choices. `listed` has the words that error messages and the
+    reference documentation show.
     """
 
     __slots__ = ("choices", "listed", "synonyms")
@@ -347,7 +348,7 @@ class Enum(Directive):
         return word
 
     def bounds(self) -> str:
-        """Return the words."""
+        """List the allowed words, for the reference documentation."""
         return ", ".join(self.listed)
 
 
@@ -377,7 +378,7 @@ class Flags(Directive):
         self.check = check
 
     def parse(self, words: Sequence[str], current: Value) -> Value:
-        """Return the flags that are set, without `none`."""
+        """Return the flags that are set, as a tuple in the order of `choices`."""
         given = [word.lower() for word in words]
         if not given or any(word not in self.choices and word != self.none for word in given):
             everything = ", ".join((self.none, *self.choices))
@@ -388,17 +389,17 @@ class Flags(Directive):
         return value
 
     def write(self, value: Value) -> str:
-        """Return the flags in the order of `choices`, or the word for none."""
+        """Return the flags separated by spaces, or the word that stands for the empty set."""
         assert isinstance(value, tuple)
         return " ".join(value) or self.none
 
     def bounds(self) -> str:
-        """Return the words."""
+        """List the allowed words, for the reference documentation."""
         return ", ".join((self.none, *self.choices))
 
 
 class Text(Directive):
-    """Any text. With `absent_if_empty`, CONFIG REWRITE never writes an empty text."""
+    """A string directive. With `absent_if_empty`, CONFIG REWRITE omits an empty value."""
 
     __slots__ = ("absent_if_empty", "check")
 
@@ -421,14 +422,14 @@ class Text(Directive):
         self.check = check
 
     def parse(self, words: Sequence[str], current: Value) -> Value:
-        """Return the text. Only sensitive ones, such as passwords, may contain zero bytes."""
+        """Return the string. It is cut at the first zero byte unless the directive is sensitive."""
         text = words[0] if self.sensitive else until_zero(words[0])
         if self.check is not None:
             self.check(text)
         return text
 
     def lines(self, value: Value) -> list[tuple[bytes, bool]]:
-        """Return the quoted text."""
+        """Return the config line, with the value in quotes."""
         assert isinstance(value, str)
         if self.absent_if_empty and not value:
             return []

@@ -582,7 +582,7 @@ MEMORY: Final[list[Directive]] = [
     Bool("lazyfree-lazy-user-flush", False, "Make ASYNC the default for FLUSHDB and FLUSHALL."),
 ]
 
-# The default thresholds.
+# The default size thresholds of the compact encodings.
 _LIMITS: Final = Limits()
 
 ENCODINGS: Final[list[Directive]] = [

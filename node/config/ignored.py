@@ -1,9 +1,9 @@
 """Directives of Redis 8.8 and Valkey 9.1 that have no effect here.
 
-They are accepted, checked against their bounds, kept, returned by CONFIG GET and written by
-CONFIG REWRITE, so that config files and tools for them work. At start the server logs which of
-them the configuration sets. When a component implements a directive, it moves from this table to
-that component's.
+They are accepted, checked against their bounds, stored, returned by CONFIG GET and written by
+CONFIG REWRITE, so that existing config files and tools keep working. At startup the server logs
+which of these directives the configuration sets. When a component implements a directive, the
+directive moves from this table to the component's table.
 """
 
 from typing import Final

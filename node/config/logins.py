@@ -13,14 +13,18 @@ CONTROL_DIRECTIVES: Final = ("protected-control", "cluster-secret", "cluster-pre
 
 
 def find_control_secret(config: Config) -> str:
-    """Return the password for all control traffic: empty without `protected-control`."""
+    """Return the password for all control traffic, or "" if `protected-control` is off."""
     return config.text("cluster-secret") if config.boolean("protected-control") else ""
 
 
 def find_login(
     config: Config, user: str = "masteruser", password: str = "masterauth"
 ) -> Credentials:
-    """Return the control secret if there is one, and otherwise the values of two directives."""
+    """Return the credentials for logging in to other servers.
+
+    With `protected-control`, the password is the cluster secret. Otherwise the credentials come
+    from the directives that ``user`` and ``password`` name.
+    """
     secret = find_control_secret(config)
     return (
         Credentials("", secret) if secret else Credentials(config.text(user), config.text(password))

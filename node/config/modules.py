@@ -12,7 +12,7 @@ LOAD_OPTION: Final = "--loadmodule"
 
 
 def is_module_directive(name: str) -> bool:
-    """Return whether only a module can declare a directive of this name."""
+    """Return whether ``name`` has the form that is reserved for the directives of modules."""
     return "." in name or name.startswith(BUNDLED_PREFIXES)
 
 
@@ -30,7 +30,7 @@ def resolve_module(source: str, *folders: str) -> str:
 
 
 def resolve_module_options(words: Sequence[str]) -> list[str]:
-    """Return a command line with absolute paths of modules, for a server in another folder."""
+    """Make the `--loadmodule` paths in a command line absolute, for a server in another folder."""
     return [
         resolve_module(word, ".") if previous == LOAD_OPTION else word
         for previous, word in zip(["", *words], words, strict=False)

@@ -108,12 +108,12 @@ class _Draft:
 
 
 def describe(config: Config, everything: bool = False) -> list[Line]:
-    """Return the lines for the present values; `everything` includes the defaults."""
+    """Return the config lines for the current values. `everything` includes the defaults."""
     return [*describe_directives(config, everything), *describe_statements(config)]
 
 
 def describe_directives(config: Config, everything: bool = False) -> list[Line]:
-    """Return the part of :func:`describe` that depends on the directives' values alone."""
+    """Return the config lines of the directives. `everything` includes the defaults."""
     return [
         (directive.name, line, force or everything)
         for directive in config.directives()
@@ -124,7 +124,7 @@ def describe_directives(config: Config, everything: bool = False) -> list[Line]:
 
 
 def describe_statements(config: Config) -> list[Line]:
-    """Return the rest of :func:`describe`, such as the users."""
+    """Return the config lines that are not directives, such as the `user` lines."""
     return [
         (name, line, force)
         for name, describe_lines in config.statement_sources.items()
@@ -142,7 +142,8 @@ def merge(
     """Return the new content of the config file, given its present content and the new lines.
 
     `subject_of` returns the subject of a statement that is not a directive, given its words.
-    Statements without a subject are kept. Lines that are among `earlier` need no parsing.
+    Statements without a subject are kept. `earlier` has the lines of a previous call: their
+    subjects are known, so they need not be parsed again.
     """
     draft = _Draft()
     draft.read(config, content, subject_of, {line: subject for subject, line, _ in earlier})

@@ -1,4 +1,4 @@
-"""The directives of the router, which serves a cluster to clients that know of one server only."""
+"""The directives of the router, which presents a cluster to clients as a single server."""
 
 from typing import Final
 
@@ -62,5 +62,5 @@ SECTIONS: Final[list[tuple[str, list[Directive]]]] = [("Router", ROUTER)]
 
 
 def concerns_routing(name: str) -> bool:
-    """Return whether a directive says how a router handles requests."""
+    """Return whether a directive is one of the `router-` settings for handling requests."""
     return name.lower().startswith("router-")

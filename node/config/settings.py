@@ -109,11 +109,12 @@ class Statement:
 class Config:
     """All directives of a node with their values.
 
-    directory   where relative paths start until a `dir` directive is read; by default the working
-                directory of the process
-    examine     called with each statement as it is read; may raise ConfigError to reject it
-    file        absolute path of the file that CONFIG REWRITE writes, or empty
-    loaded      names of the directives that were set explicitly
+    - ``directory``: where relative paths start until a `dir` directive is read. By default, the
+      working directory of the process.
+    - ``statement_checks``: called with each statement as it is read. A check may raise ConfigError
+      to reject the statement.
+    - ``file``: the absolute path of the file that CONFIG REWRITE writes, or empty.
+    - ``loaded``: the names of the directives that were set explicitly.
 
     Example:
     >>> from sentrio.node.config import make_config
@@ -138,10 +139,12 @@ class Config:
         self._listeners: dict[str, list[Listener]] = {}
         self._set_listeners: dict[str, Callable[[], None]] = {}
         self._statements: list[Statement] = []
-        # By directive: where its last line is, and how many statements were read before it.
+        # For each directive: the origin of the last line that set it, and the number of statements
+        # that were read before that line.
         self._locations: dict[str, tuple[str, int]] = {}
-        # By statement: returns its lines for CONFIG REWRITE, and whether to add each if the file
-        # has none. Without a source, those of the file stay.
+        # For each statement name, a function that returns (line, force) pairs for CONFIG REWRITE.
+        # With `force`, the line is appended if the file lacks it. Statements without such a
+        # function stay in the file unchanged.
         self.statement_sources: dict[str, Callable[[], Sequence[tuple[bytes, bool]]]] = {}
         self.undeclared: list[Statement] = []  # directives of modules that are not loaded yet
 
@@ -161,18 +164,19 @@ class Config:
 
     @property
     def snapshot(self) -> Mapping[str, Value]:
-        """The values of all directives. A change replaces the mapping, so identity detects it."""
+        """The values of all directives. Every change creates a new mapping, which `is` detects."""
         return self._values
 
     def _store(self, values: Mapping[str, Value]) -> None:
         self._values = {**self._values, **values}
 
-    # Declaring
+    # Declaring directives
 
     def declare(self, directives: Iterable[Directive]) -> None:
-        """Add directives at their defaults. No name may be declared twice.
+        """Add directives with their default values. No name may be declared twice.
 
-        Lines that were read for them before take effect now, and may raise ConfigFileError.
+        Config lines that were read before their directive was declared take effect now, and may
+        raise ConfigFileError.
         """
         defaults: dict[str, Value] = {}
         for directive in directives:
@@ -269,7 +273,7 @@ class Config:
         return str(Path(self.text("dir"), self.text(name)))
 
     def find_module(self, source: str) -> str:
-        """Make a module's path absolute: from the starting directory, or else from `dir`."""
+        """Make a module's path absolute. Try the starting directory first, and then `dir`."""
         return resolve_module(source, self._directory, self.text("dir"))
 
     def pin_path(self, name: str) -> None:
@@ -281,7 +285,7 @@ class Config:
         self.on_change("dir", lambda: self.adopt(name, path))
 
     def formatted(self, name: str) -> bytes:
-        """Return the value as CONFIG GET replies it."""
+        """Return a directive's value, formatted for the reply to CONFIG GET."""
         directive = self._directives[name]
         return encode(directive.write(self.value(directive.name)))
 
@@ -470,7 +474,10 @@ class Config:
         return [statement for statement in self._statements if statement.name == name]
 
     def overrides(self, name: str, statement: Statement) -> bool:
-        """Return whether a directive was set after a statement, in another file or as an option."""
+        """Return whether the directive ``name`` was set after ``statement``, by another source.
+
+        A source is a config file or the command line.
+        """
         origin, before = self._locations.get(name, ("", 0))
         return origin != statement.origin and statement in self._statements[:before]
 
@@ -513,7 +520,7 @@ class Config:
             current = self.value(directive.name)
             first = directive.name not in self.loaded
             if directive.multiple and len(words) == 1 and words[0]:
-                # All arguments may stand in one pair of quotes.
+                # A single quoted argument may contain all the arguments, so split it again.
                 words = tuple(map(decode, split_words(encode(words[0])) or ()))
             self._store({directive.name: directive.accumulate(words, current, first)})
             self.loaded.add(directive.name)
@@ -543,7 +550,7 @@ class Config:
             raise ConfigError("Bad directive or wrong number of arguments")
 
     def _find_files(self, pattern: str) -> list[str]:
-        """Return the files for an include.
+        """Return the files that the argument of `include` names.
 
         A pattern may match no file. A plain path is returned without a check for existence.
         """

@@ -26,10 +26,13 @@ MAX_BIND_ADDRESSES: Final = 16
 
 
 def _format_line(name: str, words: Sequence[str]) -> bytes:
-    """Return the line for a directive with several arguments; one empty argument means none."""
+    """Return the config line for a directive with several arguments.
+
+    An empty ``words`` is written as one empty argument.
+    """
     quoted = [quote_if_needed(encode(word)) for word in words or ("",)]
     if len(words) == 1 and quoted[0] != encode(words[0]):
-        quoted = [quote(quoted[0])]  # a single argument is split into words a second time
+        quoted = [quote(quoted[0])]  # quote twice: the parser splits a lone argument again
     return b" ".join([encode(name), *quoted])
 
 
@@ -58,13 +61,13 @@ class Directory(Text):
         return str(path)
 
     def lines(self, value: Value) -> list[tuple[bytes, bool]]:
-        """Return the absolute path, which is always written."""
+        """Return the config line with the absolute path. CONFIG REWRITE always writes it."""
         assert isinstance(value, str)
         return [(encode(self.name) + b" " + quote(encode(value)), True)]
 
 
 class SavePoints(Directive):
-    """Pairs of seconds and changes, held as one flat tuple of words."""
+    """The `save` directive: pairs of seconds and changes, stored as one flat tuple of words."""
 
     __slots__ = ()
 
@@ -96,7 +99,7 @@ class SavePoints(Directive):
         return value if first or not value else current + value
 
     def lines(self, value: Value) -> list[tuple[bytes, bool]]:
-        """Return one line for each pair."""
+        """Return one `save` line for each pair of seconds and changes."""
         assert isinstance(value, tuple)
         if not value:
             return [(b'save ""', True)]
@@ -108,7 +111,10 @@ OUTPUT_BUFFER_CLASSES: Final = ("normal", "slave", "pubsub")
 
 
 class OutputBufferLimits(Directive):
-    """`class hard soft seconds` for some client classes, held for all three in one flat tuple."""
+    """The `client-output-buffer-limit` directive: groups of `class hard soft seconds`.
+
+    A line may set only some client classes. The value is one flat tuple for all three classes.
+    """
 
     __slots__ = ()
 
@@ -136,7 +142,7 @@ class OutputBufferLimits(Directive):
         return tuple(value)
 
     def lines(self, value: Value) -> list[tuple[bytes, bool]]:
-        """Return one line for each class."""
+        """Return one config line for each client class."""
         assert isinstance(value, tuple)
         assert isinstance(self.default, tuple)
         result: list[tuple[bytes, bool]] = []
@@ -149,14 +155,14 @@ class OutputBufferLimits(Directive):
 
 
 class OomScores(Directive):
-    """Three numbers: the scores of a master, a replica and a background process."""
+    """Three OOM score adjustments: for a master, a replica and a background process."""
 
     __slots__ = ()
 
     kind = "three integers"
 
     def parse(self, words: Sequence[str], current: Value) -> Value:
-        """Return three normalized words."""
+        """Check the three scores, and return them as normalized words."""
         if len(words) != 3:
             raise ConfigError("wrong number of arguments")
         value: list[str] = []
@@ -181,7 +187,7 @@ class KeyspaceEvents(Directive):
     ALONE: Final = "KEmn"
 
     def parse(self, words: Sequence[str], current: Value) -> Value:
-        """Return the letters; `A` replaces all the classes that it stands for."""
+        """Return the class letters in Redis's order, abbreviated to `A` where possible."""
         given = set(words[0])
         if given - set(self.ALL + self.ALONE + "A"):
             raise ConfigError("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
@@ -190,12 +196,12 @@ class KeyspaceEvents(Directive):
         return classes + "".join(letter for letter in self.ALONE if letter in given)
 
     def lines(self, value: Value) -> list[tuple[bytes, bool]]:
-        """Return the quoted letters."""
+        """Return the config line, with the letters in quotes."""
         assert isinstance(value, str)
         return [(encode(self.name) + b" " + quote(encode(value)), value != self.default)]
 
     def bounds(self) -> str:
-        """Return the letters."""
+        """Describe the allowed letters, for the reference documentation."""
         return f"any of {self.ALL}{self.ALONE}, A for {self.ALL}"
 
 
@@ -222,7 +228,7 @@ class Addresses(Directive):
         return [(_format_line(self.name, value), True)]
 
     def bounds(self) -> str:
-        """Return the maximum number."""
+        """Describe the maximum number of addresses, for the reference documentation."""
         return f"at most {MAX_BIND_ADDRESSES}"
 
 
@@ -234,7 +240,7 @@ class MasterAddress(Directive):
     kind = "host and port"
 
     def parse(self, words: Sequence[str], current: Value) -> Value:
-        """Return the host and the port, or an empty tuple."""
+        """Return the host and the port, or an empty tuple for `no one`."""
         if len(words) != 2:
             raise ConfigError("wrong number of arguments")
         if words[0].lower() == "no" and words[1].lower() == "one":
@@ -245,7 +251,7 @@ class MasterAddress(Directive):
         return (words[0], str(port))
 
     def lines(self, value: Value) -> list[tuple[bytes, bool]]:
-        """Return the address, or no line if this node is a master."""
+        """Return the config line with the address, or no line if this node is a master."""
         assert isinstance(value, tuple)
         if not value:
             return []
@@ -283,7 +289,10 @@ class ServerAddresses(Directive):
 
 
 class ClientRoutes(Directive):
-    """`CIDR ENDPOINT PORT [TLS-PORT]` for some networks, held in one flat tuple of words."""
+    """The `cluster-announce-for` directive: one `CIDR ENDPOINT PORT [TLS-PORT]` per network.
+
+    The value is one flat tuple of words.
+    """
 
     __slots__ = ()
 
@@ -335,10 +344,10 @@ class Percentiles(Directive):
         return tuple(value)
 
     def lines(self, value: Value) -> list[tuple[bytes, bool]]:
-        """Return the line, which is always written."""
+        """Return the config line with the percentiles. CONFIG REWRITE always writes it."""
         assert isinstance(value, tuple)
         return [(_format_line(self.name, value), True)]
 
     def bounds(self) -> str:
-        """Return the range."""
+        """Describe the allowed range, for the reference documentation."""
         return "0 … 100"

@@ -1,7 +1,7 @@
-"""The syntax of redis.conf beyond words: memory sizes, numbers, command line options.
+"""Parses and formats the values in redis.conf: memory sizes, numbers, command line options.
 
-All functions are pure. Texts keep arbitrary bytes, because a password or a file name need not be
-UTF-8. The behaviour is that of `memtoull` and similar functions in Redis (util.c).
+All functions are pure. Strings preserve arbitrary bytes, because a password or a file name need not
+be UTF-8. The behaviour is that of `memtoull` and similar functions in Redis (util.c).
 """
 
 import re
@@ -30,7 +30,7 @@ UINT64_MAX: Final = 2**64 - 1
 
 
 def decode(octets: bytes) -> str:
-    """Return the text of bytes, such that `encode` restores even those that are not UTF-8."""
+    """Decode bytes losslessly: `encode` restores them even if they are not valid UTF-8."""
     return octets.decode("utf-8", "surrogateescape")
 
 

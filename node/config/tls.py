@@ -7,7 +7,7 @@ from sentrio.node.protocol.ports import MAX_PORT
 
 
 def _file(name: str, help: str) -> Directive:
-    """Return a directive that names a file, which CONFIG SET reads again even if it is the same."""
+    """Return a directive for a file that CONFIG SET reloads even if the name is unchanged."""
     return Text(name, "", help, absent_if_empty=True, volatile=True)
 
 

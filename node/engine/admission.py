@@ -100,7 +100,8 @@ def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
                 break
             if refusal is NO_REPLY:
                 if session.blocked is not None:
-                    session.asking = asking  # a postponed request is routed again
+                    # A postponed request will be routed again, so it keeps its ASKING.
+                    session.asking = asking
                 return refusal
             return refuse(session, command, refusal)
     if not gate:

@@ -44,7 +44,7 @@ INT_MAX: Final = (1 << 31) - 1
 C = TypeVar("C", bound=Collection)
 
 
-# Numbers.
+# Numeric arguments.
 
 
 def integer(argument: bytes, error: bytes = NOT_AN_INTEGER) -> int:
@@ -102,15 +102,16 @@ def pop_count(argument: bytes) -> int:
     return bounded_integer(argument, 1, error=b"ERR count should be greater than 0")
 
 
-# The reply is built in memory before it is sent, so repetitions need a limit.
+# The maximum number of draws for a negative count in SRANDMEMBER and similar commands. A limit is
+# needed because the reply is built in memory before it is sent.
 MAX_RANDOM_COUNT: Final = 1 << 24
 MIN_ITEM_BYTES: Final = len(b"$0\r\n\r\n")
 
 
 def max_reply_items(ctx: Session) -> int:
-    """Return a number of strings at which any reply exceeds the client's output limit.
+    """Return an item count at which any reply is certain to exceed the client's output limit.
 
-    A command may stop collecting items there, because its reply will be rejected anyway
+    A command may stop collecting items at that count, because its reply will be rejected anyway
     (``OutputLimits.find_reply_limit``).
     """
     limit = ctx.engine.output_limits.find_reply_limit(ctx)
@@ -131,9 +132,10 @@ def random_count(ctx: Session, argument: bytes) -> int:
 
 
 def prepare_draws(ctx: Session, value: Collection, count: int) -> bool:
-    """Offload the draws of a :func:`random_count` from ``value``, if they are slow.
+    """Prepare to draw ``count`` random elements of ``value``, offloading the read if it is slow.
 
-    Return False if there are so many that the reply is OVERSIZED, whichever elements they give.
+    ``count`` comes from :func:`random_count`. Return False if it is so large that the reply would
+    be OVERSIZED whichever elements are drawn.
     """
     if -count >= max_reply_items(ctx):
         return False
@@ -158,7 +160,7 @@ def timeout_ms(argument: bytes, now: int = 0) -> int:
     >>> timeout_ms(b"0.1"), timeout_ms(b"0.0001")
     (100, 1)
     """
-    if len(argument) < 10 and is_integer(argument) and argument[0] != 45:  # not negative
+    if len(argument) < 10 and is_integer(argument) and argument[0] != 45:  # 45 is a minus sign
         return to_integer(argument) * 1000
     number = parse_long_double(argument)
     if number is None:
@@ -186,7 +188,7 @@ def timeout_ms(argument: bytes, now: int = 0) -> int:
     return milliseconds
 
 
-# Looking up.
+# Looking up keys.
 
 
 def find_typed(db: Database, key: bytes, kind: type[C]) -> C | None:
@@ -219,7 +221,7 @@ def find_untouched(db: Database, key: bytes) -> Value | None:
     return value
 
 
-# Errors.
+# Error replies.
 
 
 def cut_at_nul(word: bytes) -> bytes:
@@ -247,7 +249,7 @@ def subcommand_error(argv: Sequence[bytes]) -> ReplyError:
     )
 
 
-# HELP.
+# The HELP subcommand.
 
 
 def help_reply(name: str, lines: Sequence[str]) -> Reply:

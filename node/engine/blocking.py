@@ -67,21 +67,23 @@ class Wait:
         self.argv = argv
         self.db = session.db
         self.keys: list[bytes] = []  # keys that can end the wait, without duplicates
-        self.kind: type | None = None  # the class of values that can end it; None: any
-        self.needs_key = False  # it also ends when one of the keys is deleted or replaced
+        self.kind: type | None = None  # the class of values that end the wait; None: any class
+        self.needs_key = False  # also rerun the command when a key is deleted or replaced
         self.wakes_on_replace = False  # the command also reruns when a key is overwritten
         self.deadline = deadline  # monotonic nanoseconds; 0: never
         self.alarm = 0  # when the command runs again, in monotonic nanoseconds; 0: never
         self.timeout_reply = timeout_reply
         self.serial = serial  # increases with every wait
         self.on_end: Callable[[Wait], None] | None = None  # called when the wait ends in any way
-        self.on_alarm: Callable[[], None] | None = None  # called instead of running it again
-        self.unblockable = True  # whether CLIENT UNBLOCK can end it; not during a pause
-        # The request is held by a pause, which may outlast the client's timeout. It is dropped if
-        # the client's input ends.
+        # If set, the alarm calls this function instead of running the command again.
+        self.on_alarm: Callable[[], None] | None = None
+        # Whether CLIENT UNBLOCK can end the wait. It cannot end a wait for a pause.
+        self.unblockable = True
+        # True if a client pause holds the request. The pause may outlast the client's timeout, so
+        # the request is dropped if the client closes its side of the connection.
         self.is_paused = False
         self.spent = 0  # nanoseconds that the handler's unsuccessful attempts have taken
-        self.size = sum(map(len, argv))  # bytes
+        self.size = sum(map(len, argv))  # bytes of the request's arguments
 
 
 class Blocking:
@@ -205,7 +207,7 @@ class Blocking:
     def resume_after(self, wait: Wait, delay_ms: int) -> None:
         """Run a blocked command again after ``delay_ms``, unless its wait ends first.
 
-        A wait has one alarm, so this replaces any earlier one.
+        A wait has only one such timer (``Wait.alarm``), so this call replaces any earlier timer.
         """
         self._cancel_alarm(wait)
         wait.alarm = self.engine.clock.monotonic_ns() + delay_ms * 1_000_000
@@ -305,7 +307,8 @@ class Blocking:
             elif wait.wakes_on_replace:
                 wait.db.blocking_keys[key] -= 1
         wait.on_alarm = None
-        on_end, wait.on_end = wait.on_end, None  # the callback's owner usually refers to the wait
+        # Clear the callback to break a reference cycle: its owner usually refers to the wait.
+        on_end, wait.on_end = wait.on_end, None
         if on_end is not None:
             on_end(wait)
 
@@ -359,7 +362,7 @@ class Blocking:
         return True
 
     def _count(self, wait: Wait, reply: Reply) -> None:
-        """Count the call of a command that ends without being run again."""
+        """Update the statistics for a blocked command that ends without being run again."""
         engine = self.engine
         wait.command.nanoseconds += wait.spent
         wait.command.histogram[wait.spent.bit_length()] += 1

@@ -26,7 +26,7 @@ DISCONNECTED: Final = -1  # not counted: the client has disconnected
 
 # How long the largest buffers are remembered, in seconds (CLIENTS_PEAK_MEM_USAGE_SLOTS).
 PEAK_SECONDS: Final = 8
-# The number of clients that each INFO counts again.
+# How many clients each INFO measures again.
 CLIENTS_PER_INFO: Final = 16
 
 
@@ -45,9 +45,10 @@ class ClientStatistics:
         self._sessions = sessions
         self._remaining: list[Session] = []  # sessions still to be counted in the current round
         self._last_info_ns = 0  # the time of the last :meth:`recount_for_info`
-        self._counts = [0, 0, 0]  # sessions of each kind
-        self._bytes = [0, 0, 0]  # the sum of their ``ClientAccount.counted``
-        # The largest buffers of each of the last seconds, by second modulo PEAK_SECONDS.
+        self._counts = [0, 0, 0]  # the number of sessions of each kind
+        self._bytes = [0, 0, 0]  # the sum of ``ClientAccount.counted`` for each kind
+        # The largest buffer sizes in each of the last PEAK_SECONDS seconds, indexed by the second
+        # modulo PEAK_SECONDS.
         self._input_peaks = [0] * PEAK_SECONDS
         self._output_peaks = [0] * PEAK_SECONDS
         self._second = 0  # the current second
@@ -98,7 +99,7 @@ class ClientStatistics:
             self._output_peaks[at] = session.out_size
 
     def recount_for_info(self, now_ns: int) -> None:
-        """Count a few clients again before an INFO, but only once for the same time ``now_ns``."""
+        """Recount a few clients before an INFO, at most once for each value of ``now_ns``."""
         if now_ns != self._last_info_ns:
             self._last_info_ns = now_ns
             self.recount_some(CLIENTS_PER_INFO)
@@ -151,10 +152,10 @@ class ClientStatistics:
 
     @property
     def max_input_bytes(self) -> int:
-        """The size in bytes of the largest query buffer of the last seconds."""
+        """The size in bytes of the largest query buffer in the last PEAK_SECONDS."""
         return max(self._input_peaks)
 
     @property
     def max_output_bytes(self) -> int:
-        """The size in bytes of the largest output buffer of the last seconds."""
+        """The size in bytes of the largest output buffer in the last PEAK_SECONDS."""
         return max(self._output_peaks)

@@ -29,25 +29,26 @@ class ClusterView(Protocol):
         """Return whether this node owns all slots, and none of them is locked or moving."""
 
     def list_shard_slots(self) -> list[tuple[int, int]]:
-        """Return the slots of this node's shard, as ranges of the first and the last one."""
+        """Return the slots of this node's shard, as (first slot, last slot) ranges."""
 
     def is_foreign(self, key: bytes) -> bool:
         """Return whether the slot of a key does not belong to this node's shard."""
 
     def find_address(self, session: Session, host: str, port: int) -> tuple[str, int]:
-        """Translate a node's address as the client knows it to the one that this node uses."""
+        """Translate a node's address as the client knows it to the address that this node uses."""
 
     def publish(self, argv: list[bytes]) -> bool:
-        """Pass a PUBLISH or SPUBLISH on to the other nodes. Return False if none can need it."""
+        """Forward a PUBLISH or SPUBLISH to the other nodes. Return False if no node can need it."""
 
     def count_receivers(self, publisher: Session, channel: bytes) -> int:
-        """Return how many receivers at other nodes count in the reply to a client's PUBLISH.
+        """Return how many subscribers on other nodes to add to the reply to a client's PUBLISH.
 
-        Only a router's clients expect them to count. Redis Cluster leaves them out.
+        Only a router's clients expect these subscribers to be counted. Redis Cluster leaves them
+        out.
         """
 
     def count_links(self) -> int:
         """Return the number of links of the cluster bus, for INFO."""
 
     def measure_links(self) -> int:
-        """Return the memory of these links in bytes."""
+        """Return the memory of the cluster bus links, in bytes."""

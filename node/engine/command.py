@@ -161,7 +161,7 @@ class KeySpec:
         notes: str = "",
     ) -> None:
         self.flags: tuple[str, ...] = tuple(flags.split())
-        self.is_key = "not_key" not in self.flags  # a shard channel is only routed like one
+        self.is_key = "not_key" not in self.flags  # False for shard channels, routed like keys
         self.notes = notes
         self.index = index
         self.keyword = keyword
@@ -212,7 +212,7 @@ class KeySpec:
                 if self.limit > 1:
                     end = begin + (argc - begin) // self.limit + self.last
         found: list[int] = []
-        while begin <= end:  # compiled, this is several times as fast as a range with a step
+        while begin <= end:  # under mypyc, several times as fast as `range` with a step
             found.append(begin)
             begin += self.step
         if found and (found[-1] >= argc or found[0] < 1):
@@ -360,10 +360,11 @@ HISTOGRAM_BUCKETS: Final = 65
 
 
 def _find_access(name: str, flags: int) -> int:
-    # Libraries are data, although Redis does not flag the commands that read them.
+    # Function libraries count as data, although Redis does not flag these commands as reads.
     if flags & READONLY or name in ("function|list", "function|dump"):
         return ACCESS_READ
-    return ACCESS_WRITE if flags & (WRITE | NO_MANDATORY_KEYS) else 0  # the latter are scripts
+    # NO_MANDATORY_KEYS marks the commands that run scripts, which may write.
+    return ACCESS_WRITE if flags & (WRITE | NO_MANDATORY_KEYS) else 0
 
 
 def _find_only_key(spec: CommandSpec) -> int:
@@ -437,19 +438,22 @@ class Command:
 
     @property
     def uses_data(self) -> bool:
-        """True if it accesses the selected database."""
+        """True if the command accesses the selected database."""
         if self.flags & (READONLY | WRITE) or self.spec.key_finder is not None:
             return True
         return any(keys.is_key for keys in self.spec.keys)
 
     @property
     def may_write(self) -> bool:
-        """True if it may change data or publish."""
+        """True if the command may change data or publish a message."""
         return self.access == ACCESS_WRITE or self.flags & MAY_REPLICATE != 0
 
     @property
     def needs_stream(self) -> bool:
-        """True if it reads or changes data, or publishes (:mod:`.recording`)."""
+        """True if the command reads or changes data, or publishes a message.
+
+        A router may send such a command only on a stream that has not ended (:mod:`.recording`).
+        """
         return self.access != 0 or self.flags & MAY_REPLICATE != 0
 
     def reset_stats(self) -> None:
@@ -679,7 +683,7 @@ def _implied_categories(flags: int, group: str, executable: bool) -> set[str]:
         found.add(category)
     if flags & WRITE:
         found.add("write")
-    # It is not known in advance what a script reads.
+    # Scripts do not get the category `read`, because what they read is not known in advance.
     if flags & READONLY and group != "scripting":
         found.add("read")
     if flags & ADMIN:

@@ -15,9 +15,10 @@ from sentrio.node.protocol.resp import encode_request
 
 Reader = Callable[[bytes], None]
 
-# Stands for the database of a message (PUBLISH), which changes no data and only goes to replicas.
+# The pseudo database index of a message (PUBLISH), which changes no data and goes only to replicas.
 MESSAGE: Final = -1
-# Added to the database of a change that a script logs for replicas, or for the file, only.
+# Bits that are added to a change's database index when a script logs the change only for replicas,
+# or only for the append-only file.
 REPLICAS_ONLY: Final = 1 << 20
 FILE_ONLY: Final = 1 << 21
 
@@ -54,7 +55,8 @@ class CommandLog:
         # While `is_held` is set, commands wait in `held` for :meth:`release` (:mod:`.recording`).
         self.is_held = False
         self.held: list[tuple[int, list[bytes]]] = []
-        # The start and the end in `held` of each request that has logged several commands.
+        # Pairs of start and end indices into `held`, one pair for each request that has logged
+        # several commands.
         self._groups: list[int] = []
         # Readers that buffer the log register functions here that return their sizes in bytes.
         self.file_buffers: list[Callable[[], int]] = []
@@ -65,7 +67,7 @@ class CommandLog:
         return sum(measure() for measure in self.file_buffers)
 
     def measure_backlog(self) -> tuple[int, int]:
-        """Return the bytes of the replication backlog, and those beyond it for slow replicas."""
+        """Return two sizes in bytes: the replication backlog, and the excess for slow replicas."""
         within = beyond = 0
         for measure in self.backlogs:
             size, excess = measure()
@@ -115,10 +117,11 @@ class CommandLog:
             self._write(commands, atomic)
 
     def describe_held(self) -> bytes:
-        """Return which of the held commands belong together, or b"" if all may do.
+        """Describe how the held commands are grouped into the requests that logged them.
 
-        The text has the number of commands, and then the start and the end of each group. The
-        other commands are requests of their own. Messages are not counted.
+        The result is a line of numbers: the number of commands, and then the start and the end of
+        each group. A command outside all groups is a request of its own. Messages are not counted.
+        Return b"" if all held commands may be treated as one group.
         """
         held, groups = self.held, self._groups
         if len(held) < 2 or (len(groups) == 2 and groups[1] - groups[0] == len(held)):

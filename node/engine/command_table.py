@@ -13,8 +13,8 @@ from sentrio.node.protocol.resp import Error, Reply, ReplyError
 class CommandTable:
     """Installs, renames and finds commands.
 
-    commands   by lower-case name, without subcommands
-    lookup     the same by lower-case and by upper-case name
+    - ``commands``: the commands by lower-case name, without subcommands.
+    - ``lookup``: the same commands by both their lower-case and their upper-case name.
     """
 
     __slots__ = ("commands", "lookup", "flag_readers", "_renamed")
@@ -22,10 +22,11 @@ class CommandTable:
     def __init__(self) -> None:
         self.commands: dict[bytes, Command] = {}
         self.lookup: dict[bytes, Command] = {}
-        # For commands whose flags depend on their arguments, by original name: functions that
-        # return the flags of a request. A script declares its own.
+        # Functions that return the flags of a request, by original command name. Only commands
+        # whose flags depend on their arguments have one: for example, a script declares its own
+        # flags.
         self.flag_readers: dict[bytes, Callable[[Command, list[bytes]], int]] = {}
-        self._renamed: dict[bytes, Command] = {}  # by their original names
+        self._renamed: dict[bytes, Command] = {}  # renamed or disabled commands, by original name
 
     def install(self, group: Group, owner: object | None = None) -> None:
         """Add a group's commands. With ``owner``, bind the handlers to it as methods."""
@@ -47,7 +48,7 @@ class CommandTable:
         return {each.name: each for each in [*self.commands.values(), *self._renamed.values()]}
 
     def find_flags(self, command: Command, argv: list[bytes]) -> int:
-        """Return the flags of a well-formed request."""
+        """Return the command flags of a well-formed request, which may depend on its arguments."""
         read = self.flag_readers.get(command.name)
         return command.flags if read is None else read(command, argv)
 
@@ -149,5 +150,5 @@ def _call_removed(session: Session, argv: list[bytes]) -> Reply:
 
 
 def _call_container(session: Session, argv: list[bytes]) -> Reply:
-    """Handle a container command without a subcommand. The check of its arity prevents this."""
+    """Refuse a container command without a subcommand. The arity check normally does so first."""
     raise ReplyError(b"ERR wrong number of arguments")

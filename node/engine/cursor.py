@@ -49,7 +49,7 @@ class ArgumentCursor:
         self._argv = argv
         self.position = min(start, len(argv))
 
-    # Looking.
+    # Inspecting arguments without taking them.
 
     def remaining(self) -> int:
         """Return the number of arguments that have not been taken."""
@@ -60,10 +60,10 @@ class ArgumentCursor:
         return self._argv[self.position] if self.remaining() else b""
 
     def previous(self) -> bytes:
-        """Return the argument taken last as the client wrote it, for example for an error."""
+        """Return the last argument taken, in its original case, e.g. for an error message."""
         return self._argv[self.position - 1]
 
-    # Values.
+    # Taking values.
 
     def take(self, error: bytes = SYNTAX_ERROR) -> bytes:
         """Take the next argument, or raise ``error`` at the end."""
@@ -100,7 +100,7 @@ class ArgumentCursor:
         """Overwrite the last ``count`` arguments taken, to hide them from SLOWLOG and MONITOR."""
         self._argv[self.position - count : self.position] = [REDACTED] * count
 
-    # Keywords.
+    # Taking keywords.
 
     def take_keyword(self) -> bytes:
         """Take the next argument, and return it in lower case."""

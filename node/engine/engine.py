@@ -143,7 +143,8 @@ class Engine:
         self.tentative = Tentative(self)
         self.offloading = Offloading(self)
         self.observers = EngineObservers()
-        self.statistics = EngineStatistics()  # replaced by CONFIG RESETSTAT: keep no reference
+        # CONFIG RESETSTAT replaces this object, so do not keep a reference to it.
+        self.statistics = EngineStatistics()
         self.command_log = CommandLog()
         self.propagation = Propagation(self, keyspace, self.command_log)
         self.recorder = Recorder(self.command_log)
@@ -153,14 +154,16 @@ class Engine:
         # Components and their commands. Only modules change them once the server runs.
         self.components: list[Component] = []  # in the order of installation
         self.table = CommandTable()
-        self.modules: list[Reply] = []  # as MODULE LIST and HELLO describe them
-        self.module_formats: set[str] = set()  # those that their data types can read
-        self.on_modules_changed: list[Callable[[], None]] = []  # called after a load or unload
+        # The loaded modules, as MODULE LIST and HELLO describe them.
+        self.modules: list[Reply] = []
+        self.module_formats: set[str] = set()  # the value formats that loaded modules can read
+        # Called after a module has been loaded or unloaded.
+        self.on_modules_changed: list[Callable[[], None]] = []
         self.cluster: ClusterView | None = None  # None unless the server is a node of a cluster
 
         # Sessions and their users.
         self.users = Users()
-        self.sessions: dict[int, Session] = {}  # by ID
+        self.sessions: dict[int, Session] = {}  # all connected clients, by ID
         self.client_stats = ClientStatistics(self.sessions)
         self._next_session = 1  # 0 is the ID of all sessions that are not in `sessions`
         self.gated: Session | None = None  # the running session, if its `gate` is not 0
@@ -173,7 +176,8 @@ class Engine:
         self._refresh_ns = 0  # when the keyspace's time must be updated
         self._next_warning_ns = 0  # when the warning about HTTP requests may be logged again
 
-        # Replies that depend on the data are marked, for synchronous replication.
+        # Whether replies that depend on the data are marked, so that synchronous replication can
+        # hold them (:mod:`.reply_marks`).
         self.marks_replies = False
         # Memory is exhausted, and no more keys can be evicted (maxmemory).
         self.is_full = False
@@ -183,7 +187,7 @@ class Engine:
         self.cron_paused = False  # periodic work is suspended (DEBUG PAUSE-CRON)
         self.refresh()
 
-    # Composition.
+    # Installing components.
 
     def install(self, component: Component) -> None:
         """Add ``component`` and its commands."""
@@ -207,7 +211,7 @@ class Engine:
         return session
 
     def number_sessions_from(self, first: int) -> None:
-        """Let the IDs of new clients begin at ``first``, which exceeds all IDs so far."""
+        """Start the IDs of new clients at ``first``, which must exceed all IDs used so far."""
         self._next_session = first
 
     def close_session(self, session: Session) -> None:
@@ -218,7 +222,8 @@ class Engine:
             component.session_closed(session)
         self.sessions.pop(session.id, None)
         self.client_stats.remove(session)
-        # These all refer back to the session, and the cycles would keep it alive.
+        # The promises and callbacks refer back to the session. Break these cycles so that it is
+        # freed.
         if session.promises is not None:
             session.promises.abandon()
         session.on_drained = None
@@ -298,7 +303,8 @@ class Engine:
                 refusal = admit(session, command, argv)
                 if refusal is not None:
                     if self.keyspace.pending and not self.suspension.is_active:
-                        self.propagation.settle_background()  # a guard has found an expired key
+                        # A guard has deleted an expired key, and the deletion must be logged.
+                        self.propagation.settle_background()
                     self.reply(session, refusal)
                     return
                 if session.gate & ~GATE_RESTRICTED:
@@ -352,7 +358,7 @@ class Engine:
             )
 
     def _execute_recorded(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        """Run a command of a router's stream."""
+        """Run a router's request, and log its reply together with its changes."""
         self.recorder.begin_request(command)
         try:
             self._execute_gated(session, command, argv)
@@ -406,7 +412,7 @@ class Engine:
             reply = Error(error.text)
         except SlowRead:
             return self.offloading.take_over(session, command, argv)
-        except Exception as bug:  # not `error`: mypyc types that name as ReplyError
+        except Exception as bug:  # not named `error`, which mypyc has typed as ReplyError
             reply = self.report_bug(command, bug)
             command.failed += 1
             self.statistics.count_error(reply.text)
@@ -423,7 +429,8 @@ class Engine:
         if reply is NO_REPLY and session.blocked is not None:
             session.blocked.spent += duration_ns  # all attempts count as one call
             if session.marks.next and session.blocked.keys:
-                session.marks.next = ACCESS_READ  # so far it has only found that there is no data
+                # A command that blocks on keys has written nothing yet. It has only found no data.
+                session.marks.next = ACCESS_READ
         else:
             command.nanoseconds += duration_ns
             command.histogram[duration_ns.bit_length()] += 1
@@ -514,7 +521,7 @@ class Engine:
     def _apply_reply_mode(self, session: Session, reply: Reply) -> int:
         if session.gate & GATE_REPLY and session.reply_mode:
             if reply is NO_REPLY and session.blocked is not None:
-                return 0  # the wait's reply is the one that CLIENT REPLY SKIP refers to
+                return 0  # CLIENT REPLY SKIP applies to the reply that ends the wait
             if session.reply_mode == REPLY_ERRORS_OBSERVED:
                 if type(reply) is Error:
                     for observer in self.observers.import_errors:
@@ -572,5 +579,5 @@ class Engine:
 
 
 def _removes_data(command: Command) -> bool:
-    """Return whether the command deletes what it returns. XREADGROUP does not."""
+    """Return whether a command deletes the data it returns, as BLPOP does but not XREADGROUP."""
     return any("delete" in keys.flags for keys in command.spec.keys)

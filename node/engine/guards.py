@@ -20,14 +20,16 @@ from sentrio.node.protocol.resp import (
     Reply,
 )
 
-# The order in which guards are called. It is that of the checks in Redis's processCommand.
+# The stages in which guards are called, in the order of the checks in Redis's processCommand.
 STAGE_SHUTDOWN: Final = 0
 STAGE_ACL: Final = 10
 STAGE_ROUTER_PAUSE: Final = 16  # the requests that a router forwards reach no later stage
 STAGE_ROUTER_MONITOR: Final = 18
 STAGE_ROUTE: Final = 20
 STAGE_MEMORY: Final = 30
-STAGE_SYNC: Final = 35  # a master that hands over postpones the writes that its disk would refuse
+# Before STAGE_DISK, so that a master in a handover postpones the writes that the disk check would
+# refuse.
+STAGE_SYNC: Final = 35
 STAGE_DISK: Final = 40
 STAGE_LOSS_BOUND: Final = 45
 STAGE_MODULES: Final = 47
@@ -56,11 +58,14 @@ class Guards:
 
     def __init__(self) -> None:
         self.is_active = False  # true if and only if `ordered` has any guard
-        # Both lists are replaced, never changed: a guard may remove itself while they are iterated.
+        # `ordered` and `_staged` are replaced, never changed in place, because a guard may remove
+        # itself during an iteration.
         self.ordered: list[Guard] = []
         self._staged: list[tuple[int, Guard]] = []  # the same guards, with their stages
-        self._last_stage = -1  # scripts ask for later ones with each call, and usually find none
-        # Called before all others, and only for PROTECTED commands such as DEBUG.
+        # The highest stage that has a guard. Scripts call :meth:`ask` for every command, usually
+        # for higher stages, and this value lets it return at once.
+        self._last_stage = -1
+        # Guards that run before all others, and only for PROTECTED commands such as DEBUG.
         self.protective: list[Guard] = []
         self.on_add: list[Callable[[int], None]] = []  # called with the stage of each new guard
 

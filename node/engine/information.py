@@ -82,17 +82,18 @@ _FIELD_RANKS: Final = {field: index for index, field in enumerate(_FIELD_ORDER, 
 
 
 class Section:
-    """A component's contribution to a section of INFO. Those of the same name are printed as one.
+    """A component's contribution to a section of INFO. Sections of the same name are merged.
 
-    collect   Returns the current (field, value) pairs. Values are formatted with ``str``, floats
-              with two decimals.
-    default   INFO without arguments shows the section. Otherwise it is shown only if it is named,
-              or with ``all`` or ``everything``.
-    watch     Returns a value that changes when the fields must be collected again. While it stays
-              equal, they may be ``INFO_CACHE_NS`` old. None: collect them for each INFO.
-    is_shown  Returns whether the section exists at the moment. None: always.
-    module    The module that it belongs to. It is then shown only with that name, its own,
-              ``modules`` or ``everything``.
+    - ``collect``: returns the current (field, value) pairs. Values are formatted with ``str``,
+      floats with two decimals.
+    - ``default``: whether INFO without arguments shows the section. Otherwise INFO shows it only by
+      name, or with ``all`` or ``everything``.
+    - ``watch``: returns a value that changes when the fields must be collected again. While the
+      value stays equal, the fields may be up to ``INFO_CACHE_NS`` old. None: collect the fields for
+      each INFO.
+    - ``is_shown``: returns whether the section exists at the moment. None: always.
+    - ``module``: the module that the section belongs to. Such a section is shown only for the
+      module's name, the section's name, ``modules`` or ``everything``.
     """
 
     __slots__ = ("name", "collect", "default", "watch", "is_shown", "module")
@@ -129,7 +130,8 @@ class LineGroup:
     def __init__(self, section: int) -> None:
         self.section = section
         self.text = b""
-        # For each line: its index in the collected pairs, the pair, its two parts, and the text.
+        # Parallel lists with one item per line: the index among the collected pairs, the (field,
+        # value) pair, the field, the value, and the formatted line.
         self._indexes: list[int] = []
         self._pairs: list[object] = []
         self._fields: list[str] = []
@@ -147,7 +149,7 @@ class LineGroup:
         self.text += self._lines[-1]
 
     def update(self, pairs: list[object]) -> bool:
-        """Update the text. Return False if the names of the fields have changed."""
+        """Reformat the lines whose values have changed. Return False if a field name differs."""
         changed = False
         count: i64 = len(self._indexes)
         at: i64 = 0

@@ -38,11 +38,12 @@ MIN_LARGE_REPLY_BYTES: Final = 4096
 # A query buffer of at most this size cannot hold a large request.
 SMALL_QUERY_BYTES: Final = 16 * 1024
 
-EXEC_REQUEST_BYTES: Final = 14  # of the request EXEC
+EXEC_REQUEST_BYTES: Final = 14  # the size of the request EXEC in RESP
 MAX_HEADER_BYTES: Final = 16  # more than the bytes that RESP adds to a string below 1 GB
 
-# Stands for a reply that exceeds `OutputLimits.find_reply_limit`. A handler may return it instead
-# of completing such a reply. It disconnects a client; only a proxy gets it as an error.
+# A placeholder for a reply that exceeds `OutputLimits.find_reply_limit`. A handler may return it
+# instead of completing such a reply. The engine then disconnects an ordinary client, and sends this
+# error only to a proxy.
 OVERSIZED: Final = Error(refusals.REPLY_OVER_NODE_LIMIT)
 
 # Called with each command, its duration in nanoseconds, and the sizes of its request and reply.
@@ -68,7 +69,8 @@ class SizeMeter:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._observers: list[MeterObserver] = []
-        self.on_exec: list[Callable[[Session], None]] = []  # called after EXEC, if observing
+        # Called after each EXEC while there are observers.
+        self.on_exec: list[Callable[[Session], None]] = []
         self.spent_ns = 0  # total time spent in the observers
         # The sizes in bytes above which a request or a reply is large.
         self.large_request = NO_LIMIT
@@ -76,7 +78,7 @@ class SizeMeter:
         self.on_large_request: list[LargeObserver] = []
         self.on_large_reply: list[LargeObserver] = []
 
-    # Every command.
+    # Measuring every command.
 
     def observe(self, observer: MeterObserver, enabled: bool) -> None:
         """Call ``observer`` for every command from now on, or stop doing so."""
@@ -91,7 +93,7 @@ class SizeMeter:
     def _measure(
         self, session: Session, command: Command, argv: list[bytes], duration_ns: int, reply: Reply
     ) -> None:
-        if command.flags & SKIP_SLOWLOG:  # EXEC, whose commands have been measured
+        if command.flags & SKIP_SLOWLOG:  # this is EXEC; its commands are already measured
             for notify in self.on_exec:
                 notify(session)
             return
@@ -111,12 +113,16 @@ class SizeMeter:
         now = engine.clock.monotonic_ns()
         if session.blocked is None:
             self.spent_ns += now - engine.ended_ns
-        engine.ended_ns = now  # or the next command would seem to take longer
+        engine.ended_ns = now  # exclude the observers' time from the next command's duration
 
-    # Large requests and replies.
+    # Measuring only large requests and replies.
 
     def measure_if_large(self, session: Session, argv: list[bytes]) -> int:
-        """Return the size of a request if it is large, otherwise 0. ``session`` has GATE_LARGE."""
+        """Return the size of a request if it is large, otherwise 0.
+
+        Called only for sessions with GATE_LARGE. Clears that bit once the query buffer is small
+        again.
+        """
         if session.query_size <= SMALL_QUERY_BYTES:
             session.set_gate(GATE_LARGE, False)
         size = request_size(argv)
@@ -230,7 +236,7 @@ def is_oversized(reply: Reply, protocol: int, limit: int) -> bool:
         return True
     if not limit:
         return False
-    estimate: int = estimate_size(reply)  # the limit may not fit into an i64
+    estimate: int = estimate_size(reply)  # an int, because `limit` may not fit into an i64
     return limit <= estimate and limit <= reply_size(reply, protocol)
 
 

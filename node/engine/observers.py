@@ -33,17 +33,17 @@ class EngineObservers:
     __slots__ = ("commands", "reads", "import_errors", "flushes", "stalls", "slow_ns", "_slow")
 
     def __init__(self) -> None:
-        self.commands: list[CommandObserver] = []  # get every command (MONITOR)
-        # Get each read-only command of sessions with GATE_READS (client-side caching).
+        self.commands: list[CommandObserver] = []  # called for every command (MONITOR)
+        # Called for each read-only command of a session with GATE_READS (client-side caching).
         self.reads: list[CommandObserver] = []
-        # Get each error that a command of a session with GATE_IMPORT causes.
+        # Called for each error reply to a session with GATE_IMPORT (an incoming slot migration).
         self.import_errors: list[Callable[[Session, Error], None]] = []
-        # Called before FLUSHDB or FLUSHALL empties these databases.
+        # Called before FLUSHDB or FLUSHALL, with the databases that will be emptied.
         self.flushes: list[Callable[[Session, list[Database]], None]] = []
         self.stalls: list[Callable[[bytes, int], None]] = []  # see :meth:`report_stall`
         # Observers of slow commands (slow log, latency monitor), with their thresholds.
         self._slow: dict[SlowObserver, int] = {}
-        self.slow_ns = NEVER_NS  # the lowest of these thresholds, minus 1
+        self.slow_ns = NEVER_NS  # the lowest threshold in `_slow`, minus 1
 
     def announce(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Pass an executed command to the observers in ``commands``."""

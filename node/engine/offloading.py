@@ -1,18 +1,19 @@
-"""Lets a handler leave a slow read to a forked child, so that other clients are served meanwhile.
+"""Offloads slow reads to forked children, so that other clients are served meanwhile.
 
-A handler that has found its values, and has changed nothing, states what the rest will cost::
+A handler that has looked up its values, and has changed nothing, estimates the cost of the rest::
 
     value = find_typed(ctx.db, argv[1], Set)
     offload_elements(ctx, value, len(value), LIST_NS)
     return SetReply(value.members())
 
-For a cheap read that is one comparison. For a slow one, the call raises :class:`SlowRead`, and the
-engine passes the request to an :class:`Offloader`. Its child runs the same handler again, on the
-data of the same instant. There the call returns True, and the handler may return a
-:class:`BatchedArray` instead of building the whole reply.
+For a cheap read, this call costs one comparison. For a slow read it raises :class:`SlowRead`, and
+the engine passes the request to an :class:`Offloader`. The offloader forks a child, which runs the
+same handler again on the data as of the fork. In the child the call returns True, and the handler
+may return a :class:`BatchedArray` instead of building the whole reply.
 
-Only a client's own request is offloaded. Transactions and scripts need the result at once. But a
-router executes a read of several slots in steps, and marks those (:meth:`Offloading.run_step`).
+Only a request that a client has sent directly is offloaded, because transactions and scripts need
+the result at once. The exception is a router's read of several slots: it is executed in steps, and
+each step may be offloaded (:meth:`Offloading.run_step`).
 """
 
 from __future__ import annotations
@@ -30,16 +31,17 @@ from sentrio.node.structures.collection import Collection
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
 
-# What one element costs in compiled code, in nanoseconds. Each byte of it costs about one more.
-COPY_NS: Final = 20  # it is copied to the reply, or compared
-LIST_NS: Final = 100  # it becomes an object first
-LOOKUP_NS: Final = 300  # it is looked up, drawn, or has a number to format
-SORT_NS: Final = 1000  # it is sorted, or becomes a nested reply
+# The estimated cost of one element in compiled code, in nanoseconds. Each byte of the element adds
+# about one nanosecond.
+COPY_NS: Final = 20  # an element that is copied to the reply, or compared
+LIST_NS: Final = 100  # an element that must first become a Python object
+LOOKUP_NS: Final = 300  # an element that is looked up, drawn, or has a number to format
+SORT_NS: Final = 1000  # an element that is sorted, or becomes a nested reply
 
 BATCH_BYTES: Final = 256 * 1024
-ITEMS_PER_BATCH: Final = 256  # where their sizes are not known
+ITEMS_PER_BATCH: Final = 256  # the batch size when the items' sizes are unknown
 UNKNOWN_COUNT: Final = -1
-# Stands for a reply that has been queued in chunks.
+# A placeholder for a reply that has already been queued in chunks.
 STREAMED: Final = Encoded(b"")
 
 
@@ -65,14 +67,14 @@ class BatchedArray:
 
 
 class Offloader(Protocol):
-    """The component that runs the children."""
+    """The component that forks and supervises the children for slow reads."""
 
     def accepts(self, session: Session, cost_ns: int) -> bool:
         """Return whether a read that is above the threshold should be offloaded."""
         ...
 
     def is_worthwhile(self, cost_ns: int) -> bool:
-        """Return whether a fork would block for less time than a read."""
+        """Return whether forking would block the server for less time than the read itself."""
         ...
 
     def has_room(self) -> bool:
@@ -86,11 +88,17 @@ class Offloader(Protocol):
         read: Callable[[], bytes],
         on_result: Callable[[bytes | Error], None],
     ) -> Callable[[], None] | None:
-        """Let a child call ``read`` for the server. Return what cancels it, or None on failure."""
+        """Call ``read`` in a forked child, and pass the result to ``on_result``.
+
+        Return a function that cancels the child, or None on failure.
+        """
         ...
 
     def start(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Take over a request. Return its reply, NO_REPLY if it blocks, or None if that failed."""
+        """Take over a slow read. Return its reply, or NO_REPLY if the client now waits.
+
+        Return None if the fork has failed.
+        """
         ...
 
     def start_step(
@@ -105,17 +113,17 @@ class Offloader(Protocol):
         ...
 
     def claim(self, session: Session, argv: list[bytes], ticket: bytes) -> Reply:
-        """Send the reply for which a proxy has got a ticket (:mod:`.proxies`) to this session."""
+        """Send ``session`` the reply that a proxy's ticket stands for (:mod:`.proxies`)."""
         ...
 
 
 class Offloading:
-    """The engine's side of offloading.
+    """The engine's state for offloading slow reads to forked children.
 
-    threshold_ns   the estimated cost from which a read is slow
-    is_child       the running handler is the repetition in a child
-    counted        in a child: the keyspace's hits and misses up to where the parent's handler
-                   ended, or None before that point
+    - ``threshold_ns``: the estimated cost at which a read counts as slow.
+    - ``is_child``: this process is a child, which is running the handler again.
+    - ``counted``: in a child, the keyspace's hits and misses at the point where the parent's
+      handler raised SlowRead. None before that point.
     """
 
     __slots__ = ("threshold_ns", "offloader", "is_child", "counted", "_engine", "_proxy")
@@ -126,15 +134,18 @@ class Offloading:
         self.is_child = False
         self.counted: tuple[int, int] | None = None
         self._engine = engine
-        self._proxy: Session | None = None  # the connection whose step may be offloaded just now
+        self._proxy: Session | None = None  # set while :meth:`run_step` runs this proxy's step
 
     def begin_child(self) -> None:
-        """Prepare for the repetition of a handler."""
+        """Prepare a forked child to run the handler again."""
         self.is_child = True
         self.counted = None
 
     def decide(self, session: Session, cost_ns: int) -> bool:
-        """Do what :func:`offload` does for a cost that has reached the threshold."""
+        """Decide whether to offload a read whose cost has reached the threshold.
+
+        Raises SlowRead to offload it. Return True in a child, and False if the read must run here.
+        """
         if self.is_child:
             if self.counted is None:
                 statistics = self._engine.keyspace.statistics
@@ -142,7 +153,8 @@ class Offloading:
             return True
         offloader = self.offloader
         client = self._proxy
-        # A command that another one calls is not the client's last request.
+        # Offload only a request that the client has sent directly. A nested command differs from
+        # `last_command`.
         if client is None and session.running is session.last_command and not session.deny_blocking:
             client = session
         if offloader is not None and client is not None and offloader.accepts(client, cost_ns):
@@ -158,11 +170,11 @@ class Offloading:
         read: Callable[[], Reply],
         may_fork: bool,
     ) -> Reply:
-        """Return the result of ``read``, which ``session`` executes for a proxy's connection.
+        """Run ``read``, one step of a proxy's request, in ``session``, and return its result.
 
-        If it is slow, a child calls it again, and the result is a ticket or CROWDED. It must change
-        nothing. The slow log then shows ``command`` with ``argv``. Without ``may_fork``, the result
-        of a slow read is always CROWDED.
+        ``read`` must change nothing. If it is slow, a forked child calls it again, and the result
+        is a ticket, or CROWDED if no child is free. The slow log then shows ``command`` with
+        ``argv``. Without ``may_fork``, the result of a slow read is always CROWDED.
         """
         self._proxy = proxy
         try:
@@ -183,7 +195,7 @@ class Offloading:
         The call is counted later, by :meth:`count_call`.
         """
         if self._proxy is not None:
-            raise SlowRead  # for `run_step`, since the child has to repeat the whole step
+            raise SlowRead  # `run_step` catches it, since the child must repeat the whole step
         engine = self._engine
         assert self.offloader is not None
         reply = self.offloader.start(session, command, argv)
@@ -221,9 +233,10 @@ class Offloading:
 
 
 def offload(ctx: Session, cost_ns: int) -> bool:
-    """Leave the running read to a child if it would take long. Return True in that child.
+    """Offload the running read to a forked child if it is slow. Return True in that child.
 
-    The handler must not have changed anything, nor change anything afterwards. Raises SlowRead.
+    Raises SlowRead in the parent. The handler must change nothing, either before or after this
+    call.
     """
     offloading = ctx.engine.offloading
     return cost_ns >= offloading.threshold_ns and offloading.decide(ctx, cost_ns)

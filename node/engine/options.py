@@ -25,9 +25,10 @@ from sentrio.node.protocol import pattern
 from sentrio.node.protocol.number import MAX_INTEGER, fits_integer, is_integer, to_integer
 from sentrio.node.protocol.resp import Reply, ReplyError
 
-# Expiry.
+# Expiry options.
 
-# The units of a time, as bits: seconds or milliseconds, from now or (AT) since the Unix epoch.
+# The expiry options, as bits: a time in seconds (EX) or milliseconds (PX), relative to now or, with
+# AT, since the Unix epoch.
 EX: Final = 1 << 0
 PX: Final = 1 << 1
 EXAT: Final = 1 << 2
@@ -63,7 +64,7 @@ def expiry_error(ctx: Session) -> ReplyError:
     return ReplyError(b"ERR invalid expire time in '%b' command" % command_name(ctx))
 
 
-# Choosing elements.
+# Options that select elements.
 
 
 def take_limit(args: ArgumentCursor) -> tuple[int, int]:
@@ -78,7 +79,8 @@ def parse_multi_pop(
 ) -> tuple[list[bytes], bool, int]:
     """Parse ``numkeys key [key ...] end [COUNT count]`` of LMPOP, ZMPOP and their blocking forms.
 
-    Returns the keys, the value that ``ends`` has for the end, and the count.
+    ``ends`` maps the allowed words for ``end``, such as LEFT and RIGHT, to booleans. Return the
+    keys, that boolean, and the count.
     """
     args = ArgumentCursor(argv, start)
     keys = args.take_many(key_count(args.take()))
@@ -89,7 +91,10 @@ def parse_multi_pop(
 
 
 def parse_random_pairs(ctx: Session, argv: list[bytes], keyword: bytes) -> tuple[int, bool]:
-    """Return the count of HRANDFIELD or ZRANDMEMBER, and whether ``keyword`` asks for pairs."""
+    """Return the count of HRANDFIELD or ZRANDMEMBER, and whether ``keyword`` was given.
+
+    ``keyword`` is the option that asks for pairs: `withvalues` or `withscores`.
+    """
     count = random_count(ctx, argv[2])
     if len(argv) == 3:
         return count, False
@@ -137,7 +142,7 @@ def scan_cursor(argument: bytes) -> int:
 
     Like Redis, call this before the key is looked up, and ``scan_options`` afterwards.
     """
-    if is_integer(argument) and argument[0] != 45:  # not negative
+    if is_integer(argument) and argument[0] != 45:  # 45 is a minus sign
         return to_integer(argument)
     text = cut_at_nul(argument)
     if not text:
@@ -153,9 +158,10 @@ def scan_cursor(argument: bytes) -> int:
 def scan_options(
     argv: list[bytes], start: int, *, takes_type: bool = False, flag: bytes = b""
 ) -> ScanOptions:
-    """Return the options MATCH, COUNT and, with ``takes_type``, TYPE from ``argv[start]`` on.
+    """Parse the options MATCH, COUNT and, with ``takes_type``, TYPE from ``argv[start]`` on.
 
-    ``flag`` is the command's word for names only, in lower case: `novalues` or `noscores`.
+    ``flag`` is the command's option for returning only names, in lower case: `novalues` or
+    `noscores`.
     """
     options = ScanOptions()
     if start >= len(argv):

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 # The hard limit of a client that has not authenticated, in bytes
 # (REPLY_BUFFER_SIZE_UNAUTHENTICATED_CLIENT).
 MAX_UNAUTHENTICATED_OUTPUT_BYTES: Final = 1024
-# With more bytes of unsent replies, a proxy's requests wait (:mod:`.proxies`).
+# A proxy's further requests wait while its unsent replies exceed this size (:mod:`.proxies`).
 MAX_PROXY_OUTPUT_BYTES: Final = 1024 * 1024
 
 
@@ -44,14 +44,16 @@ class OutputLimits:
     )
 
     def __init__(self, engine: Engine) -> None:
-        self.script_reply = 0  # bytes of a reply to a command that a script calls; 0: no limit
+        # The size limit in bytes for the reply to a command that a script calls. 0: no limit.
+        self.script_reply = 0
         # Called with a client that is disconnected because one reply exceeds maxmemory-clients.
         self.on_eviction: list[Callable[[Session], None]] = []
         self._engine = engine
         # By client class: (hard limit in bytes, soft limit in bytes, seconds). 0: no limit.
         self._by_class: list[tuple[int, int, int]] = [(0, 0, 0)] * 3
-        self._client_memory = 0  # bytes of all clients' buffers (maxmemory-clients); 0: no limit
-        self._limits_normal = False  # either limit applies to clients of CLASS_NORMAL
+        self._client_memory = 0  # maxmemory-clients, in bytes; 0: no limit
+        # Whether a hard limit or maxmemory-clients applies to clients of CLASS_NORMAL.
+        self._limits_normal = False
 
     def limit_buffers(self, by_class: list[tuple[int, int, int]]) -> None:
         """Apply client-output-buffer-limit."""
@@ -74,11 +76,11 @@ class OutputLimits:
         return hard, soft, seconds
 
     def find_hard_limit(self, session: Session) -> int:
-        """Return the hard limit in bytes. 0: none, or the session has no client, as in a script."""
+        """Return the hard limit in bytes, or 0 if there is none or the session is internal."""
         return 0 if session.wake is None else self._find(session)[0]
 
     def find_reply_limit(self, session: Session) -> int:
-        """Return the size in bytes from which a reply is refused. 0: no limit."""
+        """Return the size in bytes at which a reply is refused. 0: no limit."""
         if session.caller is not None:
             return self.script_reply
         if self._limits_normal or session.gate & GATE_SUBSCRIBED:
@@ -86,7 +88,7 @@ class OutputLimits:
         return 0
 
     def find_client_limit(self, session: Session) -> int:
-        """Return the size in bytes from which one reply disconnects a client. 0: no limit."""
+        """Return the size in bytes at which a single reply disconnects a client. 0: no limit."""
         if session.wake is None or session.client_class == CLASS_REPLICA:
             return 0
         hard = self._find(session)[0]
@@ -129,9 +131,9 @@ class OutputLimits:
                 session.killed = True
 
     def reaches_hard_limit(self, session: Session, size: int) -> bool:
-        """Return whether another ``size`` bytes reach the hard limit, before any is sent.
+        """Return whether ``size`` more bytes of unsent output would reach the hard limit.
 
-        Replicas are excepted: the feed limits what it sends to them.
+        Always False for replicas, because the replication feed limits what it sends to them.
         """
         hard = self.find_hard_limit(session)
         size += session.out_size

@@ -29,11 +29,12 @@ class ReplyBatch:
         self.replies = replies
         self.missing = 0
         self.size = 0  # bytes of the fulfilled replies
-        # By index, what follows the first chunk of a long reply. None: the batch has no such reply.
+        # The further chunks of long replies, by reply index. The first chunk is in `replies`. None
+        # if the batch has no chunked reply.
         self.chunks: dict[int, list[bytes]] | None = None
 
     def fulfill_chunks(self, index: int, chunks: list[bytes]) -> None:
-        """Like :meth:`fulfill`, for a reply that would take too long to join."""
+        """Like :meth:`fulfill`, for a large reply whose chunks would take too long to join."""
         promises = self.promises
         if index != SUPPRESSED and not promises.session.killed:
             if self.chunks is None:
@@ -46,7 +47,7 @@ class ReplyBatch:
         self.fulfill(index, chunks[0])
 
     def insert_chunks(self) -> None:
-        """Put the chunks among the replies, which are complete and about to be sent."""
+        """Insert the further chunks of long replies into ``replies``, just before sending."""
         if self.chunks is not None:
             for index in sorted(self.chunks, reverse=True):
                 self.replies[index + 1 : index + 1] = self.chunks[index]
@@ -92,8 +93,8 @@ class Promises:
 
     def __init__(self, session: Session, is_routed: bool = False) -> None:
         self.session = session
-        self.is_routed = is_routed  # a router forwards the client's requests
-        self.count = 0  # unfulfilled promises
+        self.is_routed = is_routed  # whether a router forwards the client's requests
+        self.count = 0  # the number of unfulfilled promises
         self.request_size = 0  # bytes that the hub has read since `count` was last 0
         self.reply_size = 0  # bytes of the fulfilled replies in all batches
         self.received = 0  # total bytes of all replies ever fulfilled
@@ -122,7 +123,7 @@ class Promises:
         return batch, len(out) - 1
 
     def hold(self) -> ReplyBatch:
-        """Keep all queued replies back, until the batch is fulfilled with the index SUPPRESSED."""
+        """Hold back all queued replies until the returned batch is fulfilled with SUPPRESSED."""
         out = self.session.out
         batch = self._current
         if batch is None:
@@ -137,7 +138,7 @@ class Promises:
         return batch
 
     def fail(self, wire: bytes) -> None:
-        """Put an error in place of all missing replies. The client must then be disconnected."""
+        """Replace every missing reply by the error ``wire``. The caller must then disconnect."""
         batches = list(self.batches)
         if self._current is not None:
             batches.append(self._current)
@@ -152,7 +153,7 @@ class Promises:
         self.session.promises = None
 
     def settle(self) -> None:
-        """Leave only replies in ``session.out`` that do not wait for a promise."""
+        """Update ``session.out`` so that it holds exactly the replies that are ready to send."""
         session = self.session
         batches = self.batches
         current = self._current

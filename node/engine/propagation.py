@@ -57,7 +57,7 @@ class Propagation(KeyspaceObserver):
         # The changes of the running transaction, which are logged together at its end. None: no
         # transaction is running.
         self._unit: list[tuple[int, list[bytes]]] | None = None
-        self._after_unit: list[Callable[[], None]] = []  # to be called when they have been logged
+        self._after_unit: list[Callable[[], None]] = []  # called once `_unit` has been logged
         keyspace.observe(self)
 
     def settle(self, session: Session, argv: list[bytes]) -> None:
@@ -121,7 +121,7 @@ class Propagation(KeyspaceObserver):
             if self._unit is None:
                 self._log.append(changes, atomic=False)
             else:
-                self._unit.extend(changes)  # they follow the transaction's changes
+                self._unit.extend(changes)  # log them after the transaction's changes so far
         if self._keyspace.ready and self._unit is None:
             self._engine.blocking.serve()
 
@@ -133,9 +133,10 @@ class Propagation(KeyspaceObserver):
         self.settle_background()
 
     def log_entry(self, name: bytes, entry: bytes) -> None:
-        """Log a change of a :class:`LoggedState` after all others so far, even within a command."""
+        """Log a change of a :class:`LoggedState` after all earlier changes, even mid-command."""
         argv = encode_entry(name, entry)
-        db = max(self._log.selected, 0)  # any database will do, and this one needs no SELECT
+        # Any database will do, and the selected one needs no SELECT.
+        db = max(self._log.selected, 0)
         if self._keyspace.pending or self._unit is not None:
             self._deletions.append((db, argv))
             self._keyspace.pending = True
@@ -145,7 +146,8 @@ class Propagation(KeyspaceObserver):
     def log_message(self, argv: list[bytes]) -> None:
         """Send a request to replicas although it changes no data (PUBLISH).
 
-        The log of an unconfirmed master must not grow: it may be compared with those of others.
+        A master whose role is unconfirmed sends nothing: its log must not grow, because it may be
+        compared with the logs of other nodes.
         """
         if self._log.message_readers and not self._keyspace.expiry_inhibitors & UNCONFIRMED_MASTER:
             self._deletions.append((MESSAGE, argv))
@@ -165,9 +167,9 @@ class Propagation(KeyspaceObserver):
 
     @property
     def can_snapshot(self) -> bool:
-        """True if the data may be copied for a replica or a new log, which then follow the changes.
+        """True if a snapshot may be taken now, for a full resync or a new append-only file.
 
-        Not within a transaction, or while slots are being imported.
+        False within a transaction, and while slots are being imported.
         """
         return self._unit is None and not self._keyspace.has_hidden_keys
 
@@ -177,9 +179,9 @@ class Propagation(KeyspaceObserver):
         return 0 if self._unit is None else len(self._unit)
 
     def redirect_unit(self, since: int, to: int) -> None:
-        """Log the transaction's changes after the first ``since`` only for some readers.
+        """Restrict the transaction's changes from index ``since`` on to some readers of the log.
 
-        ``to`` is REPLICAS_ONLY, FILE_ONLY, or both, which means for no reader.
+        ``to`` is REPLICAS_ONLY, FILE_ONLY, or both, which means that no reader gets the changes.
         """
         unit = self._unit
         assert unit is not None

@@ -1,23 +1,24 @@
 """Connections of proxies, which carry the pipelined requests of many clients.
 
-A proxy repeats a request that was refused for the moment, with LOADING or CLUSTERDOWN for example.
-But that condition may clear in the middle of its pipeline, and the requests behind the refused one
-would overtake it. So after such a refusal the connection is *stopped*: requests with keys, scripts
-and messages are refused, until the proxy acknowledges the refusal.
+A proxy retries a request that was refused temporarily, with LOADING or CLUSTERDOWN for example. But
+that condition may clear in the middle of the pipeline, and later requests would then overtake the
+refused one. So after such a refusal the connection is *stopped*: requests with keys, scripts and
+messages are refused until the proxy acknowledges the refusal.
 
-A proxy's request may use any slots that the node serves. If it needs another one, it changes
-nothing and is refused with DISTRIBUTED (:mod:`.tentative`).
+A proxy's request may use any slots that the node serves. If the request needs any other slot, it
+changes nothing and is refused with DISTRIBUTED (:mod:`.tentative`).
 
 Disconnecting a proxy would fail the requests of all its clients. So `client-output-buffer-limit`
-applies to each reply alone, which is replaced by an error, and the hub executes no further requests
-while many replies are unsent.
+applies to each reply separately, and an oversized reply is replaced by an error. The hub executes
+no further requests while many replies are unsent.
 
-A slow read (:mod:`.offloading`) would hold up all replies behind it. So its child is forked in its
-turn, and the reply is ``-DEFERRED <ticket>``. The proxy claims the real one on another connection,
-with ``CLUSTER COMPLETIONS CLAIM <ticket>``. If no child is free, the read is refused.
+A slow read (:mod:`.offloading`) would hold up all replies behind it. So the node forks the child
+when it reaches the read, and replies ``-DEFERRED <ticket>`` at once. The proxy claims the real
+reply on another connection, with ``CLUSTER COMPLETIONS CLAIM <ticket>``. If no child is free, the
+read is refused.
 
-``HELLO protover PROXY`` both declares a connection to be a proxy's, and lets it continue. It is an
-option of HELLO because every user may send that. Redis has no such option.
+``HELLO protover PROXY`` declares a connection to be a proxy's, and also resumes a stopped
+connection. It is an option of HELLO because every user may send HELLO. Redis has no such option.
 """
 
 from __future__ import annotations
@@ -42,8 +43,8 @@ RETRYABLE_ERRORS: Final = tuple(
 )
 DISTRIBUTED: Final = Error(b"TRYAGAIN The request needs a distributed transaction")
 STOPPED: Final = Error(b"TRYAGAIN An earlier request on this connection was refused")
-# Precedes the error of a script that has written, so that no text of its choice can make the proxy
-# repeat it. The proxy removes it.
+# A prefix for the error of a script that has already written. Without it, the script could return
+# an error text that makes the proxy retry the script. The proxy removes the prefix.
 EXECUTED: Final = b"EXECUTED "
 TICKET: Final = b"DEFERRED "
 UNKNOWN_TICKET: Final = Error(b"TRYAGAIN The ticket of the slow read has expired")
@@ -53,15 +54,16 @@ HELLO_IS_RESERVED: Final = (
     b"NOPERM Only sentinels may publish to __sentinel__:hello. Use another channel."
 )
 
-# With this timeout, a proxy's blocking command ends at once if it finds nothing. So the proxy can
-# try it on a shared connection.
+# With this timeout, a proxy's blocking command returns at once if it finds no data. That lets the
+# proxy try the command on a shared connection.
 NO_WAIT_MS: Final = 1
 
-ROUTER_NAME: Final = b"sentrio-router"  # of all connections that a router opens
+ROUTER_NAME: Final = b"sentrio-router"  # the client name of a router's connections
 # The names that a sentinel gives to its two connections to a server (``setClientName`` in Redis's
 # sentinel.c).
 SENTINEL_NAME: Final = re.compile(rb"sentinel-[0-9a-f]{8}-(?:cmd|pubsub)")
-HELLO_CHANNEL: Final = b"__sentinel__:hello"  # on which sentinels announce themselves
+# The channel on which sentinels announce themselves.
+HELLO_CHANNEL: Final = b"__sentinel__:hello"
 
 
 def is_internal_name(name: bytes) -> bool:
@@ -70,9 +72,9 @@ def is_internal_name(name: bytes) -> bool:
 
 
 def is_sentinel(session: Session) -> bool:
-    """Return whether a client has a sentinel's name, and a user that a sentinel could work with.
+    """Return whether a client has both a sentinel's connection name and a sentinel's rights.
 
-    Every user may choose a name, with HELLO.
+    The name alone proves nothing, because every user may choose a name with HELLO.
     """
     is_named = SENTINEL_NAME.fullmatch(session.info.name) is not None
     return is_named and session.engine.users.may_be_sentinel(session)
@@ -97,7 +99,10 @@ def is_internal(session: Session) -> bool:
 
 
 def is_shared(session: Session) -> bool:
-    """Return whether a connection is a proxy's, and gets nothing but this server's replies."""
+    """Return whether a connection is a proxy's, and carries only replies from this server.
+
+    False if it also gets pushed messages, or if its requests are forwarded.
+    """
     if not session.is_proxy or session.is_routed:
         return False
     return not session.gate & (GATE_SUBSCRIBED | GATE_PUSHED | GATE_NO_KEYSPACE)
@@ -110,14 +115,17 @@ def serves_router(session: Session) -> bool:
 
 
 def adapt_cluster_error(session: Session, text: bytes) -> bytes:
-    """Return an error of Redis Cluster, as a refusal if the client expects a single server."""
+    """Change the code of a Redis Cluster error from ERR to REFUSED for a router's client."""
     if serves_router(session) and text.startswith(b"ERR "):
         return refusals.REFUSED + text.removeprefix(b"ERR ")
     return text
 
 
 def note_refusal(session: Session, error: Error) -> None:
-    """Stop the connection if it is a proxy's, and the proxy will repeat the refused request."""
+    """Stop a proxy's connection if the proxy will retry the refused request.
+
+    A stopped connection refuses later requests, so that they cannot overtake the retry.
+    """
     if session.is_proxy and error.text.startswith(RETRYABLE_ERRORS):
         session.gate |= GATE_STOPPED
 

@@ -1,16 +1,17 @@
-"""Records the replies to a router's writes, so that it can ask for them after a failure.
+"""Records the replies to a router's writes, so that the router can fetch them after a failure.
 
-A connection of a router is a *stream*, and a request is known by the index of its reply there. The
-reply to a write is its *completion record* (RIFL, SOSP 2015). `docs/internals/exactly-once.md` has
-the protocol. This module keeps its invariant: **a change and its record are in one transaction of
-the command log.**
+A connection of a router is a *stream*, and a request is identified by the index of its reply in the
+stream. The reply to a write is its *completion record* (RIFL, SOSP 2015).
+`docs/internals/exactly-once.md` has the protocol. This module keeps its invariant: **a change and
+its record are in one transaction of the command log.**
 
 To that end the log is held back while a stream's request runs, and then released together with the
-record. Consecutive requests for keys share one transaction and one entry. Meanwhile the data are
-ahead of the log, so it is released before any command that could notice, such as WAIT or BGSAVE.
+record. Consecutive requests for keys share one transaction and one log entry. While the log is
+held, it lags behind the data, so it is released before any command that could notice the lag, such
+as WAIT or BGSAVE.
 
-A request that has changed nothing may run again, as long as no later one has changed anything. So
-its record is logged only with the stream's next change.
+A request that has changed nothing may safely run again, as long as no later request has changed
+anything. So its record is logged only with the stream's next change.
 """
 
 from __future__ import annotations
@@ -29,13 +30,13 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
 
 MAX_RECORD_BYTES: Final = 1024 * 1024
-# Beyond this many bytes of unacknowledged replies, a stream keeps only short ones. Beyond twice as
-# many, it forgets all.
+# When a stream's unacknowledged replies exceed this size, it keeps only short new replies. At twice
+# this size, it drops all replies.
 MAX_UNACKNOWLEDGED_BYTES: Final = 8 * 1024 * 1024
-MAX_WANTED: Final = 1024 * 1024  # indices of replies that wait to be logged
+MAX_WANTED: Final = 1024 * 1024  # the maximum number of replies that wait to be logged
 SHORT_REPLY_BYTES: Final = 256
 REPLY_OVERHEAD_BYTES: Final = 48
-INDEX_BYTES: Final = 40  # an integer and its place in a list
+INDEX_BYTES: Final = 40  # the memory of one reply index: an int and its list slot
 # The record of a request that was executed, but whose reply is not kept.
 NOT_KEPT: Final = b""
 MINUS: Final = 45
@@ -44,18 +45,19 @@ STREAM_ENDED: Final = Error(b"TRYAGAIN The node's role has changed. Open a new c
 
 
 def tag_stream(name: bytes) -> int:
-    """Return the tag of the stream with this name."""
+    """Return a positive number that identifies the named stream in reports of a stall."""
     return crc32(name) + 1
 
 
 class RecordedStream:
-    """The replies on one connection that its router has not acknowledged yet.
+    """The replies on one router connection that the router has not acknowledged yet.
 
-    - ``name``: by which the shard knows it. Empty if the node does not record it.
+    - ``name``: the stream's ID in the shard. Empty if the node does not record the stream.
     - ``tag``: a positive number that stands for the name in reports of a stall.
-    - ``is_ended``: the node's role has changed since it was opened, so its requests are refused.
-    - ``is_read_only``: it is not recorded, because its user could not write when it was opened. If
-      the user gains that right, writes are refused, and the router opens another stream.
+    - ``is_ended``: the node's role has changed since the stream was opened, so its requests are
+      refused.
+    - ``is_read_only``: the stream is not recorded, because its user could not write when it was
+      opened. If the user gains that right, writes are refused, and the router opens another stream.
     - ``floor``: the index of the first reply that is kept.
     - ``size``: the bytes of the kept replies.
     """
@@ -82,8 +84,10 @@ class RecordedStream:
         self.floor = 0
         self.size = 0
         self._replies: list[bytes] = []
-        self._wanted: list[int] = []  # the indices of the replies that the next entry must have
-        self._early: bytes | None = None  # the record of a request that has no reply yet
+        self._wanted: list[int] = []  # indices of the replies for the next log entry
+        # The completion record of a request whose reply has not been queued yet
+        # (:meth:`add_early`).
+        self._early: bytes | None = None
 
     @property
     def next_index(self) -> int:
@@ -92,12 +96,12 @@ class RecordedStream:
 
     @property
     def last_index(self) -> int:
-        """The greatest index that :meth:`encode_records` may name."""
+        """The highest reply index that :meth:`encode_records` may include."""
         return self.next_index - (self._early is None)
 
     @property
     def memory(self) -> int:
-        """The bytes of the kept replies, and of the indices of those that are to be logged."""
+        """The memory in bytes of the kept replies, and of the indices that wait to be logged."""
         return self.size + INDEX_BYTES * len(self._wanted)
 
     def refuses(self, command: Command) -> bool:
@@ -110,7 +114,7 @@ class RecordedStream:
         return command.needs_stream if self.is_ended else command.may_write
 
     def add(self, wire: bytes, is_wanted: bool) -> None:
-        """Keep the next reply. ``is_wanted``: it is logged with the next entry."""
+        """Keep the next reply. With ``is_wanted``, include it in the stream's next log entry."""
         if self.size > MAX_UNACKNOWLEDGED_BYTES:
             if self.size > 2 * MAX_UNACKNOWLEDGED_BYTES:
                 self.acknowledge(self.next_index)
@@ -122,11 +126,11 @@ class RecordedStream:
         self.size += len(wire) + REPLY_OVERHEAD_BYTES
 
     def add_early(self, wire: bytes) -> None:
-        """Have the next entry record a request whose reply will be queued later."""
+        """Include ``wire`` in the next log entry, for a request whose reply is not queued yet."""
         self._early = wire
 
     def keep(self, index: int) -> None:
-        """Have the reply with this index logged, although its request only reads."""
+        """Include the reply with this index in the next log entry, although it is a read's."""
         if self.name and index >= self.floor and len(self._wanted) < MAX_WANTED:
             self._wanted.append(index)
 
@@ -147,7 +151,7 @@ class RecordedStream:
         end = self.next_index
         parts: list[bytes] = []
         wanted = self._wanted
-        # A client may name an index any number of times.
+        # Skip duplicates: a client may ask to keep the same index any number of times.
         for index in wanted if len(wanted) < 2 else list(dict.fromkeys(wanted)):
             if index < end:
                 wire = self._replies[index - self.floor]
@@ -157,7 +161,7 @@ class RecordedStream:
         return b"".join(parts)
 
     def take_records(self) -> bytes:
-        """Like :meth:`encode_records`, for records that the caller logs."""
+        """Return the result of :meth:`encode_records`, and mark those records as logged."""
         records = self.encode_records()
         end = self.next_index
         self._wanted = [index for index in self._wanted if index >= end]
@@ -166,13 +170,13 @@ class RecordedStream:
 
 
 class Recorder:
-    """Holds the command log while requests of streams run, and adds their records to it.
+    """Holds back the command log while a router's requests run, and adds their replies to it.
 
-    Calls of :meth:`begin` and :meth:`end` nest: a write may serve another stream's blocked request.
-    The outermost :meth:`end` releases the log.
+    Calls of :meth:`begin` and :meth:`end` nest, because a write may serve another stream's blocked
+    request. The outermost :meth:`end` releases the log.
 
-    - ``make_entry``: returns the request that logs a stream's new records and its floor.
-    - ``joins_requests``: consecutive requests may share an entry.
+    - ``make_entry``: returns the request that logs a stream's new completion records and its floor.
+    - ``joins_requests``: whether consecutive requests may share a log entry.
     - ``mark``: tells the server's stall watch which request is running.
     """
 
@@ -193,7 +197,8 @@ class Recorder:
         self.mark: Callable[[int, int], None] = _mark_nothing
         self._log = log
         self._depth = 0
-        self._writers: list[RecordedStream] = []  # those that may have written since the release
+        # The streams that may have written since the log was last released.
+        self._writers: list[RecordedStream] = []
         self._is_due = False  # records must be logged even if the data have not changed
         self._joins: dict[Command, bool] = {}  # cache of _may_join()
 
@@ -203,11 +208,18 @@ class Recorder:
         self._log.is_held = True
 
     def mark_running(self, stream: RecordedStream) -> None:
-        """Name a stream's next request as the running one, until the outermost :meth:`end`."""
+        """Tell the stall watch that a stream's next request is running.
+
+        The outermost :meth:`end` clears the mark.
+        """
         self.mark(stream.tag, stream.next_index)
 
     def begin_request(self, command: Command) -> None:
-        """Like :meth:`begin`, but first release the log if the command could see it lag."""
+        """Hold the log for a request, as :meth:`begin` does.
+
+        First release what is already held, if the command could notice that the log lags behind the
+        data.
+        """
         if self._writers or self._log.held:
             joins = self._joins.get(command)
             if joins is None:
@@ -215,11 +227,12 @@ class Recorder:
             if not joins or not self.joins_requests:
                 self._release()
         self._depth += 1
-        # The other commands take snapshots and offsets, and expect their own entries to be logged.
+        # Hold the log only for data commands and transactions. Other commands take snapshots or
+        # read offsets, and expect their own entries to be logged at once.
         self._log.is_held = command.needs_stream or command.name in (b"exec", b"multi")
 
     def end(self) -> None:
-        """Log what has been held back, unless an outer call of :meth:`begin` continues."""
+        """Undo one :meth:`begin`. The outermost call logs the commands that were held back."""
         self._depth -= 1
         if not self._depth:
             self.mark(0, 0)
@@ -255,7 +268,8 @@ class Recorder:
             if self._depth:
                 self._note_writer(stream)
         else:
-            # A refused write must not be repeated after a later one that was executed.
+            # Record errors too: a refused write must not be retried after a later write has been
+            # executed.
             stream.add(wire, len(wire) > 0 and wire[0] == MINUS)
 
     def note_blocked(self, session: Session) -> None:
@@ -274,9 +288,10 @@ class Recorder:
             self._note_writer(stream)
 
     def note_message(self, session: Session, has_receivers: bool) -> None:
-        """Have the running request recorded, because it has published, which is not in the log.
+        """Record the running request like a write, because it has published a message.
 
-        A message without receivers is like a write that has changed nothing.
+        The log does not otherwise show that the message was sent. A message without receivers is
+        treated like a write that has changed nothing.
         """
         client = session.caller or session
         if client.stream is not None and client.stream.name:
@@ -293,7 +308,11 @@ def _mark_nothing(stream: int, index: int) -> None:
 
 
 def _may_join(command: Command) -> bool:
-    """Return whether a command works on its keys alone, so that it cannot see the log lag."""
+    """Return whether a command may share a log transaction with the requests before it.
+
+    That is safe if it works only on its keys, and so cannot notice that the log lags behind the
+    data.
+    """
     if command.name == b"multi":
         return True
     if not command.access or command.flags & NO_MANDATORY_KEYS or command.name == b"migrate":

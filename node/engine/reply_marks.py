@@ -12,13 +12,13 @@ from typing import Final
 
 # How a reply depends on the data, as bits.
 ACCESS_READ: Final = 1 << 0
-ACCESS_WRITE: Final = 1 << 1  # its command may have changed data
-ACCESS_MESSAGE: Final = 1 << 2  # it is no reply, but a message, which may reveal a change
-ACCESS_UNCONFIRMED: Final = 1 << 3  # it can no longer be confirmed
+ACCESS_WRITE: Final = 1 << 1  # the reply's command may have changed data
+ACCESS_MESSAGE: Final = 1 << 2  # a pushed message, which may reveal a change
+ACCESS_UNCONFIRMED: Final = 1 << 3  # replication can no longer confirm the reply
 
 
 class ReplyMarks:
-    """The marks on one client's ``Session.out``, as runs of items with the same access.
+    """The marks on one client's ``Session.out``, as runs of items with the same ACCESS_... bits.
 
     >>> marks = ReplyMarks()
     >>> for index, access in enumerate([ACCESS_READ, ACCESS_READ, ACCESS_WRITE]):
@@ -30,8 +30,8 @@ class ReplyMarks:
     __slots__ = ("next", "combined", "was_used", "_runs", "_access", "_start", "_end")
 
     def __init__(self) -> None:
-        self.next = 0  # the access of the commands whose reply has not been queued yet
-        self.combined = 0  # that of all marks; 0: there are none
+        self.next = 0  # the ACCESS_... bits for the reply that will be queued next
+        self.combined = 0  # the union of the bits of all marks; 0 if there are no marks
         self.was_used = False  # the client has read or written data on a master
         self._runs: list[tuple[int, int, int]] = []
         # The last run, which is not in `_runs`, so that most batches allocate nothing.
@@ -40,7 +40,7 @@ class ReplyMarks:
         self._end = 0
 
     def add(self, access: int, start: int, end: int) -> None:
-        """Mark the items from ``start`` to before ``end``. A suppressed reply has none."""
+        """Mark ``Session.out[start:end]``. The range is empty for a suppressed reply."""
         if access != self._access or start != self._end:
             if self._access:
                 self._runs.append((self._access, self._start, self._end))

@@ -39,13 +39,14 @@ GATE_NO_TOUCH: Final = 1 << 4  # commands do not update access clocks (CLIENT NO
 
 GATE_NO_KEYSPACE: Final = 1 << 5  # no access to the keyspace (MONITOR, replicas)
 GATE_LARGE: Final = 1 << 6  # a request may be large, see :mod:`.meter`
-# The client may be sent invalidations, which follow its replies. Stays set until it disconnects.
+# The client may be sent invalidations, which must follow its replies. The bit stays set until the
+# client disconnects.
 GATE_PUSHED: Final = 1 << 7
 GATE_READS: Final = 1 << 8  # the keys that the client reads are tracked for client-side caching
-GATE_CACHING: Final = 1 << 9  # CLIENT CACHING has changed GATE_READS for one command
+GATE_CACHING: Final = 1 << 9  # CLIENT CACHING has inverted GATE_READS for one command
 GATE_RESTRICTED: Final = 1 << 10  # the user does not have all rights
 GATE_IMPORT: Final = 1 << 11  # the client is another node that moves its slots to this one
-GATE_STOPPED: Final = 1 << 12  # a proxy has to repeat a request first, see :mod:`.proxies`
+GATE_STOPPED: Final = 1 << 12  # a proxy must retry a refused request (:mod:`.proxies`)
 GATE_STREAM: Final = 1 << 13  # the replies are recorded for a router, see :mod:`.recording`
 
 CLASS_NORMAL: Final = 0
@@ -165,7 +166,7 @@ class Session:
         self.protocol = 2  # version of RESP, 2 or 3
         self.gate = 0  # a set of GATE_... bits; 0 for nearly all clients
         self.running: Command | None = None  # the command whose handler is running
-        self.last_command: Command | None = None  # the last known command requested
+        self.last_command: Command | None = None  # the most recently requested valid command
         self.blocked: Wait | None = None  # what the client is blocked on
         self.resumed = False  # the running command is being run again, after a wait
         # What is logged instead of the running command (see :meth:`propagate`). None: the command
@@ -175,14 +176,15 @@ class Session:
         # Replies.
         self.out: list[bytes] = []  # encoded replies that the connection has not taken yet
         self.has_large_parts = False  # `out` has large strings as separate items
-        # Replies that wait for another server, or for their confirmation. None: none ever did.
+        # Replies that wait for another server, or for synchronous replication. None until the first
+        # reply has to wait.
         self.promises: Promises | None = None
         self.marks = ReplyMarks()
-        self.stream: RecordedStream | None = None  # GATE_STREAM is set if and only if there is one
+        self.stream: RecordedStream | None = None  # not None exactly if GATE_STREAM is set
         # Messages that the running command has caused for this client. They follow its reply.
         self.deferred: list[bytes] = []
-        self.defers_messages = False  # so do all others, while a child executes its slow read
-        self.reply_mode = REPLY_ON  # GATE_REPLY is set while this is anything else
+        self.defers_messages = False  # defer all messages while a child runs the client's slow read
+        self.reply_mode = REPLY_ON  # GATE_REPLY is set unless this is REPLY_ON
 
         # The connection. The hub sets these fields when a client connects. The link to a master
         # sets only `close` and `socket`.
@@ -190,7 +192,8 @@ class Session:
         # Schedules the client in the hub, after a message was queued or a wait has ended.
         self.wake: Callable[[], None] | None = None
         self.close: Callable[[], None] | None = None  # disconnects the client at once
-        # Executes a postponed request once no command is running, before the client's later ones.
+        # Executes a postponed request once no command is running, ahead of the client's later
+        # requests.
         self.retry: Callable[[list[bytes]], None] | None = None
         # Called when the client's output buffer is empty. Replication sets it to send more data.
         self.on_drained: Callable[[], None] | None = None
@@ -198,23 +201,25 @@ class Session:
         self.killed = False  # disconnect without waiting for unsent replies
 
         # Transactions and scripts.
-        # None outside MULTI. GATE_MULTI is set if and only if there is one.
+        # `transaction` is None outside MULTI. GATE_MULTI is set exactly while it is not None.
         self.transaction: Transaction | None = None
         self.in_exec = False  # EXEC is running the queued commands
         self.exec_length = 0  # the number of commands of the last transaction
-        self.exec_size = 0  # bytes of their replies so far, while the meter observes every command
+        # The bytes of the transaction's replies so far. Counted only while the meter observes every
+        # command.
+        self.exec_size = 0
         # In the internal session of scripts: the client whose script is running.
         self.caller: Session | None = None
         self.watched = WatchedKeys()
 
-        # Messages that the client has asked for.
+        # Client-side caching and pub/sub.
         self.tracker: TrackingClient | None = None  # None before the first CLIENT TRACKING ON
         self.subscriptions = ClientSubscriptions()
 
         # What kind of client it is.
-        self.client_class = CLASS_NORMAL  # CLASS_REPLICA for replicas; nothing else is stored
+        self.client_class = CLASS_NORMAL  # CLASS_REPLICA for replicas; never CLASS_PUBSUB
         self.from_master = False  # the session executes the stream of this server's master
-        self.monitor = False  # MONITOR
+        self.monitor = False  # the client has sent MONITOR
         # GATE_RESTRICTED is set if the client's requests must be checked against the user's rights.
         self.user: User = engine.users.default
         self.authenticated = True  # if not, GATE_UNAUTHENTICATED is set
@@ -223,13 +228,13 @@ class Session:
         # Connection modes.
         self.modes = ClientModes()
         self.asking = False  # ASKING: applies to the next command or transaction
-        self.is_proxy = False  # HELLO with PROXY, see :mod:`.proxies`
+        self.is_proxy = False  # the client has sent HELLO with PROXY, see :mod:`.proxies`
         self.is_congested = False  # a proxy's next requests wait until its replies are sent
 
         # Times, by the wall clock.
-        self.created = 0.0  # seconds
-        self.active = 0  # milliseconds: when the client last received or was sent anything
-        self.last_read_ms = 0  # milliseconds: when the client last sent anything
+        self.created = 0.0  # when the client connected, in Unix seconds
+        self.active = 0  # the last traffic in either direction, in Unix milliseconds
+        self.last_read_ms = 0  # when the client last sent anything, in Unix milliseconds
 
         # Limits and accounting. The hub keeps the sizes up to date.
         self.query_size = 0  # bytes of requests that are incomplete or held back
@@ -237,7 +242,7 @@ class Session:
         self.out_size = 0  # bytes of replies that the connection has taken but not sent
         self.account = ClientAccount()
 
-    # For handlers.
+    # The interface for command handlers.
 
     @property
     def now(self) -> int:
@@ -268,7 +273,8 @@ class Session:
     def no_pending_replies(self) -> bool:
         """True if no reply is waiting for another server or a confirmation (:mod:`.promises`).
 
-        One that has just got it still counts, until it has been moved to ``out``.
+        A reply that has just arrived or been confirmed is still pending until it is moved to
+        ``out``.
         """
         return self.promises is None or not (self.promises.count or self.promises.batches)
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 
 class ClientSocket:
-    """Where a client is connected. The owner of the connection sets it before the first request."""
+    """A client's socket and addresses, set by the connection's owner before any request."""
 
     __slots__ = ("fd", "address", "local_address", "is_unix", "is_tls")
 
     def __init__(self) -> None:
         self.fd = -1  # the descriptor; negative without a socket, or once it has been closed
-        self.address = b""  # of the client, as ``ip:port``
+        self.address = b""  # the client's address, as ``ip:port``
         self.local_address = b""
         self.is_unix = False
         self.is_tls = False
@@ -52,11 +52,11 @@ class ClientSubscriptions:
         self.channels: dict[bytes, None] = {}
         self.patterns: dict[bytes, None] = {}
         self.shard_channels: dict[bytes, None] = {}
-        self.memory = 0  # bytes of all their names
+        self.memory = 0  # bytes of all channel names and patterns
 
     @property
     def count(self) -> int:
-        """The number that SUBSCRIBE confirms: channels and patterns, without shard channels."""
+        """The subscription count in SUBSCRIBE's reply: channels and patterns, no shard channels."""
         return len(self.channels) + len(self.patterns)
 
     @property
@@ -74,5 +74,6 @@ class ClientAccount:
         # The size in bytes and the kind last recorded for the client in :mod:`.client_stats`.
         self.counted = 0
         self.counted_as = -1
-        # When its output reached the soft limit, in Unix seconds. 0: it is below the limit.
+        # When the client's output reached the soft limit, in Unix seconds. 0 while it is below the
+        # limit.
         self.soft_limit_since = 0.0

@@ -23,9 +23,10 @@ class EngineStatistics:
     def __init__(self) -> None:
         self.executed = 0  # commands that have ended; one that blocks counts when its wait ends
         self.spent_ns = 0  # the duration of all handlers, in nanoseconds
-        self.errors = 0  # error replies
-        self.error_counts: dict[bytes, int] = {}  # the same by code, up to MAX_ERROR_CODES
-        self.unexpected = 0  # errors that are bugs, or errors of a replica in its master's stream
+        self.errors = 0  # the number of error replies
+        # The number of error replies by error code, for up to MAX_ERROR_CODES codes.
+        self.error_counts: dict[bytes, int] = {}
+        self.unexpected = 0  # internal errors, and failed commands of a master's stream
         self.output_limit_disconnections = 0  # clients disconnected by client-output-buffer-limit
 
     def count_error(self, text: bytes) -> None:

@@ -41,7 +41,7 @@ _PAUSED: Final = object()
 
 
 class _Failed:
-    """An exception of a handler, which is raised again outside of the greenlet."""
+    """Wraps a handler's exception, so that it can be raised again outside the greenlet."""
 
     __slots__ = ("error",)
 
@@ -50,7 +50,7 @@ class _Failed:
 
 
 class Suspension:
-    """The handler that runs in the greenlet, or is suspended there. There is one at a time."""
+    """Runs one handler at a time in a greenlet, where it can be suspended and resumed."""
 
     __slots__ = (
         "engine",
@@ -74,13 +74,15 @@ class Suspension:
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
         self.began_ns = 0  # when the handler began, in monotonic nanoseconds
-        # The reply to other requests while a handler is suspended. Until `is_refusing` is set, they
-        # wait instead.
+        # The error for other clients' requests while a handler is suspended. Until `is_refusing` is
+        # set, those requests wait instead.
         self.refusal = BUSY
         self.is_refusing = False
-        # A sentinel's PING must not wait behind its INFO for long, or it would replace this server.
+        # If set, sentinels' requests are refused instead of postponed. A sentinel whose PING waits
+        # behind a postponed INFO for long would start a failover.
         self.is_refusing_sentinels = False
-        # For so long after a handler has begun, a sentinel's PING is answered in any case.
+        # How long after a handler's start a sentinel's PING is still answered, even if
+        # `is_refusing` is set.
         self.sentinel_grace_ns = 0
         # Called when a handler is suspended. From then on, :meth:`resume` must be called often.
         self.on_suspend: list[Callable[[], object]] = []
@@ -88,14 +90,15 @@ class Suspension:
         self._deferred: dict[tuple[Callable[..., object], tuple[object, ...]], None] = {}
         self._inside = False  # the greenlet is running
         self._wait: Wait | None = None  # the wait of the suspended client
-        self._running: Command | None = None  # the command that its session was running
-        # Messages that the handler has caused for its own client, until it continues. They must not
-        # precede the reply.
+        self._running: Command | None = None  # the command that the suspended session was running
+        # Messages that the suspended handler has caused for its own client. They are kept here
+        # until the handler continues, because they must not precede its reply.
         self._messages: list[bytes] = []
-        # What goes into the greenlet, and what comes out. Arguments would slow each switch down.
+        # The greenlet's input and output. Passing them as arguments would slow down each switch.
         self._handler: Callable[[], Reply] | None = None
         self._outcome: object = _PAUSED
-        # Methods of greenlets. Their module is imported when it is needed.
+        # The `switch` methods of the two greenlets. None until the first handler imports
+        # `greenlet`.
         self._switch_to_worker: Any = None
         self._switch_to_main: Any = None
 
@@ -150,7 +153,7 @@ class Suspension:
         return NO_REPLY
 
     def _start_worker(self) -> None:
-        import greenlet  # servers that run no scripts save its memory
+        import greenlet  # imported late to save memory on servers that run no scripts
 
         self._switch_to_main = greenlet.getcurrent().switch
         self._switch_to_worker = greenlet.greenlet(self._work).switch
@@ -164,7 +167,7 @@ class Suspension:
         return outcome
 
     def _work(self) -> None:
-        """Run one handler after another."""
+        """Run handlers in an endless loop. This is the body of the worker greenlet."""
         while True:
             assert self._handler is not None
             try:
@@ -203,7 +206,8 @@ class Suspension:
             engine.recorder.mark_running(session.stream)
         outcome = self._enter()
         if session.stream is not None:
-            # The deferred calls precede the reply, and must find the changes logged.
+            # Record the reply early, so that the changes are logged now. The deferred calls run
+            # before the reply is queued, and need the changes in the log.
             if outcome is not _PAUSED:
                 reply = NO_REPLY if type(outcome) is _Failed else outcome
                 engine.recorder.note_early_reply(session, reply)
@@ -219,13 +223,15 @@ class Suspension:
         self._wait = None
         self.is_refusing = self.is_refusing_sentinels = False
         engine.guards.remove(self.guard)
-        # A master that has been replaced meanwhile ends the wait with an error, as it ends all
-        # others. It must not acknowledge writes that it is about to discard.
+        # Let a deferred call end the wait with an error. A master that was replaced during the
+        # handler does so for all waits, because it must not acknowledge writes that it is about to
+        # discard.
         wait.unblockable = True
         deferred, self._deferred = self._deferred, {}
         for function, arguments in deferred:
             function(*arguments)
-        engine.blocking.resume_postponed()  # before the further requests of the handler's client
+        # Run the postponed requests before any further request of the handler's client.
+        engine.blocking.resume_postponed()
         self._reply(wait, outcome)
 
     def _reply(self, wait: Wait, outcome: object) -> None:
@@ -233,7 +239,9 @@ class Suspension:
         engine = self.engine
         if session.blocked is not wait:
             if session.id not in engine.sessions:
-                engine.reset_session(session)  # its transaction may have subscribed it since
+                # The client has disconnected, but its transaction may have subscribed it to
+                # channels since then.
+                engine.reset_session(session)
             return
         if type(outcome) is not _Failed:
             engine.blocking.finish_counted(wait, outcome)
@@ -249,12 +257,14 @@ class Suspension:
         if self._inside:
             return None
         if command.flags & ALLOW_BUSY:
-            # A shutdown waits as long as other requests: the handler will probably end soon.
+            # SHUTDOWN is postponed until other requests are refused, because the handler will
+            # probably end soon.
             if self.is_refusing or command.name != b"shutdown":
                 return None
         elif self.is_refusing and not self._is_spared(session, command):
             return self.refusal
-        # Sentinels and clients that check the connection would think that the server is down.
+        # Answer PING. Otherwise sentinels and clients' health checks would consider the server
+        # down.
         if command.name == b"ping" or session.wake is None:
             return None
         if self.is_refusing_sentinels and SENTINEL_NAME.fullmatch(session.info.name):

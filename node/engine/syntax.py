@@ -141,7 +141,7 @@ class _Word:
 
 
 class _Bracket:
-    """``[…]`` or ``<…>``: one or more alternatives, each of them a sequence."""
+    """A group in ``[…]`` or ``<…>``: one or more alternatives, each a sequence of nodes."""
 
     __slots__ = ("optional", "alternatives", "label", "since")
 
@@ -225,7 +225,7 @@ class _Reader:
         return word
 
     def read_sequence(self, ends: tuple[str, ...]) -> list[_Node]:
-        """Parse nodes up to one of ``ends``, which is not consumed. "" stands for the end."""
+        """Parse nodes up to one of ``ends``, which is not consumed. "" means the end of input."""
         nodes: list[_Node] = []
         label = ""
         while True:
@@ -428,7 +428,7 @@ def _make_unique(arguments: list[Argument]) -> None:
 
 
 def _number_keys(arguments: list[Argument], key_specs: int) -> None:
-    """Assign key specifications to the key arguments, in order. The last one gets the rest."""
+    """Assign key specifications to key arguments in order, reusing the last for extra keys."""
     following = 0
     pending = list(arguments)
     while pending:

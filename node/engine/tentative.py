@@ -1,4 +1,4 @@
-"""Runs a router's request on the chance that this node has all the keys that it will use.
+"""Runs a router's request optimistically, assuming that this node has all the keys it will use.
 
 A script, or a module's command without declared keys, finds its keys as it runs. Its writes are
 therefore recorded in an undo log, and its messages are held back. If it reaches a key that another
@@ -22,12 +22,15 @@ if TYPE_CHECKING:
 
 
 class Tentative:
-    """The tentative run of one engine. There is at most one at a time.
+    """The state of a tentative run: a router's request that is rolled back at a foreign key.
 
-    is_open            a run is in progress, and can still be rolled back
-    has_failed         it has needed a key that is not available here
-    messages           the PUBLISH and SPUBLISH requests that any undo log has held back
-    count_subscribers  returns what such a request would reply. The pub/sub component sets it
+    An engine has at most one such run at a time.
+
+    - ``is_open``: a run is in progress, and can still be rolled back.
+    - ``has_failed``: the run has needed a key that is not available on this node.
+    - ``messages``: the PUBLISH and SPUBLISH requests that any undo log has held back.
+    - ``count_subscribers``: returns the reply that such a request would get. The pub/sub component
+      sets it.
 
     Example::
 
@@ -49,9 +52,10 @@ class Tentative:
         self._undo = UndoLog(engine.keyspace)
 
     def begin(self, session: Session, has_digests: bool = False) -> None:
-        """Begin a run, unless the client is no router or nothing can be unavailable.
+        """Begin a tentative run if the client is a router and the request might not finish here.
 
-        ``has_digests``: the run names scripts by EVALSHA, which only the router may have.
+        That is the case if this node does not serve all keys, or with ``has_digests``: the request
+        uses EVALSHA, and only the router may know the script.
         """
         cluster = self._engine.cluster
         if (

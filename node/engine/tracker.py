@@ -12,9 +12,9 @@ if TYPE_CHECKING:
 
 # The keys for which a client receives invalidations (``Tracker.mode``).
 TRACK_NOTHING: Final = 0
-TRACK_READ: Final = 1  # keys that it has read
-TRACK_OPTIN: Final = 2  # keys that it has read by the commands after CLIENT CACHING YES
-TRACK_OPTOUT: Final = 3  # keys that it has read, except by the commands after CLIENT CACHING NO
+TRACK_READ: Final = 1  # keys that the client has read
+TRACK_OPTIN: Final = 2  # keys read by a command that follows CLIENT CACHING YES
+TRACK_OPTOUT: Final = 3  # keys read, except by a command that follows CLIENT CACHING NO
 TRACK_PREFIXES: Final = 4  # all keys with certain prefixes (BCAST)
 
 

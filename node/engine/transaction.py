@@ -11,7 +11,7 @@ from sentrio.node.protocol.number import parse_integer
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
 
-ARGUMENT_MEMORY: Final = 64  # bytes of a queued argument, besides its length
+ARGUMENT_MEMORY: Final = 64  # the overhead of each queued argument, in bytes
 
 
 class QueuedCommand:
@@ -33,17 +33,18 @@ class Transaction:
     def __init__(self) -> None:
         self.queue: list[QueuedCommand] = []
         self.flags = 0  # the flags of all commands that were added, combined
-        self.memory = 0  # bytes of their arguments
+        self.memory = 0  # bytes of the queued commands' arguments
         self.has_failed = False  # a command could not be queued, so EXEC must fail
-        self.is_asking = False  # it follows ASKING, which also holds for its scripts' commands
-        self.database = -1  # the one that the last queued SELECT names; negative without any
+        self.is_asking = False  # ASKING preceded MULTI; it also applies to commands of scripts
+        self.database = -1  # the database of the last queued SELECT; -1 if there is none
 
     def add(self, command: Command, argv: list[bytes], flags: int) -> None:
-        """Queue a client's request. ``flags`` are the request's, which a script may declare."""
+        """Queue a request. ``flags`` are its effective flags, which a script may declare."""
         self.queue.append(QueuedCommand(command, argv))
         for argument in argv:
             self.memory += len(argument) + ARGUMENT_MEMORY
-        self.flags |= command.flags | flags  # the command's too: a function may be replaced
+        # Include the command's own flags too, because a function may be replaced before EXEC.
+        self.flags |= command.flags | flags
         if command.name == b"select":
             index = parse_integer(argv[1])
             if index is not None and index >= 0:

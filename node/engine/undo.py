@@ -1,7 +1,7 @@
-"""The undo log, which lets commands change the data in place and take the changes back.
+"""The undo log, which lets commands change the data in place and roll the changes back.
 
-The cost of recording and of a rollback follows what the commands touch, not the size of the keys.
-docs/internals/undo.md describes what is recorded for each type.
+The cost of recording and of a rollback is proportional to what the commands touch, not to the size
+of the keys. docs/internals/undo.md describes what is recorded for each type.
 """
 
 from __future__ import annotations

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from sentrio.node.keyspace.keyspace import Keyspace
     from sentrio.node.native.key_table import KeyTable, Row
 
-# Classes of keyspace events (notify-keyspace-events), with Redis's bits.
+# Classes of keyspace events, with Redis's bits. The comment after each class is its letter in
+# `notify-keyspace-events`.
 EVENT_KEYSPACE: Final = 1 << 0  # K
 EVENT_KEYEVENT: Final = 1 << 1  # E
 EVENT_GENERIC: Final = 1 << 2  # g
@@ -53,7 +54,8 @@ ROWS_PER_BATCH: Final = 4
 child holds a copy of each value.
 """
 
-# Reasons not to delete expired keys (``Keyspace.expiry_inhibitors``). Such keys are only hidden.
+# Reasons not to delete expired keys (``Keyspace.expiry_inhibitors``). Expired keys are then only
+# hidden from commands.
 CLIENTS_PAUSED: Final = 1 << 0  # CLIENT PAUSE: the data must not change
 # Data is being loaded. The commands of an append-only file ran in the past, when keys that have
 # expired since still existed.
@@ -61,11 +63,12 @@ LOADING_DATA: Final = 1 << 1
 REPLICA_ROLE: Final = 1 << 2  # the master deletes expired keys, and replicates the deletion
 # A command from the master is running. It sees every key that the master has not deleted.
 APPLYING_MASTER_STREAM: Final = 1 << 3
-# A script is suspended, and other code is running. Only `Suspension.pause` refers to this.
+# A script is suspended, and other code is running. Only `Suspension.pause` sets this bit.
 SCRIPT_SUSPENDED: Final = 1 << 4
 UNCONFIRMED_MASTER: Final = 1 << 5  # with sync-replication, another node may be the real master
-READ_OFFLOADED: Final = 1 << 6  # this is the child of a slow read, whose changes would be lost
-# For these reasons, expired keys are not even hidden.
+# This process is the forked child of a slow read, so its deletions would be lost.
+READ_OFFLOADED: Final = 1 << 6
+# While one of these reasons applies, commands can still see expired keys.
 EXPIRED_KEYS_VISIBLE: Final = LOADING_DATA | APPLYING_MASTER_STREAM
 
 
@@ -108,18 +111,19 @@ class Database:
         self.value_indexes: dict[type, ValueIndex] = {}
         # An index of all keys in `table`, or None. A flush replaces it by an empty one.
         self.key_index: KeyIndex | None = None
-        self.expire_cursor = 0  # where active expiry continues, a position in `table.expiring_key`
+        self.expire_cursor = 0  # the position in `table.expiring_key` where active expiry resumes
 
         # Fields that SWAPDB leaves in place.
-        self.watches: dict[bytes, dict[WatchedKeys, Watch]] = {}  # by key; no empty dicts
+        # The watches (WATCH) by key. A key without watches has no entry.
+        self.watches: dict[bytes, dict[WatchedKeys, Watch]] = {}
         self.has_observers = False  # changes must go through `_report_change`
         # The keys that clients are blocked on, each with the number of clients that must also be
         # woken when the key is deleted or replaced. `Blocking` tracks the clients.
         self.blocking_keys: dict[bytes, int] = {}
-        self.average_ttl = 0  # in milliseconds, an estimate of active expiry; 0: unknown
+        self.average_ttl = 0  # active expiry's estimate, in milliseconds; 0: unknown
 
     def use_table(self, table: KeyTable) -> None:
-        """Replace the table of keys. The caller accounts for their values."""
+        """Replace the key table. The caller must update the memory accounting of the values."""
         self.table = self.keyspace.tables[self.index] = table
 
     @property
@@ -137,7 +141,7 @@ class Database:
         """The bytes that the database's data occupy."""
         return self.value_memory + self.table.memory
 
-    # Looking up.
+    # Looking up keys.
 
     def find(self, key: bytes) -> Value | None:
         """Return the value of ``key``, or None, for a command that reads it.
@@ -234,7 +238,10 @@ class Database:
         return self.table.stored(key)
 
     def _find_expired(self, key: bytes) -> Value | None:
-        """Delete a key that has expired, if permitted. Return its value if commands may see it."""
+        """Handle a failed look-up: if ``key`` is stored but has expired, delete it if permitted.
+
+        Return its value if commands may currently see expired keys, otherwise None.
+        """
         if not self.table.volatile or key not in self.table:
             return None
         keyspace = self.keyspace
@@ -273,7 +280,8 @@ class Database:
     ) -> None:
         """Record that expired elements were deleted from ``value``, as :meth:`expire` does.
 
-        ``request`` is logged for it. The key is deleted if no element is left.
+        ``request`` is the command that is logged for the deletion. The key is deleted if no element
+        is left.
         """
         self.account(value)
         self.reindex(key, value)
@@ -301,7 +309,7 @@ class Database:
         if keyspace.notify_flags & event_class:
             keyspace.emit(self, key, event_class, event)
 
-    # Changing.
+    # Changing keys.
 
     def keep(self, key: bytes) -> None:
         """Let the undo log, if any, record ``key`` before its value is changed in place.
@@ -346,7 +354,7 @@ class Database:
                 if keep_ttl:
                     self.set_deadline(key, deadline)
                 return
-            self.expire(key)  # even if it was only hidden: the log needs the deletion
+            self.expire(key)  # even if expiry is inhibited, because the log needs the deletion
             counter = keyspace.lfu_initial()
             old = self.table.put(key, value, keyspace.boxed_now, keep_ttl)
         if old is True:
@@ -377,7 +385,9 @@ class Database:
         if count:
             if keyspace.lfu:
                 self.table.set_clock(words[1], keyspace.lfu_initial())
-            self._added(words[1], b"")  # The table accounts for it, as for a string.
+            # Pass an empty string, because the table itself accounts for a packed value, as for a
+            # string.
+            self._added(words[1], b"")
         return count
 
     def put_many(self, words: list[bytes], event_class: int, event: bytes) -> None:
@@ -459,7 +469,7 @@ class Database:
     def take(self, key: bytes, keep: bool = True) -> Value | None:
         """Remove ``key``, without calling :meth:`changed`. Return its value, for use elsewhere.
 
-        Unless ``keep``, the result may only be passed to :meth:`Trash.discard`.
+        If ``keep`` is false, the result may only be passed to :meth:`Trash.discard`.
         """
         self.keep(key)
         entry = None if self.key_index is None else self.table.get_entry(key)
@@ -510,7 +520,7 @@ class Database:
             keyspace.undo_log.call_on_commit(partial(self.signal_ready, key))
 
     def changed_quietly(self, key: bytes, value: Collection, dirty: int = 1) -> None:
-        """Record a change that neither fails watches nor emits an event, as of a consumer group."""
+        """Record a change that fails no watches and emits no event, e.g. in a consumer group."""
         keyspace = self.keyspace
         keyspace.dirty += dirty
         keyspace.pending = True

@@ -1,11 +1,13 @@
-"""One pass of defragmentation: moves all data that lie in sparse slabs, in small steps.
+"""One pass of defragmentation: moves all data out of sparse slabs, in small steps.
 
-The key table and the containers move their own blocks. The objects in between are followed by their
-layouts (:mod:`sentrio.node.services.memory.layouts`). Only an object with one reference is moved,
-so whatever a command or a task still holds stays valid. A class whose parts have several references
-has a method ``defragment(cursor)`` like the containers' (native/containers.pyi).
+The key table and the containers move their own blocks. The Python objects that connect them are
+traversed by their class layouts (:mod:`sentrio.node.services.memory.layouts`). Only an object with
+a single reference is moved, so whatever a command or a task still holds stays valid. A class whose
+parts have several references must have a method ``defragment(cursor)``, as the containers do
+(native/containers.pyi).
 
-The data may change between two steps. Some are then visited twice, or not before the next pass.
+The data may change between two steps. Some objects are then visited twice, or not until the next
+pass.
 """
 
 from __future__ import annotations
@@ -28,7 +30,11 @@ MAX_DICT_ITEMS: Final = 10_000
 
 
 class ClassLayout:
-    """The names of a class's references, in the order of `heap.layouts`, and its method."""
+    """How to defragment the instances of one class.
+
+    ``names`` are the attributes that hold references, in the order of `heap.layouts`. ``method`` is
+    the class's own `defragment` method, if it has one.
+    """
 
     __slots__ = ("names", "method")
 
@@ -46,13 +52,16 @@ def has_layout(cls: type) -> bool:
 
 
 def add_layout(cls: type, offsets: dict[str, int]) -> None:
-    """Allow instances of a class to be moved and copied. ``offsets`` must be complete."""
+    """Allow instances of a class to be moved and copied.
+
+    ``offsets`` must have the offset of every reference in an instance, by attribute name.
+    """
     heap.layouts[cls] = bytes(offsets.values())
     _layouts[cls] = ClassLayout(list(offsets), getattr(cls, "defragment", None))
 
 
 class Defragmenter:
-    """The position of a pass over all databases. It needs the C extensions."""
+    """An incremental defragmentation pass over all databases. It needs the C extensions."""
 
     __slots__ = ("_keyspace", "_db", "_slot", "_owners", "_cursors", "_budget")
 
@@ -60,7 +69,8 @@ class Defragmenter:
         self._keyspace = keyspace
         self._db = 0
         self._slot = 0
-        # A stack of the objects whose parts are yet to be moved, and where each continues.
+        # A stack of the objects whose parts are yet to be moved, and the cursor at which to resume
+        # each.
         self._owners: list[object] = []
         self._cursors: list[int] = []
         self._budget = 0
@@ -124,7 +134,7 @@ class Defragmenter:
     def _visit_list(self, items: list[object], start: int) -> None:
         stop = min(len(items), start + ITEMS_PER_VISIT)
         if start < stop and not _is_movable(type(items[start])):
-            return  # such as the entries in a key index, which the table has moved
+            return  # e.g. the entries of a key index, which the key table moves itself
         if stop < len(items):
             self._push(items, stop)
         for at in range(start, stop):
@@ -132,7 +142,7 @@ class Defragmenter:
             self._budget -= 1
 
     def _rebuild(self, old: dict[Any, object]) -> object:
-        """Return an equal dict in new memory. An iterator over the old one stays valid."""
+        """Return an equal dict in new memory. An iterator over the old dict stays valid."""
         if len(old) > MAX_DICT_ITEMS:
             return old
         self._budget -= 4 * len(old)
@@ -147,7 +157,8 @@ class Defragmenter:
             else:
                 self._push(value, 0)
             new[bytes(memoryview(key)) if type(key) is bytes else key] = value
-        # Python reuses the header of the last dict that it has freed, wherever that lies.
+        # Move the new dict's header too: Python reuses the header of the last freed dict, which may
+        # lie in a sparse slab.
         cell = [new]
         new = {}
         return heap.move_part(cell, 0)

@@ -16,11 +16,11 @@ PAGE_BYTES: Final = 1024
 
 
 class KeptKey:
-    """A key as it was before its first change.
+    """The state of a key before its first change under an undo log.
 
-    value      None if the key did not exist. A collection is the original object if there is a
-               ``journal``, and otherwise a copy
-    namesake   the kept key of the same name in another database
+    - ``value``: None if the key did not exist. A collection is the original object if there is a
+      ``journal``, and otherwise a copy.
+    - ``namesake``: the record of the key with the same name in another database, if any.
     """
 
     __slots__ = ("db", "key", "value", "journal", "deadline", "clock", "namesake")
@@ -83,7 +83,7 @@ class KeptKey:
 
 
 class KeptString:
-    """The old length of a string that is changed in place, and its old pages by number."""
+    """The undo record of a string that is changed in place: its old length and old pages."""
 
     __slots__ = ("value", "length", "pages")
 
@@ -93,7 +93,7 @@ class KeptString:
         self.pages: dict[int, bytearray] = {}
 
     def keep(self, start: int, stop: int) -> None:
-        """Record the bytes from ``start`` to before ``stop``, as far as they existed."""
+        """Save the old bytes from ``start`` to before ``stop``, up to the string's old length."""
         stop = min(stop, self.length)
         if start >= stop:
             return
@@ -111,17 +111,17 @@ class KeptString:
 
 
 class KeptKeys:
-    """The keys that have changed during a period without a flush or a swap of databases."""
+    """The undo records of the keys that have changed between two flushes or database swaps."""
 
     __slots__ = ("keys", "_by_name", "_strings")
 
     def __init__(self) -> None:
         self.keys: list[KeptKey] = []
         self._by_name: dict[bytes, KeptKey] = {}
-        self._strings: dict[int, KeptString] = {}  # by the identity of the string
+        self._strings: dict[int, KeptString] = {}  # by the `id` of the bytearray
 
     def keep(self, db: Database, key: bytes) -> None:
-        """Record a key, unless it is already recorded."""
+        """Save the current state of a key, unless it has already been saved."""
         first = kept = self._by_name.get(key)
         while kept is not None:
             if kept.db is db:
@@ -138,7 +138,7 @@ class KeptKeys:
         kept.keep(start, stop)
 
     def measure(self) -> int:
-        """Return the memory that is kept, in bytes."""
+        """Return the memory that the undo records keep in use, in bytes."""
         pages = sum([len(kept.pages) for kept in self._strings.values()])
         return pages * PAGE_BYTES + sum([kept.measure() for kept in self.keys])
 
@@ -149,8 +149,9 @@ class KeptKeys:
 
     def restore(self) -> None:
         """Restore all keys."""
-        # A value may have moved to another key, so all keys are deleted first. Its journal keeps it
-        # out of the trash. That of a later period may have taken the journal's place.
+        # A value may have moved to another key, so all keys are deleted first. A value's journal
+        # keeps the value out of the trash. Reattach each journal, because a journal created after a
+        # later flush or swap may have replaced it.
         for kept in self.keys:
             if kept.journal is not None:
                 assert isinstance(kept.value, Collection)

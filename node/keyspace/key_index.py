@@ -54,27 +54,27 @@ class KeyIndex:
     def count_unlisted(self) -> int:
         """Return how many keys SCAN, KEYS, RANDOMKEY and DBSIZE leave out.
 
-        These are the hidden keys, and those that another server lists.
+        These are the hidden keys, and the keys that clients would also see on another node.
         """
         return 0
 
     def sample_unlisted(self, limit: int) -> list[bytes]:
-        """Return the keys that :meth:`count_unlisted` counts, or about ``limit`` evenly spaced."""
+        """Return the keys that :meth:`count_unlisted` counts, thinned evenly to about ``limit``."""
         return []
 
     def list_staged(self) -> list[bytes]:
-        """Return the keys that begin with STAGED_PREFIX and are not hidden."""
+        """Return the temporary keys of transactions (STAGED_PREFIX) that are not hidden."""
         return []
 
     def select_listed(self, keys: list[bytes]) -> list[bytes]:
-        """Return those of ``keys`` that SCAN, KEYS and RANDOMKEY may return."""
+        """Filter ``keys`` down to the keys that SCAN, KEYS and RANDOMKEY may return."""
         return keys
 
     def entry_lists(self) -> list[list[Entry] | None]:
         """Return the index's entries by hash slot, each at its ``index_position``.
 
-        Defragmentation replaces the entries that it moves. It moves none that the index keeps
-        elsewhere.
+        Defragmentation updates these lists when it moves an entry. It does not move an entry that
+        the index also refers to from elsewhere.
         """
         return []
 

@@ -94,7 +94,7 @@ class PlainTable:
     def __contains__(self, key: bytes) -> bool:
         return key in self._entries
 
-    # Reading.
+    # Reading keys.
 
     def find(self, key: bytes, now: int, touch: bool) -> Value | None:
         entry = self._entries.get(key)
@@ -123,7 +123,7 @@ class PlainTable:
     def get_entry(self, key: bytes) -> PlainEntry | None:
         return self._entries.get(key)
 
-    # Changing.
+    # Changing keys.
 
     def put(self, key: bytes, value: Value, now: int, keep_deadline: bool) -> bool | Value | None:
         entry = self._entries.get(key)
@@ -144,7 +144,7 @@ class PlainTable:
     def create(
         self, kind: type[Packable], words: list[bytes], max_count: int, max_size: int, now: int
     ) -> int:
-        return 0  # Nothing is packed.
+        return 0  # this table packs nothing, so the caller builds the collection
 
     def replace(self, key: bytes, value: Value) -> Value | None:
         entry = self._entries[key]
@@ -183,7 +183,7 @@ class PlainTable:
     def defragment(
         self, slot: int, lists: list[list[Entry] | None], values: list[object]
     ) -> tuple[int, int, int]:
-        return 0, 0, 0  # Python's allocator does not tell what should be moved.
+        return 0, 0, 0  # Python's allocator does not reveal which objects are worth moving
 
     def load(
         self,
@@ -194,7 +194,7 @@ class PlainTable:
         clock: int,
         entries: list[Entry] | None,
     ) -> tuple[int, int]:
-        return at, 0  # The caller reads them all.
+        return at, 0  # no fast path here: the caller parses all keys itself
 
     def reserve(self, count: int) -> None:
         pass
@@ -280,12 +280,12 @@ class PlainTable:
 
 
 def _string_memory(value: Value) -> int:
-    """Return the memory of a value that is bytes. Others are not accounted by the table."""
+    """Return the memory of a bytes value, or 0 for other values, which the table does not count."""
     return measure_string(value) if type(value) is bytes else 0
 
 
 def _ignore_shared(is_shared: bool) -> None:
-    """Do nothing: reading an object writes to its memory anyway."""
+    """Do nothing: Python objects cannot avoid copy-on-write, since even reads write to them."""
 
 
 def _sum_memory(tables: list[KeyTable]) -> int:

@@ -43,18 +43,19 @@ class KeyspaceStatistics:
         self.hits = 0
         self.misses = 0
         self.expired = 0
-        self.expired_fields = 0  # of hashes
+        self.expired_fields = 0  # expired fields of hashes
         self.expired_time_cap_reached = 0  # expire cycles that ended because their time was up
         self.expire_cycle_cpu_ns = 0
         self.evicted = 0
-        # The blocks and the keys' entries that defragmentation has moved, and has left in place.
+        # How many blocks and key entries defragmentation has moved (hits) or left in place
+        # (misses).
         self.defrag_hits = 0
         self.defrag_misses = 0
         self.defrag_key_hits = 0
         self.defrag_key_misses = 0
-        self.defrag_ns = 0  # the time spent on it
-        self.current_defrag_ns = 0  # the same for the running pass
-        self.defrag_effort = 0  # the running pass's share of the time, in percent
+        self.defrag_ns = 0  # the total time spent on defragmentation
+        self.current_defrag_ns = 0  # the time spent on the running pass
+        self.defrag_effort = 0  # the running pass's share of CPU time, in percent
 
 
 STAGED_PREFIX: Final = b"sentrio-staged:"
@@ -125,18 +126,19 @@ class Keyspace:
         self.boxed_now: object = 0
 
         # What the access clocks of keys record. Exactly one is true, see `use_policy`.
-        self.lru = True  # the time of the last use
-        self.lrm = False  # the time of the last change
-        self.lfu = False  # LFU counters
+        self.lru = True  # the clocks hold the time of a key's last use
+        self.lrm = False  # the clocks hold the time of a key's last change
+        self.lfu = False  # the clocks hold LFU counters
         self.lfu_log_factor = 10
         self.lfu_decay_minutes = 1
         self.touches_keys = True  # False while a command must not update access clocks (NO-TOUCH)
-        self.is_shared = False  # see `set_shared`
+        self.is_shared = False  # a forked child is writing a snapshot, see `set_shared`
         set_tables_shared(False)  # an earlier server in this process may have ended during a save
 
-        # Changes, which the engine settles after each command.
+        # The record of changes, which the engine propagates after each command.
         self.dirty = 0  # number of changes since the start (``server.dirty``); never decreases
-        # The running command has left work to settle: changes to log, or entries in `ready`.
+        # True if the running command has left work for `Propagation.settle`: changes to log, or
+        # keys in `ready`.
         self.pending = False
         # Keys that were created while clients are blocked on them, in the order of their creation.
         self.ready: list[tuple[Database, bytes]] = []
@@ -145,8 +147,8 @@ class Keyspace:
 
         # Observers. The lists are replaced, never changed, so an observer may leave during a call.
         self.observers: list[KeyspaceObserver] = []
-        self.key_observers: list[KeyspaceObserver] = []  # those with `observes_keys`
-        self.notify_flags = 0  # the classes of events (EVENT_...) that any of them asks for
+        self.key_observers: list[KeyspaceObserver] = []  # the observers with `observes_keys`
+        self.notify_flags = 0  # the event classes (EVENT_...) that any observer asks for
 
         # Expiry and eviction.
         self.expiry_inhibitors = 0  # the reasons not to delete expired keys, as bits
@@ -154,21 +156,23 @@ class Keyspace:
         self.active_expiry = True  # expire keys in the background (DEBUG SET-ACTIVE-EXPIRE)
         # Returns whether a key must neither expire nor be evicted now. None: no key is pinned.
         self.is_pinned: Callable[[bytes], bool] | None = None
-        # Undoes what open transactions have changed in place. Code that looks at keys without
-        # having passed their locks, as a snapshot does, must call it first.
+        # Undoes the in-place changes of open transactions. Code that reads keys without checking
+        # their locks, as a snapshot does, must call this function first.
         self.hide_uncommitted: Callable[[], object] = bool
         self.expire_command = b"DEL"  # what an expiration is logged as: DEL or UNLINK
-        self.evict_command = b"DEL"  # the same for an eviction
+        self.evict_command = b"DEL"  # what an eviction is logged as: DEL or UNLINK
 
         # The source texts of function libraries, which are persisted and replicated with the data.
         # The list is never changed, but replaced.
         self.libraries: list[bytes] = []
-        self.logged_states: dict[bytes, LoggedState] = {}  # by name
+        # State other than keys that is replicated and saved with the data, by name.
+        self.logged_states: dict[bytes, LoggedState] = {}
         self.trash = Trash()
         self.module_memory = 0  # bytes that modules hold outside of keys, such as search indexes
         self.statistics = KeyspaceStatistics()
         self.random = random.Random(seed)
-        # The table of each database. With `maxmemory`, each command needs the sum of their memory.
+        # The key table of each database, in one list for fast summing: with `maxmemory`, each
+        # command needs their total memory.
         self.tables = [make_table(self.packer) for _ in range(count)]
         self.databases = [Database(self, i) for i in range(count)]
 
@@ -176,13 +180,14 @@ class Keyspace:
     def now(self) -> int:
         """The time in Unix milliseconds, which the engine sets between two commands.
 
-        `boxed_now` is the same as an object, since the key tables take it with each request.
+        `boxed_now` holds the same time as a Python object, which the key tables take with each
+        call.
         """
         return self._now
 
     @now.setter
     def now(self, now: int) -> None:
-        """The time in Unix milliseconds, which the engine sets between commands.
+        """Set the time, in Unix milliseconds.
 
         `boxed_now` holds it as a Python object, so that compiled code need not allocate one for
         each call into a key table.
@@ -234,9 +239,10 @@ class Keyspace:
     def set_shared(self, is_shared: bool) -> None:
         """Set whether a forked child is writing a snapshot of the data.
 
-        As in Redis, optional writes wait meanwhile, because they would cause copy-on-write: access
-        clocks, defragmentation and the resizing of tables. The children of slow reads do not count.
-        Any client can keep one of those alive, and ``slow-read-max-memory`` bounds their copies.
+        As in Redis, optional writes are suspended meanwhile, because they would cause
+        copy-on-write: access clocks, defragmentation and the resizing of tables. The children of
+        slow reads do not suspend them, because any client can keep such a child alive.
+        ``slow-read-max-memory`` bounds the memory that those children copy.
         """
         self.is_shared = is_shared
         set_tables_shared(is_shared)
@@ -276,7 +282,7 @@ class Keyspace:
             db.update_observers()
 
     def emit(self, db: Database, key: bytes, event_class: int, event: bytes) -> None:
-        """Pass on a keyspace event. Callers test `notify_flags` first, which is cheaper."""
+        """Send a keyspace event to the observers. Callers check `notify_flags` first, for speed."""
         if key.startswith(STAGED_PREFIX):
             return
         if self.undo_log is not None:
@@ -287,7 +293,7 @@ class Keyspace:
                 observer.event_emitted(db, key, event)
 
     def report_deletion(self, db: Database, request: list[bytes]) -> None:
-        """Report a deletion that no client has asked for, as the request that has its effect."""
+        """Tell the observers about an automatic deletion. ``request`` is the equivalent command."""
         for observer in self.observers:
             observer.deleted_automatically(db, request)
 
@@ -352,7 +358,7 @@ class Keyspace:
         for db in other.databases:
             if db.count:
                 DatabaseContents(db).move_to_trash(self.trash)
-        other.databases.clear()  # they refer back to their keyspace
+        other.databases.clear()  # the databases refer back to their keyspace: break the cycle
         self.trash.notify_added()
 
     # The LFU counter: 16 bits of minutes, 8 bits of a logarithmic count (Redis's evict.c).

@@ -27,7 +27,7 @@ def index_keys(db: Database, index: KeyIndex) -> None:
 
 
 def list_staged(db: Database) -> list[bytes]:
-    """Return the temporary keys of transactions, except for those that are hidden anyway."""
+    """Return the keys in which transactions build large values, except for hidden keys."""
     keys = [] if db.key_index is None else db.key_index.list_staged()
     return [key for key in keys if db.deadline(key) == STAGED_DEADLINE_MS]
 
@@ -41,7 +41,10 @@ def count_listed(db: Database) -> int:
 
 
 def count_listed_volatile(db: Database) -> int:
-    """Return how many of those have a deadline. Above MAX_SAMPLES unlisted keys, an estimate."""
+    """Return how many of the keys that clients can list have a deadline.
+
+    The result is an estimate if more than MAX_SAMPLES keys are unlisted.
+    """
     index = db.key_index
     if index is None or not db.volatile:
         return db.volatile

@@ -38,7 +38,7 @@ class KeyspaceObserver:
         self.event_classes = event_classes
 
     def key_changed(self, db: Database, key: bytes) -> None:
-        """Called when a key was created, changed or deleted, except by the operations below.
+        """Called when a key was created, changed or deleted, except by a flush, swap or load.
 
         Under an undo log, this is called at once, and again if the change is rolled back.
         """
@@ -47,13 +47,13 @@ class KeyspaceObserver:
         """Called for a keyspace event, such as ``hset`` or ``expired``."""
 
     def deleted_automatically(self, db: Database, request: list[bytes]) -> None:
-        """Called when keys or elements expired, were evicted, or left with their slot.
+        """Called when keys or elements expired, were evicted, or were deleted with a moved slot.
 
         ``request`` is the command to propagate, such as ``DEL key``.
         """
 
     def flushed(self, databases: list[Database]) -> None:
-        """Called when the data of these databases were dropped, perhaps to load others."""
+        """Called when these databases were emptied, by a flush or in order to load other data."""
 
     def erased(self) -> None:
         """Called after :meth:`flushed` if all data were deleted for good, as by FLUSHALL."""
@@ -61,7 +61,7 @@ class KeyspaceObserver:
     def swapped(self, first: Database, second: Database) -> None:
         """Called when two databases have exchanged their data.
 
-        After the rollback of a flush, both are the database that has got its old data back.
+        Also called after the rollback of a flush. Then both arguments are the restored database.
         """
 
     def loaded(self) -> None:

@@ -1,6 +1,7 @@
 """Drops or replaces all data of a database at once.
 
-Watches and blocked clients stay with the database's number. `Keyspace` tells the observers.
+Watches and blocked clients stay with the database's number, and do not move with the data. The
+calling `Keyspace` notifies the observers.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from sentrio.node.keyspace.watches import fail_replaced_watches
 
 
 class DatabaseContents:
-    """All data of a database, which is about to replace or drop them."""
+    """References to all data of a database, taken just before they are replaced or dropped."""
 
     __slots__ = ("_table", "_key_index", "_value_indexes", "_value_memory", "memory")
 
@@ -43,7 +44,7 @@ class DatabaseContents:
 
 
 class Flush(Replacement):
-    """The flush of a database that has keys."""
+    """The flush of a non-empty database, which can be committed or rolled back."""
 
     __slots__ = ("_db", "_contents")
 
@@ -63,7 +64,7 @@ class Flush(Replacement):
 
 
 class Swap(Replacement):
-    """The exchange of the data of two databases."""
+    """The undo record of a SWAPDB."""
 
     __slots__ = ("_one", "_other")
 

@@ -24,10 +24,10 @@ KEYS_PER_STEP: Final = 16
 
 
 class Trash:
-    """Large values, tables of keys and indexes that are yet to be freed.
+    """Large values, key tables and indexes that are yet to be freed.
 
-    memory   the bytes that they still occupy; part of ``Keyspace.used_memory``
-    freed    the number of objects that have been freed completely
+    - ``memory``: the bytes that these objects still occupy. Part of ``Keyspace.used_memory``.
+    - ``freed``: the number of objects that have been freed completely.
     """
 
     __slots__ = ("memory", "freed", "on_added", "_items")
@@ -36,7 +36,7 @@ class Trash:
         self.memory = 0
         self.freed = 0
         self.on_added: list[Callable[[], None]] = []  # called after something was added
-        # Freed from right to left.
+        # The objects to free. The rightmost object is freed first.
         self._items: deque[Collection | DiscardedTable | KeyIndex | ValueIndex] = deque()
 
     def __len__(self) -> int:
@@ -74,7 +74,7 @@ class Trash:
 
     def defer(self, item: Collection | ValueIndex, memory: int) -> None:
         """Add a large part of a database that is being freed. It occupies ``memory`` bytes."""
-        # On the left, because the rightmost item is being freed.
+        # Add the item on the left, because the rightmost item is being freed.
         self._items.appendleft(item)
         self.memory += memory
 
@@ -110,7 +110,7 @@ class DiscardedTable:
         table = self._table
         before = table.memory
         while budget > 0 and len(table):
-            # Small collections are freed here, so they count.
+            # Small collections are freed right here, so their elements count against the budget.
             for value in table.drain(min(budget, KEYS_PER_STEP)):
                 if isinstance(value, Collection):
                     budget -= self._defer(value)

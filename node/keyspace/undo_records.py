@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 
 
 class Replacement:
-    """An operation that has replaced all data of a database: a flush or a swap.
+    """The undo record of an operation that replaces all data of a database: a flush or a swap.
 
-    memory   the bytes that the record keeps in use
+    ``memory`` is the number of bytes that the record keeps in use.
     """
 
     __slots__ = ("memory",)
@@ -34,7 +34,7 @@ class Replacement:
         """Free what the operation has dropped."""
 
     def roll_back(self) -> None:
-        """Reverse the operation, and tell the observers. Later changes have been rolled back."""
+        """Reverse the operation, and tell the observers. All later changes are already undone."""
         raise NotImplementedError
 
 
@@ -56,15 +56,15 @@ class UndoRecords:
     __slots__ = ("kept", "_keyspace", "_earlier", "_events", "_on_commit", "_on_roll_back")
 
     def __init__(self, keyspace: Keyspace) -> None:
-        self.kept = KeptKeys()  # the keys that have changed since the last replacement
+        self.kept = KeptKeys()  # the keys changed since the last flush or swap
         self._keyspace = keyspace
-        # Each replacement, with the keys that had changed before it.
+        # Each flush or swap so far, with the keys that had changed before it.
         self._earlier: list[tuple[KeptKeys, Replacement]] = []
         self._events: list[HeldEvent] = []
         self._on_commit: list[Callable[[], None]] = []
         self._on_roll_back: list[Callable[[], None]] = []
 
-    # Recording.
+    # Recording changes and side effects.
 
     def keep_replacement(self, replacement: Replacement) -> None:
         """Record a flush or a swap. Key names may refer to other values afterwards."""
@@ -72,7 +72,7 @@ class UndoRecords:
         self.kept = KeptKeys()
 
     def hold_event(self, db: Database, key: bytes, event_class: int, event: bytes) -> None:
-        """Emit a keyspace event at the commit."""
+        """Hold back a keyspace event until the commit."""
         self._events.append(HeldEvent(db, key, event_class, event))
 
     def take_events(self) -> list[HeldEvent]:
@@ -85,18 +85,18 @@ class UndoRecords:
         self._on_commit.append(function)
 
     def call_on_roll_back(self, function: Callable[[], None]) -> None:
-        """Call a function after a rollback has restored the keys. The last one is called first."""
+        """Call a function after a rollback has restored the keys, in reverse order of adding."""
         self._on_roll_back.append(function)
 
     @property
     def size(self) -> int:
-        """The approximate memory that is kept, in bytes. Takes time in proportion to the keys."""
+        """The approximate memory of the undo log in bytes. Takes time linear in the keys."""
         size = self.kept.measure() + (len(self._events) + len(self._on_commit)) * RECORD_BYTES
         for kept, replacement in self._earlier:
             size += kept.measure() + replacement.memory
         return size
 
-    # Suspending.
+    # Suspending and resuming the recording.
 
     def resume(self) -> None:
         """Record the keyspace's changes in this log from now on. No other log may be recording."""
@@ -108,13 +108,13 @@ class UndoRecords:
         if self._keyspace.undo_log is self:
             self._keyspace.undo_log = None
 
-    # Ending. Both methods leave the log suspended and empty, and neither disturbs another log.
+    # Commit and rollback. Both leave this log suspended and empty, and do not affect another log.
 
     def commit(self) -> None:
         """Release the side effects that were held, and free the old data.
 
-        Keys that clients are blocked on are added to ``Keyspace.ready``. The caller must settle
-        those, and must log the changes.
+        Keys that clients are blocked on are added to ``Keyspace.ready``. The caller must serve
+        those clients, and must log the changes.
         """
         keyspace = self._keyspace
         self.suspend()
@@ -155,7 +155,7 @@ class UndoRecords:
 
     def _restore_keys(self) -> None:
         keyspace = self._keyspace
-        keyspace.undo_log = self  # holds the side effects of the restoration, which are dropped
+        keyspace.undo_log = self  # capture the restoration's side effects, to drop them
         self.kept.restore()
         keyspace.undo_log = None
         for observer in keyspace.key_observers:

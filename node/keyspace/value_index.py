@@ -47,7 +47,10 @@ class ValueIndex:
         raise NotImplementedError
 
     def expire(self, db: Database, is_time_up: Callable[[], bool]) -> bool:
-        """Delete expired elements, at least some, until time is up. Return whether any are left."""
+        """Delete expired elements until time is up, but at least some.
+
+        Return whether expired elements may be left.
+        """
         return False
 
     def drain(self, budget: int) -> bool:

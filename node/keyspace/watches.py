@@ -108,7 +108,8 @@ def report_to_watches(db: Database, key: bytes, existed: bool, exists: bool, exp
         return
     for watch in list(watches.values()):
         if (watch.expired or not existed) and (expired or not exists):
-            # The key was missing for this client, and still is. The next change counts.
+            # The key was missing or expired for this client, and still is, so the watch does not
+            # fail yet.
             watch.expired = expired
         else:
             watch.owner.fail()

@@ -1,1 +1,1 @@
-"""Lua scripts: the runtime that they are sealed in, and the libraries that Redis gives them."""
+"""Lua scripting: the sandboxed runtime, and the libraries that Redis provides to scripts."""

@@ -30,14 +30,14 @@ Value = Any  # bytes | int | float | bool | None | list | dict
 # handle can be run like a script until it is passed to `forget`.
 Function = Callable[[list[Any]], Value]
 
-# Kinds of functions, a set of bits.
+# Flags that say how a :data:`Function` is exposed to scripts.
 PLAIN: Final = 0
-RAISING: Final = 1  # a table with the field `err` is raised as an error
-SILENT: Final = 2  # instead of nil, there is no result
-REGISTERING: Final = 4  # functions and tables are arguments, too, instead of None
+RAISING: Final = 1  # a result with the field `err` is raised as a Lua error
+SILENT: Final = 2  # a None result becomes no return value instead of nil
+REGISTERING: Final = 4  # Lua functions and tables are passed in, not replaced by None
 
-# How a script has failed: the error's text, whether it has been counted already, and where: the
-# source's name and the line, or None and 0.
+# A script's failure: the error's text, whether INFO errorstats has already counted it, the source's
+# name, and the line number. The last two are None and 0 if unknown.
 Failure = tuple[bytes, bool, bytes | None, int]
 
 
@@ -68,7 +68,7 @@ def make_request(arguments: list[Any]) -> bool:
     """
     for at, argument in enumerate(arguments):
         if type(argument) is float:
-            arguments[at] = format_double(argument) if argument else b"0"  # also for -0
+            arguments[at] = format_double(argument) if argument else b"0"  # -0 also becomes "0"
         elif type(argument) is not bytes:
             return False
     return True
@@ -114,7 +114,7 @@ def _make_values(items: list[Reply], protocol: int) -> list[Value]:
 
 
 def _make_typed(reply: Reply, kind: type) -> Value:
-    """Return the value of a reply that only RESP3 has."""
+    """Return the Lua value for a reply of a type that only RESP3 has."""
     if kind is bool:
         return reply
     if kind is float:
@@ -133,11 +133,12 @@ def _make_typed(reply: Reply, kind: type) -> Value:
 
 
 def _read(wire: bytes, protocol: int) -> Value:
-    """Return the value of an encoded reply."""
-    # hiredis tells neither RESP3's types apart, nor a status from a string.
+    """Return the Lua value for a reply that is already encoded as RESP."""
+    # Use our own parser where hiredis would lose information: it does not distinguish RESP3's
+    # types, or a status from a string.
     if protocol == 3 or b"\n+" in wire:
         return make_value(parse_reply(wire, 0)[0], protocol)
-    import hiredis  # few scripts get such a reply
+    import hiredis  # imported late, because few scripts get an encoded reply
 
     reader = hiredis.Reader()
     reader.feed(wire)
@@ -145,7 +146,7 @@ def _read(wire: bytes, protocol: int) -> Value:
 
 
 def parse_reply(wire: bytes, at: int) -> tuple[Reply, int]:
-    """Return the reply that begins at a position, and the position after it."""
+    """Parse the RESP reply at offset ``at``. Return it and the offset of its end."""
     end = wire.index(b"\r\n", at)
     kind, head = wire[at : at + 1], wire[at + 1 : end]
     at = end + 2
@@ -197,11 +198,11 @@ def _make_plain(reply: object) -> Value:
 
 
 def make_reply(kind: bytes, content: Any) -> Reply:
-    """Return the reply for a table that has the field ``kind``.
+    """Return the reply for a Lua table that has the field ``kind``, such as ``ok`` or ``map``.
 
-    ``content`` is the field's text, a list of keys (``set``), or a list of keys and values in turn
-    (``map``, ``verbatim_string``). An error of the kind ``counted_err`` is that of a command, and
-    has been counted.
+    ``content`` is the field's text, a list of keys (``set``), or a list of alternating keys and
+    values (``map``, ``verbatim_string``). The kind ``counted_err`` is the error of a command, which
+    INFO errorstats has already counted.
     """
     if kind in (b"err", b"counted_err"):
         return Error(content)
@@ -217,6 +218,6 @@ def make_reply(kind: bytes, content: Any) -> Reply:
     fields = dict(zip(content[::2], content[1::2], strict=True))
     text, name = fields.get(b"string"), fields.get(b"format")
     if type(text) is bytes and type(name) is bytes:
-        # Clients rely on three letters.
+        # Clients expect the format to have exactly three characters.
         return Verbatim(text, name.partition(b"\0")[0][:3].ljust(3))
     return []

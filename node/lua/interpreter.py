@@ -1,4 +1,4 @@
-"""Compiles and runs scripts in a sandbox, where they call functions of Python.
+"""Compiles Lua scripts and runs them in a sandbox, from which they can call Python functions.
 
 The work is done by ``lua_libraries.Machine`` (machine.c), or by its slower equivalent in
 portable.py.
@@ -39,28 +39,29 @@ class Interpreter:
         library: Sequence[bytes] = (),
         portable: bool = not USE_C,
     ) -> None:
-        """Create the state.
+        """Create the Lua state.
 
         ``functions`` (with their kinds) and ``constants`` form the table ``redis``, which is also
         called ``server``. ``pause`` is called periodically once a script has run past
-        ``machine.pause_at``. If it returns a text, the script ends with that error. ``make``
-        creates the replies that are neither text, numbers nor arrays (``conversion.make_reply``).
-        ``library`` lists the fields of ``redis`` that remain visible during :meth:`load`.
+        ``machine.pause_at``. If it returns a message, the script ends with that error. ``make``
+        creates the replies that are neither strings, numbers nor arrays
+        (``conversion.make_reply``). ``library`` lists the fields of ``redis`` that remain visible
+        during :meth:`load`.
         """
         self._sandbox = Sandbox(portable=portable)
         connect, api = cast(
             "tuple[lua51.LuaFunction, lua51.LuaTable]",
             self._sandbox.run_file(b"interpreter", self._sandbox.machine),
         )
-        # `run` takes a script's number, keys, arguments, and whether the script gets these as
-        # parameters instead of globals. It returns the reply or a failure.
-        # The attributes, for the next script or the running one:
+        # `machine.run` takes a script's number, keys, arguments, and whether the script gets these
+        # as parameters instead of globals. It returns the reply or a failure. These attributes of
+        # the machine apply to the running script, or else to the next one:
         # - `pause_at`: when to call `pause`, by `time.monotonic_ns`; 0: before any other function
-        # - `limit`: the bytes that Lua may use while a script runs; 0: no limit. The copies of one
-        #   call's arguments, and those of the result, may each take as many.
-        # - `used`: the bytes that it uses
+        # - `limit`: the bytes that Lua may use while a script runs; 0: no limit. The same limit
+        #   applies separately to the copy of one call's arguments, and to the copy of the result.
+        # - `used`: the bytes that Lua uses
         # - `stack_limit`: the bytes of the C stack that a script may use; 0: no limit
-        # - `resp3`: whether booleans in the result remain booleans; False at each start
+        # - `resp3`: whether booleans in the result remain booleans; reset when a script starts
         self.machine: Final = self._make_machine(make, pause)
         self.machine.pause_at = NEVER
         self.machine.stack_limit = _choose_stack_limit()
@@ -71,7 +72,7 @@ class Interpreter:
         globals_ = self._sandbox.seal({b"redis": api, b"server": api})
         remaining = self._sandbox.runtime.table(*library)
         self._compile, self._hide = connect(globals_, self._sandbox.protect, remaining)
-        self._seeder = -1  # the number of the script that seeds the generator, once it is needed
+        self._seeder = -1  # the number of the script that :meth:`seed` runs; -1 until compiled
 
     def _make_machine(
         self, make: Callable[[bytes, Any], Reply], pause: Callable[[], bytes | None]
@@ -87,7 +88,7 @@ class Interpreter:
     def compile(self, text: bytes, name: bytes) -> int:
         """Compile a script, and return its number. Raises CompileError.
 
-        Errors call the script by ``name``, without its leading ``@``.
+        Error messages refer to the script as ``name``, without the leading ``@``.
         """
         number = self._compile(text, name)
         if isinstance(number, tuple):
@@ -95,7 +96,7 @@ class Interpreter:
         return int(number)
 
     def load(self, number: int) -> Reply | Failure:
-        """Run the text of a function library, which sees no global but a part of ``redis``."""
+        """Run a function library's top-level code, which sees only some fields of ``redis``."""
         self._hide(True)
         try:
             return self.machine.run(number, [], [], True)

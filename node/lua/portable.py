@@ -1,6 +1,6 @@
-"""Runs scripts, and lets them call functions of Python, as machine.c does.
+"""Runs Lua scripts and lets them call Python functions, as machine.c does.
 
-This serves installations without a C compiler. Lua's part is in machine.lua.
+This module is the fallback for installations without a C compiler. Its Lua half is machine.lua.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class PortableMachine:
         self.pause_at = 0
         self.resp3 = False
         self.stack_limit = 0
-        self._copied = 0  # bytes of the result
+        self._copied = 0  # bytes of the script's result that have been converted so far
         self._runtime = runtime
         self._make = make
         self._pause = pause
@@ -117,7 +117,7 @@ class PortableMachine:
         return value
 
     def _from_lua_argument(self, value: Any, kind: int, depth: int) -> object:
-        """Return an argument of a function as :data:`.interpreter.Function` gets it."""
+        """Convert a Lua argument to the Python value that :data:`.interpreter.Function` gets."""
         if isinstance(value, (bytes, bool)):
             return value
         if isinstance(value, (int, float)):
@@ -137,13 +137,13 @@ class PortableMachine:
         return None
 
     def _count_copy(self, size: int) -> None:
-        """Count bytes of the result. Raises MemoryError if it is too large."""
+        """Add ``size`` bytes to the result's size. Raises MemoryError above the memory limit."""
         self._copied += size
         if 0 < self.limit < self._copied:
             raise MemoryError
 
     def _to_reply(self, value: Any, depth: int) -> Reply:
-        """Return the reply that a script's result stands for. Raises MemoryError."""
+        """Convert a script's result to a reply. Raises MemoryError."""
         self._count_copy(VALUE_BYTES + (len(value) if isinstance(value, bytes) else 0))
         if isinstance(value, bool):
             return value if self.resp3 else (1 if value else None)
@@ -184,7 +184,7 @@ class PortableMachine:
         return items
 
     def _fields_to_replies(self, table: lua51.LuaTable, depth: int, values: bool) -> list[Reply]:
-        """Return a table's keys, with each one's value after it if wanted."""
+        """Return a table's keys as replies. With ``values``, each key is followed by its value."""
         items = []
         for key, value in table.items():
             items.append(self._to_reply(key, depth))

@@ -49,8 +49,8 @@ class Sandbox:
             register_builtins=False,
             unpack_returned_tuples=True,
             attribute_filter=_refuse_attribute,
-            # Unlimited, but counted. Before a limit is set, note that lupa calls Lua unprotected:
-            # running out of memory there, rather than in a script, aborts the process.
+            # No limit yet, but memory is counted. Take care when setting a limit: lupa calls Lua
+            # unprotected, so running out of memory outside a script aborts the process.
             max_memory=0,
         )
         self.is_compiled: Final = not portable
@@ -58,18 +58,19 @@ class Sandbox:
             libraries = self._load_compiled()
         else:
             libraries = self.run_file(b"portable", self.run_file)
-        # What interpreter.lua needs.
+        # The Lua table of low-level functions that interpreter.lua needs.
         self.machine: Final = cast("lua51.LuaTable", libraries)[b"machine"]
         functions = self.run_file(b"seal", libraries)
-        # The first returns a read-only view of a Lua table in which a missing field is an error.
+        # `protect` returns a read-only view of a Lua table, in which reading a missing field is an
+        # error.
         self.protect, self._seal = cast("tuple[lua51.LuaFunction, lua51.LuaFunction]", functions)
         self._loadstring: lua51.LuaFunction | None = None
 
     def seal(self, additions: dict[bytes, object]) -> lua51.LuaTable:
-        """Leave scripts only Redis's globals and ``additions``, whose tables become read-only.
+        """Restrict scripts to Redis's globals and ``additions``, whose tables become read-only.
 
         Return the table of the globals. Scripts see at once what the caller changes there, for
-        example KEYS and ARGV, but cannot change it themselves.
+        example KEYS and ARGV, but cannot change the table themselves.
         """
         table = self.runtime.table()
         for name, value in additions.items():
@@ -79,9 +80,10 @@ class Sandbox:
         return variables
 
     def compile(self, text: bytes, name: bytes) -> lua51.LuaFunction:
-        """Return a script as a function. Errors call it by its name, without the leading ``@``.
+        """Compile a script to a Lua function.
 
-        Raises LuaSyntaxError with the message as bytes.
+        Error messages refer to the script as ``name``, without the leading ``@``. Raises
+        LuaSyntaxError with the message as bytes.
         """
         assert self._loadstring is not None, "compile() before seal()"
         result = self._loadstring(text, name)
@@ -90,7 +92,7 @@ class Sandbox:
         return cast("lua51.LuaFunction", result)
 
     def run_file(self, name: bytes, *arguments: object) -> object:
-        """Return what a Lua file of this folder returns for the arguments."""
+        """Run the file ``<name>.lua`` of this package with ``arguments``. Return its result."""
         text = (_FOLDER / f"{name.decode()}.lua").read_bytes()
         return self.runtime.compile(text, name=b"=" + name)(*arguments)
 

@@ -37,7 +37,8 @@ from sentrio.node.structures.collection import Collection, Value
 BATCH_BYTES: Final = 64 * 1024
 # Larger collections, and strings longer than BATCH_BYTES, are serialized in steps.
 MAX_INLINE_ELEMENTS: Final = 512
-# Parts of a large value (some hundred elements each) that are serialized in one step.
+# The number of chunks of a large value that are serialized in one step. A chunk has a few hundred
+# elements.
 CHUNKS_PER_STEP: Final = 4
 # The errors with which Redis and Valkey reject each other's payloads. The second occurs if Valkey's
 # `rdb-version-check` is "relaxed".
@@ -68,11 +69,11 @@ class SentKey:
 
 
 class KeyTransfer:
-    """Moves ``keys`` of ``db`` to database ``target_db`` of a target.
+    """The transfer of ``keys`` from ``db`` to the database ``target_db`` of another server.
 
-    ``asking``: the target imports the keys' slot (RESTORE-ASKING). ``moved`` are the keys that the
-    target has confirmed. ``error`` is the target's first error, without the minus sign. ``valkey``:
-    hashes with fields that expire are sent in Valkey's form.
+    ``asking`` selects RESTORE-ASKING, for a target that imports the keys' slot. ``moved`` lists the
+    keys that the target has confirmed. ``error`` is the target's first error, without the minus
+    sign. If ``valkey`` is true, hashes with expiring fields are sent in Valkey's format.
     """
 
     __slots__ = (
@@ -119,7 +120,7 @@ class KeyTransfer:
         self.db = db
         self.keys = keys
         self.target_db = target_db
-        # The arguments of AUTH, empty for none.
+        # The arguments of AUTH. The list is empty if no AUTH is to be sent.
         self.credentials = credentials
         self.client_name = b""  # for CLIENT SETNAME, if any
         self.is_uncertain = False  # the target may have keys that it has not confirmed
@@ -131,9 +132,10 @@ class KeyTransfer:
         self.begin(-1)
 
     def begin(self, selected: int, valkey: bool = False) -> None:
-        """Start from the first key on a connection in database ``selected`` (-1: unknown).
+        """Start from the first key, on a connection whose current database is ``selected``.
 
-        ``valkey`` is what an earlier transfer on this connection has learned about the target.
+        ``selected`` is -1 if the database is unknown. ``valkey`` is true if an earlier transfer on
+        this connection found that the target reads Valkey's payload format.
         """
         self.error: bytes | None = None
         self.valkey = valkey
@@ -146,15 +148,16 @@ class KeyTransfer:
         self._queue = self.keys
         self._at = 0  # position of the next key to send in `_queue`
         self._retry_keys: list[bytes] = []  # keys to resend in the other payload format
-        self._preamble: list[bytes] = []  # AUTH and SELECT, until they are sent
+        self._preamble: list[bytes] = []  # AUTH, CLIENT SETNAME and SELECT, until they are sent
         if self.credentials:
             self._preamble.append(encode_request([b"AUTH", *self.credentials]))
         if self.client_name:
             self._preamble.append(encode_request([b"CLIENT", b"SETNAME", self.client_name]))
         if selected != self.target_db:
             self._preamble.append(encode_request([b"SELECT", b"%d" % self.target_db]))
-        self._preamble_left = len(self._preamble)  # unanswered
-        self._denied = False  # AUTH or SELECT has failed
+        # The number of preamble requests that the target has not answered yet.
+        self._preamble_left = len(self._preamble)
+        self._denied = False  # a preamble request, such as AUTH or SELECT, has failed
         # The keys that have been sent, with the size of their requests in bytes. The first
         # ``_received`` of them have been answered.
         self._pending: list[tuple[SentKey, int]] = []
@@ -163,7 +166,7 @@ class KeyTransfer:
         self._large_chunks: list[bytes] = []
         self._large_size = 0
         self._large_value: Value = b""
-        self._input = LineReader(MAX_LINE_BYTES)  # the beginning of an incomplete reply
+        self._input = LineReader(MAX_LINE_BYTES)  # buffers an incomplete reply
 
     @property
     def complete(self) -> bool:
@@ -239,7 +242,8 @@ class KeyTransfer:
             return 0
         codecs = self.db.keyspace.types.codecs
         if len(value) > (MAX_INLINE_ELEMENTS if isinstance(value, Collection) else BATCH_BYTES):
-            # Elements that expire are deleted even while the key is being moved.
+            # Expired elements are deleted even while the key is being moved, so a value with
+            # expiring elements is serialized from a copy.
             frozen: Value = value
             if isinstance(value, Collection) and value.has_expiring_elements():
                 frozen = value.copy()
@@ -253,7 +257,7 @@ class KeyTransfer:
         return len(request)
 
     def _serialize_more(self, chunks: list[bytes]) -> None:
-        """Continue with a large value, and append it to ``chunks`` when it is complete."""
+        """Serialize the next step of a large value, and append its request when it is done."""
         large = self._large
         assert large is not None
         key = self._queue[self._at - 1]
@@ -345,7 +349,10 @@ class KeyTransfer:
             self.error = line[1:]
 
     def _should_retry_in_other_format(self, rdb_type: int) -> bool:
-        """Return whether a refused value of this RDB type is worth sending in the other form."""
+        """Return whether to resend a refused value in the other hash format (Redis or Valkey).
+
+        The first refusal of the current format also switches the format for all later keys.
+        """
         if rdb_type not in (HASH_METADATA, VALKEY_HASH):
             return False
         if (rdb_type == VALKEY_HASH) == self.valkey and not self._format_switched:

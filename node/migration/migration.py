@@ -75,14 +75,15 @@ NOT_COMMITTED: Final = Error(
     b"TRYAGAIN The keys stay here, because this master cannot commit. See sync_state in INFO."
 )
 
-DEFAULT_TIMEOUT_MS: Final = 1000  # milliseconds, if the given timeout is not positive
+DEFAULT_TIMEOUT_MS: Final = 1000  # used if the given timeout is not positive
 # Unacknowledged bytes beyond which the task waits for replies before it sends more.
 MAX_IN_FLIGHT_BYTES: Final = 1 << 20
 # Bytes written at a time. The timeout applies to each such write.
 WRITE_CHUNK_BYTES: Final = 64 * 1024
 READ_CHUNK_BYTES: Final = 64 * 1024
 
-# The least time to wait for the commit, which may include the removal of a silent replica.
+# The minimum timeout for a commit under synchronous replication. The commit may have to wait until
+# an unresponsive replica is removed from the in-sync set.
 MIN_COMMIT_TIMEOUT_SECONDS: Final = 3.0
 
 # How long the server may block while it waits for the target's reply, in milliseconds.
@@ -108,19 +109,20 @@ class TransferLog(Protocol):
     """Records in the replicated log which keys may have a copy at a target."""
 
     def is_logged(self, transfer: KeyTransfer) -> bool:
-        """Return whether a transfer needs :meth:`begin`, and a commit, before it sends any key."""
+        """Return whether :meth:`begin` must be called and committed before any key is sent."""
 
     def begin(self, transfer: KeyTransfer) -> None:
         """Note that keys are about to be sent, and will be deleted here."""
 
     def end(self, transfer: KeyTransfer) -> None:
-        """Note that a transfer has ended, and the keys that have moved are deleted."""
+        """Note that a transfer has ended, and that the moved keys have been deleted here."""
 
 
 class TargetError(Exception):
-    """The connection to the target is unusable. With ``final``, a retry would not help.
+    """The connection to the target is unusable.
 
-    ``reply`` is the client's error if there is no retry.
+    ``final`` is true if a retry would not help. ``reply`` is the error for the client if the
+    migration is not retried.
     """
 
     def __init__(self, reply: Error, *, final: bool) -> None:
@@ -130,10 +132,10 @@ class TargetError(Exception):
 
 
 class TargetConnection:
-    """A connection to a target.
+    """A connection to the target of a migration.
 
-    ``selected`` is its current database, -1 if unknown. ``valkey``: the target is known to read
-    Valkey's payloads. ``timeout`` (seconds) applies to each step.
+    ``selected`` is its current database, or -1 if that is unknown. ``valkey`` is true if the target
+    is known to read Valkey's payloads. ``timeout`` (seconds) applies to each read and write.
     ``is_fast`` is true while the target replies within ``INLINE_TIMEOUT_MS``, so that
     :meth:`exchange_inline` is worth trying.
     """
@@ -219,9 +221,9 @@ class TargetConnection:
 
 
 class MigrateOptions:
-    """The arguments of a MIGRATE other than the keys. Raises ReplyError.
+    """The parsed arguments of MIGRATE. The constructor raises ReplyError if they are invalid.
 
-    Passwords in ``argv`` are redacted, since the slow log and MONITOR may show it.
+    Passwords in ``argv`` are redacted, since the slow log and MONITOR may show the request.
     """
 
     __slots__ = ("host", "port", "timeout", "target_db", "copy", "replace", "credentials", "names")
@@ -274,10 +276,10 @@ def find_keys(argv: Sequence[bytes]) -> list[tuple[int, tuple[str, ...]]]:
 class MigrateJob:
     """A migration in progress.
 
-    ``wait`` is the record of its blocked client, or None if there is none or it has disconnected.
-    ``on_end`` is called with the reply. ``connection`` is the connection on which the migration has
-    begun, if any; ``unsent`` has to be sent on it first. ``attempts_left`` counts the remaining
-    tries, including the current one.
+    ``wait`` is the record of the blocked client, or None if there is no client or it has
+    disconnected. ``on_end`` is called with the reply. ``connection`` is the connection on which the
+    migration has begun, if any, and ``unsent`` holds the bytes that must be sent on it first.
+    ``attempts_left`` counts the remaining attempts, including the current one.
     """
 
     __slots__ = (
@@ -303,7 +305,9 @@ class MigrateJob:
         self.connection: TargetConnection | None = None
         self.unsent: list[bytes] = []
         self.attempts_left = 2
-        self.in_sync: object = None  # the in-sync set of the master that has begun it, if any
+        # This master's in-sync set when the job began, or None. It is compared later to detect that
+        # the master has been deposed.
+        self.in_sync: object = None
         if wait is not None:
             wait.unblockable = False
             wait.on_end = self.forget_client
@@ -316,7 +320,7 @@ class MigrateJob:
 class Migration(Component):
     """The MIGRATE command and the migrations in progress.
 
-    ``asking``: the target is a cluster node that imports the slot (RESTORE-ASKING).
+    ``asking`` is true in cluster mode, where the target imports the slot and needs RESTORE-ASKING.
     """
 
     def __init__(self, server: Server, sync: SyncReplication) -> None:
@@ -329,7 +333,7 @@ class Migration(Component):
         self.asking = server.config.boolean("cluster-enabled")
         self._nursery: trio.Nursery | None = None
         self._jobs: dict[MigrateJob, None] = {}
-        # Migrations that end after the current pause of clients.
+        # Migrations that cannot finish until the current client pause ends.
         self._paused_jobs: list[MigrateJob] = []
         self._migrating_keys: dict[bytes, None] = {}  # keys being moved, in any database
         self._idle: dict[
@@ -354,14 +358,17 @@ class Migration(Component):
         return bool(self._jobs)
 
     def is_key_migrating(self, name: bytes) -> bool:
-        """Return whether a key is being moved, in any database. It exists here until the end."""
+        """Return whether a key of this name is being moved, in any database.
+
+        The key stays on this server until the migration ends.
+        """
         return name in self._migrating_keys
 
     def migrating_keys(self) -> list[bytes]:
         """Return all keys that are being moved."""
         return list(self._migrating_keys)
 
-    # The command.
+    # The MIGRATE command.
 
     @GROUP.command(
         "migrate",
@@ -428,10 +435,11 @@ class Migration(Component):
         return NO_REPLY
 
     def move(self, db: Database, argv: list[bytes], on_end: Callable[[Reply], None]) -> bool:
-        """Execute a MIGRATE that no client has sent, for keys of a database.
+        """Start a MIGRATE of keys in ``db`` on behalf of the server itself, without a client.
 
         ``on_end`` is called with the reply when the keys have moved, before postponed requests are
-        executed. Return False if none of the keys exists, or no task can run.
+        executed. Return False if none of the keys exists, or if this component's task is not
+        running.
         """
         options = MigrateOptions(argv)
         names = find_existing(db, options.names)
@@ -455,7 +463,7 @@ class Migration(Component):
         )
 
     def _begin(self, job: MigrateJob) -> None:
-        """Start the task of a migration, and guard its keys."""
+        """Start the task of a migration, and postpone requests for its keys from now on."""
         if not self._jobs:
             self.engine.guards.add(STAGE_MIGRATION, self.guard)
             self._hub.urgent.add(self)
@@ -469,7 +477,10 @@ class Migration(Component):
     def _finish_inline(
         self, ctx: Session, options: MigrateOptions, transfer: KeyTransfer, reply: Reply
     ) -> Reply:
-        """Finish a migration within its command. Raises ReplyError."""
+        """Delete the moved keys of a migration that needed no task, and return the reply.
+
+        Raises ReplyError if the reply is an error.
+        """
         moved = [] if options.copy else transfer.remove_moved()
         if moved:
             ctx.propagate([b"DEL", *moved])
@@ -477,7 +488,7 @@ class Migration(Component):
             raise ReplyError(reply.text)
         return reply
 
-    # The guard while keys are being moved.
+    # Postponing requests for keys that are being moved.
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Postpone requests that access keys being moved, unless the client cannot wait."""
@@ -489,7 +500,7 @@ class Migration(Component):
         try:
             positions = command.key_positions(argv)
         except ValueError:
-            return False  # the handler will reject its arguments
+            return False  # the command's handler will reject the invalid arguments
         return any(argv[at] in self._migrating_keys for at in positions)
 
     # The end of a migration.
@@ -604,7 +615,10 @@ class Migration(Component):
         return reply if transfer.error is None else _target_error(transfer.error)
 
     async def _commit(self, job: MigrateJob) -> bool:
-        """Wait until the keys' values are committed, and that they are being sent."""
+        """Log the start of the transfer, and wait until all changes so far are committed.
+
+        Return False after a timeout, or if this master has been deposed.
+        """
         await wait_for_script(self.engine)
         if self._is_deposed(job):
             return False
@@ -629,7 +643,7 @@ class Migration(Component):
         while not transfer.complete:
             await self._send(connection, transfer)
             began = trio.current_time()
-            # A reply may lead to further requests.
+            # The outer loop repeats if a reply asks for a key to be resent in the other format.
             while transfer.sent and not transfer.complete:
                 await self._receive(connection, transfer)
             connection.is_fast = (
@@ -708,10 +722,10 @@ class Migration(Component):
             else:
                 del self._idle[address]
 
-    # The blocking form, for transactions.
+    # The blocking variant of MIGRATE, which is used inside transactions.
 
     def _transfer_blocking(self, options: MigrateOptions, transfer: KeyTransfer) -> Reply:
-        """Do the same as :meth:`_transfer` on a new connection, while the server is blocked."""
+        """Send all keys on a new connection while the server blocks. Return the client's reply."""
         try:
             sock = self._network.connect_blocking(options.host, options.port, options.timeout)
         except OSError as error:

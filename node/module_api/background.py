@@ -18,13 +18,18 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 SLICE_NS: Final = 1_000_000
-MAX_STEPS_PER_SLICE: Final = 64  # also ends a slice if the clock is simulated
+MAX_STEPS_PER_SLICE: Final = 64  # ends a slice even if a simulated clock stands still
 LOADING_POLL_SECONDS: Final = 0.05
-TIMER_SESSION_ID: Final = -1  # 0 would exempt its writes from limits, like those of a master
+# The session ID of timers. It is not 0, because that ID would exempt a timer's writes from limits,
+# as it does a master's writes.
+TIMER_SESSION_ID: Final = -1
 
 
 class Handle:
-    """A timer, background task or observer. All of a module's end when it is unloaded."""
+    """A handle with which a module cancels one of its timers, background tasks or observers.
+
+    Unloading a module cancels all of its handles.
+    """
 
     def __init__(self, active: set[Handle], stop: Callable[[], object]) -> None:
         self._active = active
@@ -32,18 +37,20 @@ class Handle:
         active.add(self)
 
     def cancel(self) -> None:
-        """End it, unless it has already ended."""
+        """Stop the timer, task or observer. This has no effect if it has already ended."""
         if self in self._active:
             self._active.remove(self)
             self._stop()
 
 
 class Background(Component):
-    """The timers and tasks of all modules.
+    """The timers and background tasks of all modules.
 
-    timers   the interval and the next time of each, in monotonic nanoseconds. A timer is a command
-             without keys that is in no table, so the guards decide whether it may run
-    tasks    in the order in which they take their next step. They raise no exceptions
+    A timer is a command without keys that is not in the command table. The engine's guards
+    therefore decide whether it may run, as they do for a client's request.
+
+    ``timers`` maps each timer to its interval and its next due time, in monotonic nanoseconds.
+    ``tasks`` holds the tasks in the order of their next steps. Tasks must not raise exceptions.
     """
 
     def __init__(self, server: Server) -> None:
@@ -85,7 +92,7 @@ class Background(Component):
         session.socket.address = MODULE_ADDRESS
         session.modes.read_only = True
         argv = [command.name]
-        session.wake = lambda: None  # pauses apply only to sessions that can wait
+        session.wake = lambda: None  # client pauses apply only to sessions that can be woken
         refusal = engine.guards.ask(STAGE_SHUTDOWN, STAGE_PAUSE, session, command, argv)
         session.wake = None
         if session.blocked is not None:
@@ -109,7 +116,7 @@ class Background(Component):
                 await trio.lowlevel.checkpoint()
 
     def run_slice(self) -> None:
-        """Let the tasks take turns for one slice of time."""
+        """Step through the background tasks round-robin for one time slice."""
         engine = self.engine
         engine.refresh()
         until_ns = engine.ended_ns + SLICE_NS

@@ -21,9 +21,10 @@ from sentrio.node.structures.module_value import ModuleJournal, ModuleValue
 
 
 def keep_content(value: ModuleValue, methods: TypeMethods, saved: bytes | None) -> None:
-    """Give a value's journal, if any, a copy of the content, which the module may change.
+    """Copy a value's content into its rollback journal, before the module changes it in place.
 
-    ``saved`` is the serialized old content, if the module may have changed the content already.
+    Nothing is copied if the value has no journal, or if its type reverts its own edits. If the
+    module may have changed the content already, pass the serialized old content as ``saved``.
     """
     journal = value.journal
     if isinstance(journal, ModuleJournal) and not journal.is_copy and not methods.reverts_edits:
@@ -32,12 +33,13 @@ def keep_content(value: ModuleValue, methods: TypeMethods, saved: bytes | None) 
 
 @mypyc_attr(acyclic=True, free_list_len=1)
 class OpenValue:
-    """A value that the running command can change.
+    """A value that the running command may change in place.
 
-    event       the keyspace event for a change
-    saved       the content as the replicas have it; None if they have none, or if it is not known
+    event       the keyspace event to emit for a change
+    saved       the serialized content as the replicas have it; None if the key is new to them, or
+                if their content is not known
     is_edited   the command has announced that it changes the value
-    is_set      the command has stored it, which counts as a change even if the content is equal
+    is_set      the command has stored the value, which is a change even if the content is equal
     """
 
     def __init__(self, key: bytes, value: ModuleValue, methods: TypeMethods, event: bytes) -> None:
@@ -48,7 +50,8 @@ class OpenValue:
         self.saved: bytes | None = None
         self.is_edited = False
         self.is_set = False
-        self._loaded: list[Any] = []  # the content that `saved` gave, once a change was logged
+        # After a change has been logged, this holds one item: the content reloaded from `saved`.
+        self._loaded: list[Any] = []
 
     def report(self, session: Session) -> None:
         """Report a change to the keyspace, even if the module's `measure` raises an exception."""
@@ -58,9 +61,10 @@ class OpenValue:
             session.db.changed(self.key, self.value, EVENT_MODULE, self.event)
 
     def replicate(self, session: Session) -> None:
-        """Report and log the value if it has changed.
+        """Log the value as a RESTORE and report the change, if the value has changed.
 
-        If the module cannot save, load or measure it, go back to what the replicas have, and raise.
+        If the module cannot save, load or measure the value, restore the content that the replicas
+        have, and re-raise the exception.
         """
         methods, value = self.methods, self.value
         try:
@@ -85,12 +89,13 @@ class OpenValue:
         self.is_set = False
         if self.saved is not None:
             self.value.content = self.methods.load(self.saved)
-        elif session.db.delete(self.key):  # it would make every snapshot fail
+        elif session.db.delete(self.key):
+            # A new value that cannot be saved would make every snapshot fail.
             session.propagate([b"DEL", self.key])
             session.db.changed(self.key, None, EVENT_MODULE, b"del")
 
     def close(self) -> None:
-        """Give the key the content that was logged, to which the module has no reference."""
+        """Replace the content by the copy that was logged, to which the module has no reference."""
         if self._loaded:
             self.value.content = self._loaded.pop()
 

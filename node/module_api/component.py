@@ -63,9 +63,10 @@ class LoadedModule(NamedTuple):
 
 
 class Modules(Component):
-    """The modules of a server. A router only declares their commands: it passes ``runs=False``.
+    """The component that loads and runs a server's modules.
 
-    It must be installed before the components whose `installed` needs all commands.
+    A router passes ``runs=False``, because it only declares the modules' commands. This component
+    must be installed before any component whose `installed` hook needs the complete command table.
     """
 
     def __init__(self, server: Server, bundled: Sequence[Module], runs: bool = True) -> None:
@@ -88,7 +89,8 @@ class Modules(Component):
         config = self.engine.config
         for module in self._bundled:
             self.load(module)
-        # After CONFIG REWRITE, the file repeats what the command line says.
+        # Load each source only once. After CONFIG REWRITE, the file repeats the `loadmodule`
+        # options of the command line.
         statements = {
             config.find_module(each.words[0]): each for each in config.statements("loadmodule")
         }
@@ -227,11 +229,11 @@ class Modules(Component):
         declared = [each.module._declared for each in self.loaded.values() if each.source]
         return sorted(feature for each in declared for feature in (each.release, *each.readable))
 
-    # INFO.
+    # Sections of INFO.
 
     def sections(self) -> Sequence[Section]:
         sections = [Section("Modules", self._list_fields, watch=int)]
-        if not self._runs:  # a router's section Modules describes the masters
+        if not self._runs:  # on a router, the Modules section describes the masters
             sections.append(Section("Router", self._list_releases))
         for module, server, _ in self.loaded.values() if self._runs else ():
             for name, collect in module._declared.sections.items():
@@ -365,7 +367,10 @@ class Modules(Component):
 
 
 def _collect_fields(server: ModuleServer, collect: InfoCallback) -> Fields:
-    """Return a module's fields. A fault in it must not fail INFO, on which monitoring depends."""
+    """Return a module's INFO fields, or no fields if its callback raises an exception.
+
+    A bug in a module must not make INFO fail, because monitoring depends on INFO.
+    """
     try:
         return [
             (f"{server.name}_{name}", " ".join(str(value).splitlines()))

@@ -1,4 +1,4 @@
-"""The first argument of a module's commands and timers: their access to the data."""
+"""The context through which a module's commands and timers access the data."""
 
 from __future__ import annotations
 
@@ -27,10 +27,12 @@ T = TypeVar("T")
 
 @mypyc_attr(free_list_len=1)
 class Context:
-    """One call of a command, timer or shard function. It is valid until that call returns.
+    """The first argument of a command, timer or shard function, which gives access to the data.
 
-    A command with parameters of type `Key` may use only those keys. Methods that change data need
-    ``write=True``. All methods that take a key raise ReplyError otherwise.
+    A context is valid until the call returns. After that, accessing data raises RuntimeError.
+
+    A command with parameters of type `Key` may use only those keys, and only a function declared
+    with ``write=True`` may change data. The methods raise ReplyError if either rule is broken.
     """
 
     def __init__(self, server: Server, invocation: Invocation) -> None:
@@ -39,7 +41,7 @@ class Context:
 
     @property
     def now(self) -> int:
-        """The time in Unix milliseconds. It stands still during a command."""
+        """The time in Unix milliseconds. It does not advance during a command."""
         return self._invocation.session.now
 
     @property
@@ -55,8 +57,12 @@ class Context:
     def call(self, command: str | bytes, *arguments: str | bytes | float | int) -> Any:
         """Execute a command, as ``redis.call`` does in a script, and return its RESP3 reply.
 
-        Strings become `bytes`, maps `dict`, and arrays and sets `list`. An error reply is raised as
-        ReplyError. Blocking commands return at once.
+        Strings are returned as `bytes`, maps as `dict`, and arrays and sets as `list`. An error
+        reply is raised as ReplyError. Blocking commands return at once.
+
+        Example::
+
+            visits = ctx.call("HINCRBY", key, "visits", 1)
         """
         argv = [make_word(command)]
         argument: object
@@ -65,7 +71,10 @@ class Context:
         return make_result(self._invocation.call(argv))
 
     def get(self, key: bytes, value_type: ValueType[T]) -> T | None:
-        """Return a key's value for reading, or None. Raises WRONGTYPE if it has another type."""
+        """Return a key's value for reading, or None if the key does not exist.
+
+        Raises ReplyError (WRONGTYPE) if the key has another type.
+        """
         value = self._invocation.find(key, value_type._methods, False, None)
         return None if value is None else cast("T", value.content)
 
@@ -78,8 +87,14 @@ class Context:
     ) -> T:
         """Return a key's value, which the caller may change in place until the command ends.
 
-        A missing key gets the result of ``create()``, or raises "ERR no such key" without it.
-        ``event`` is the keyspace event (class ``d``), by default the name of the command.
+        A missing key is set to the result of ``create()``. Without ``create``, a missing key raises
+        ReplyError ("ERR no such key"). A key of another type raises ReplyError (WRONGTYPE).
+        ``event`` is the keyspace event to emit (class ``d``), by default the name of the command.
+
+        Example::
+
+            tally = ctx.edit(key, TALLY, create=Counter)
+            tally[item] += 1
         """
         value = self._invocation.find(key, value_type._methods, True, event)
         if value is not None:
@@ -93,7 +108,11 @@ class Context:
     def set(
         self, key: bytes, value_type: ValueType[T], value: T, event: bytes | None = None
     ) -> None:
-        """Store a value, and keep the key's TTL. Raises WRONGTYPE if the key has another type."""
+        """Store a value, and keep the key's TTL.
+
+        ``event`` is the keyspace event to emit, by default the name of the command. Raises
+        ReplyError (WRONGTYPE) if the key has another type.
+        """
         self._invocation.store(key, value_type._methods, value, event)
 
     def delete(self, key: bytes, event: bytes | None = None) -> bool:
@@ -106,31 +125,35 @@ class Context:
         return self._invocation.session.db.keyspace.undo_log is not None
 
     def on_rollback(self, function: Callable[[], None]) -> None:
-        """Call a function if the transaction is rolled back. The last one passed is called first.
+        """Register a callback for a rollback of the transaction. Callbacks run in reverse order.
 
-        The server restores keys by itself. The function is for a module's other state, and for the
-        changes in place to values of a type with ``reverts_edits``. It must not use a Context.
+        The server restores keys by itself. Use a callback to restore the module's other state, and
+        to undo in-place changes to values of a type with ``reverts_edits``. The callback must not
+        use a Context.
         """
         undo_log = self._invocation.session.db.keyspace.undo_log
         if undo_log is not None:
             undo_log.call_on_roll_back(partial(self.server._revert, function))
 
     def may_read(self, prefix: bytes, db: int) -> bool:
-        """Return whether this command may show the user every key with a prefix in a database."""
+        """Return whether the ACL rules let this command reveal all keys with a prefix in ``db``."""
         invocation = self._invocation
         return invocation.session.user.allows_prefix(invocation.requested, prefix, db)
 
     def may_use_database(self, db: int) -> bool:
-        """Return whether the user may call this command for a database, selected or not."""
+        """Return whether the user may run this command on ``db``, which need not be selected."""
         invocation = self._invocation
         return invocation.session.user.allows_database(invocation.requested, db)
 
     def offload(self, cost_ns: int) -> None:
-        """State how many nanoseconds the rest of a read will take, so that it stalls no client.
+        """Move the rest of a slow read to a forked child, so that it does not stall clients.
 
-        If that is long, the call ends here, and a forked child repeats it on the data of this
-        instant. Whatever it changes there is lost. In a write, a transaction or a script, this
-        method has no effect. An async command can use it only in its shard functions.
+        ``cost_ns`` estimates the remaining work in nanoseconds. If the estimate is high, the call
+        ends here, and a forked child repeats it on a snapshot of the current data. Changes that the
+        function makes in the child are lost.
+
+        This method has no effect in a write, a transaction or a script. An async command can use it
+        only in its shard functions.
         """
         invocation = self._invocation
         execution = self.server._coroutines.current
@@ -140,7 +163,7 @@ class Context:
         elif not invocation.command.flags & WRITE:
             offload(invocation.session, cost_ns)
 
-    # For `async def` commands.
+    # Methods for `async def` commands.
 
     @property
     def is_sharded(self) -> bool:
@@ -149,7 +172,7 @@ class Context:
 
     @property
     def can_wait(self) -> bool:
-        """Whether others are served during an `await`: not in a transaction or a script."""
+        """Whether an `await` lets other clients run. It is false in a transaction or a script."""
         return self.server._coroutines.find(self._invocation).can_suspend
 
     def checkpoint(self) -> Awaitable[None]:
@@ -157,26 +180,34 @@ class Context:
         return self.server._coroutines.find(self._invocation).checkpoint()
 
     def gather(self, function: ShardFunction, request: bytes) -> Awaitable[list[bytes]]:
-        """Call a function on each shard's master, and return the results. Raises any one's error.
+        """Call a shard function on each shard's master, and return the list of results.
 
-        A call is repeated if its node fails. While slots move, a function that uses
-        :meth:`find_exclusions` may give a shard's answer in several results.
+        If a call raises an error, that error is raised here. A call is retried if its node fails.
+        While slots move, a shard may contribute several results if the function uses
+        :meth:`find_exclusions`.
+
+        Example::
+
+            total = sum(map(int, await ctx.gather(count_here, b"")))
         """
         return shards.gather(self, function, request)
 
     def update_metadata(self, changes: Mapping[bytes, bytes | None]) -> Awaitable[None]:
         """Change entries of :attr:`Server.metadata` on all shards. None deletes an entry.
 
-        If another node has changed the module's metadata first, a command that has not written
-        anything starts over. Without ``changes``, the call only checks that changes are possible.
+        If another node has changed the module's metadata first, the command starts over, provided
+        that it has not written anything. With empty ``changes``, the call only checks that the
+        metadata can be changed.
         """
         server = self.server
         return shards.update_metadata(server._coroutines, self._invocation, {server.name: changes})
 
     def find_exclusions(self) -> tuple[list[int], list[bytes]]:
-        """Return the slots and keys that are stored here, but that another call answers for.
+        """Return the slots and the keys that a shard function must leave out of its result.
 
-        A shard function must read the keys before its next `await`.
+        While slots move, two shards can store the same key. The excluded slots and keys are stored
+        here, but another call of the function covers them. The function must read its keys before
+        its next `await`.
         """
         execution = self.server._coroutines.current
         if execution is None or execution.find_exclusions is None:

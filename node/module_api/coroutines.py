@@ -1,11 +1,13 @@
 """Drives the `async def` commands of modules.
 
-Most end in their first step, and cost no more than a coroutine. Otherwise the client is blocked,
-and a task has the engine call the handler again for each step, as it does for BLPOP. So statistics,
-replication and the confirmation of replies work as for any blocking command.
+Most such commands finish in their first step, and then cost no more than a coroutine. Otherwise the
+client is blocked, and a task makes the engine call the handler again for each step, as it does for
+BLPOP. Statistics, replication and the confirmation of replies therefore work as for any blocking
+command.
 
-A step runs only when a new request could: it waits for scripts and pauses, and the command fails
-while data are loaded or, if it writes, on a replica. A read ends with its client, a write does not.
+A step runs only when a new request could run. It waits for scripts and client pauses. The command
+fails while data are being loaded or, if it writes, on a replica. When a client disconnects, its
+read is cancelled, but its write continues.
 """
 
 from __future__ import annotations
@@ -35,10 +37,10 @@ PAUSE_POLL_SECONDS: Final = 0.01
 
 
 class Coroutines(Component):
-    """The async commands of a server.
+    """The running async commands of a server.
 
-    current   the one whose step is running
-    shards    set by cluster mode
+    ``current`` is the execution whose step is running. ``shards`` gives access to the other shards,
+    and is None outside cluster mode.
     """
 
     def __init__(self, server: Server, metadata: Metadata) -> None:
@@ -49,10 +51,10 @@ class Coroutines(Component):
         self._hub = server.hub
         self._suspended: dict[Session, Execution] = {}
         self._nursery: trio.Nursery | None = None
-        self._turn = trio.Lock()  # so that clients are served between any two steps
+        self._turn = trio.Lock()  # serializes steps, so that clients are served between any two
 
     def execute(self, session: Session, invocation: Invocation, begin: Begin) -> Reply:
-        """Do the work of a handler: begin a command, or continue the session's suspended one."""
+        """Start an async command, or resume the session's suspended command."""
         if session.resumed:
             return self.resume(session)
         nursery = None if session.deny_blocking else self._nursery
@@ -73,7 +75,10 @@ class Coroutines(Component):
         return self._step(self._suspended[session])
 
     def find(self, invocation: Invocation) -> Execution:
-        """Return the execution of a running call. Raises RuntimeError if that is not async."""
+        """Return the Execution of an invocation.
+
+        Raises RuntimeError unless the invocation belongs to the async command that is running.
+        """
         if self.current is None or self.current.invocation is not invocation:
             raise RuntimeError("This method of Context needs a running `async def` command")
         return self.current
@@ -105,7 +110,7 @@ class Coroutines(Component):
                     if refusal is not None:
                         self._interrupt(execution, wait, refusal)
                         break
-                    execution.job = None  # in case the handler fails before the step
+                    execution.job = None  # ends the loop if the handler fails before the step
                     self.engine.proceed(wait)
         finally:
             execution.close()
@@ -124,11 +129,16 @@ class Coroutines(Component):
             await trio.sleep(PAUSE_POLL_SECONDS)
 
     def _ask_guards(self, wait: Wait) -> Reply:
-        """Keys are routed when they are used, and `maxmemory` stops no command halfway."""
+        """Return the guards' refusal of the next step, or None if the step may run.
+
+        The routing and memory guards are skipped. Keys are routed when they are used, and
+        `maxmemory` must not stop a command halfway.
+        """
         engine = self.engine
         if not engine.guards.is_active:
             return None
-        probe = Session(engine, wait.session.id, wait.db)  # a guard may block it
+        # A guard may block the session, so ask with a temporary session instead of the client's.
+        probe = Session(engine, wait.session.id, wait.db)
         probe.wake = lambda: None
         request = probe, wait.command, wait.argv
         refusal = engine.guards.ask(STAGE_SHUTDOWN, STAGE_SHUTDOWN, *request)
@@ -145,7 +155,7 @@ class Coroutines(Component):
             self.engine.blocking.finish(wait, refusal)
 
     def tick(self, now_ns: int) -> None:
-        """End the reads of clients that have left."""
+        """Cancel the suspended reads of clients that have disconnected."""
         for session in self._suspended:
             wait, connection = session.blocked, self._hub.connections.get(session.socket.fd)
             if wait is not None and not wait.command.flags & WRITE:

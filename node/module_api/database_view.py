@@ -15,10 +15,10 @@ T = TypeVar("T")
 
 
 class DatabaseView:
-    """All that a server stores in one database, regardless of ACL rules.
+    """A read-only view of all keys in one database of this server, regardless of ACL rules.
 
-    That includes keys that have expired but are not deleted yet (see :meth:`deadline`), and keys of
-    other shards during a slot move (see :meth:`Context.find_exclusions`).
+    The view includes keys that have expired but are not deleted yet (see :meth:`deadline`), and
+    keys of other shards during a slot move (see :meth:`Context.find_exclusions`).
     """
 
     def __init__(self, db: Database) -> None:
@@ -39,14 +39,14 @@ class DatabaseView:
         return table.view(key) if key in table else None
 
     def get(self, key: bytes, value_type: ValueType[T]) -> T | None:
-        """Return a key's value for reading, or None unless it has this type."""
+        """Return a key's value for reading, or None if the key is missing or has another type."""
         value = self._find(key)
         if isinstance(value, ModuleValue) and value.type_name == value_type.name:
             return cast("T", value.content)
         return None
 
     def get_hash(self, key: bytes) -> dict[bytes, bytes] | None:
-        """Return a copy of the fields that have not expired, or None unless the key is a hash."""
+        """Return a copy of a hash's unexpired fields, or None if the key holds no such fields."""
         value = self._find(key)
         if not isinstance(value, Hash):
             return None

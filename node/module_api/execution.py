@@ -1,7 +1,8 @@
 """One call of an `async def` command, which runs in atomic steps.
 
-The coroutine is no task. Each step runs inside the command's handler, and ends when the coroutine
-yields a job: something that a task awaits for it (:mod:`.coroutines`).
+The coroutine does not run as a trio task. Each step runs inside the command's handler, and ends
+when the coroutine yields a :class:`Job`. A task awaits the job on the coroutine's behalf
+(:mod:`.coroutines`).
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ class Restart(BaseException):
 
 
 class Job(NamedTuple):
-    """What a suspended command waits for. It must not use the data."""
+    """The operation that a suspended command waits for. It must not access the keyspace."""
 
     run: Callable[[], Awaitable[object]]
 
@@ -43,14 +44,15 @@ def suspend(run: Callable[[], Awaitable[T]]) -> Generator[Job, T, T]:
 
 
 class Execution:
-    """A command's coroutine, and what its awaits need to know.
+    """The coroutine of one async command, and its state between steps.
 
-    session           the client. ``invocation`` has another one if it acts for a remote client
+    session           the client's session. `invocation` has a different session if it acts for a
+                      remote client
     can_suspend       False in a transaction, a script or a forked child
-    can_offload       a shard function is running that a child could repeat
+    can_offload       a shard function is running, and a forked child could repeat it
     is_on_shard       a shard function is running
-    find_exclusions   set while that answers for only some of the slots
-    seen              the metadata when the command began
+    find_exclusions   set while the running shard function covers only some of the slots
+    seen              the modules' metadata when the command began
     """
 
     def __init__(
@@ -68,13 +70,13 @@ class Execution:
         self.is_on_shard = False
         self.find_exclusions: Callable[[], Exclusions] | None = None
         self.seen: Entries = metadata.revision.entries
-        self.job: Job | None = None  # None unless it is suspended
+        self.job: Job | None = None  # None unless the command is suspended
         self._engine = session.engine
         self._metadata = metadata
         self._begin = begin
         self._coroutine = begin()
         self._outcome: object = None  # the last job's result or exception
-        self._has_written = False  # in an earlier step, or on another node
+        self._has_written = False  # true after a write in an earlier step, or on another node
         self._dirty = 0  # the keyspace's count of changes when this step began
 
     @property
@@ -125,7 +127,7 @@ class Execution:
         return job
 
     async def await_job(self, job: Job) -> None:
-        """Keep a job's outcome for the next step."""
+        """Await a job, and store its result or exception for the next step."""
         try:
             self._outcome = await job.run()
         except (Exception, Restart) as error:
@@ -138,7 +140,7 @@ class Execution:
             await suspend(trio.lowlevel.checkpoint)
 
     def close(self) -> None:
-        """End the coroutine where it is. Its `finally` clauses run."""
+        """Abort the coroutine at its current `await`. Its `finally` clauses run."""
         try:
             self._coroutine.close()
         except Exception as error:

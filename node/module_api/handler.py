@@ -18,17 +18,21 @@ from sentrio.node.protocol.resp import Reply, ReplyError
 if TYPE_CHECKING:
     from sentrio.node.module_api.server import Server
 
-NO_STREAM: Final = -1  # in place of a stream's tag
+# Replaces a stream's tag when a request that no router sent is marked for the stall watch.
+NO_STREAM: Final = -1
 
 
 class Binding:
-    """What the handlers of a module need of the server that has loaded it."""
+    """The per-server state that the command handlers of one module share."""
 
     def __init__(self, server: Server, pool: SessionPool) -> None:
         self.server = server
         self.pool = pool
-        self.logs_results = False  # even of deterministic commands: a replica has another release
-        # Why the module must not write, without an error code: a replica cannot read its values.
+        # Whether even deterministic commands are replicated by value. This is necessary while a
+        # replica runs another release of the module.
+        self.logs_results = False
+        # If not empty, the module must not write, because a replica cannot read its values. This is
+        # the text of the error, without an error code.
         self.refusal = b""
 
 
@@ -44,10 +48,14 @@ class Handler:
         self._is_async = is_async
 
     def execute(self, binding: Binding, session: Session, argv: list[bytes]) -> Reply:
-        """Return the reply. The engine turns an exception into an error reply and a log entry."""
+        """Run the command, and return its reply.
+
+        The engine turns an exception into an error reply and a log entry.
+        """
         command = session.running
         assert command is not None
-        # Clients' requests have passed a guard, but timers and the calls of modules have not.
+        # A guard has already checked `binding.refusal` for clients' requests, but not for timers or
+        # for commands that modules call.
         if binding.refusal and command.flags & WRITE and not session.is_replaying:
             if session.socket.address == MODULE_ADDRESS:
                 raise ReplyError(refusals.MODULE_MUST_WAIT % binding.refusal)
@@ -62,7 +70,10 @@ class Handler:
         return self._call(ctx, invocation)
 
     def _call_tentatively(self, ctx: Context, invocation: Invocation) -> Reply:
-        """Call a function that may use any key, for a router that can bring it those of others."""
+        """Call a function without declared keys for a router, and roll back if a key is remote.
+
+        After a rollback, the router repeats the request as a transaction over several shards.
+        """
         session = invocation.session
         engine = session.engine
         engine.propagation.begin_unit()
@@ -83,8 +94,9 @@ class Handler:
         options = self._parser.parse(invocation.argv, values)
         function = self._function
         has_failed = True
-        # Unlike the server's own commands, a module's may sleep or wait for the network. That
-        # counts as executing only in a marked request, which a router's already is.
+        # Unlike built-in commands, a module's command may sleep or wait for the network. The stall
+        # watch counts such time as execution only if the request is marked as running. A router's
+        # request is already marked.
         session = invocation.session
         is_unmarked = (session.caller or session).stream is None
         if is_unmarked:

@@ -37,7 +37,8 @@ def find_module(source: str) -> Module:
         module = getattr(code, "module", None)
         if isinstance(module, Module):
             for spec in module._declared.group.specs:
-                parse(spec.syntax, len(spec.keys))  # or COMMAND DOCS would fail for all commands
+                # Reject an invalid syntax now, or COMMAND DOCS would fail for all commands.
+                parse(spec.syntax, len(spec.keys))
             module._declared.release = f"{module.name}@{module.version}/{_checksum(code):08x}"
             return module
     except BaseException as error:
@@ -46,7 +47,7 @@ def find_module(source: str) -> Module:
 
 
 def _checksum(code: ModuleType) -> int:
-    """Return a CRC of a module's source, which also reveals a change without a new version."""
+    """Return a CRC of a module's source, to detect changes that keep the version number."""
     file = Path(code.__file__ or "")
     checksum = 0
     for path in sorted(file.parent.rglob("*.py")) if file.stem == "__init__" else [file]:
@@ -66,7 +67,7 @@ def describe_failure(error: BaseException) -> str:
 
 
 def _import_path(path: Path) -> ModuleType:
-    # The file's own name could hide a package, as `queue.py` would.
+    # Use a generated name, because the file's own name could shadow a package, as `queue.py` would.
     name = f"sentrio_module_{zlib.crc32(bytes(path)):08x}"
     for loaded in [each for each in sys.modules if each.partition(".")[0] == name]:
         del sys.modules[loaded]

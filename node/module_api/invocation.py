@@ -1,8 +1,8 @@
 """One call of a module's function: which keys it may use, what it calls, and what it has changed.
 
-A command that declares keys may use only those. They have passed all checks (ACL, routing, locks),
-and only they are copied for a request that spans shards. A function without declared keys, such as
-a timer, may use any key, and each use is checked like a command in a script.
+A command that declares keys may use only those keys. They have already passed all checks (ACL,
+routing, locks), and no other keys are copied for a request that spans shards. A function without
+declared keys, such as a timer, may use any key, and each use is checked like a command in a script.
 """
 
 from __future__ import annotations
@@ -41,18 +41,21 @@ class SessionPool:
         self._depth = 0
 
     def acquire(self, caller: Session) -> Session:
-        """Return a session that acts for ``caller``, and never blocks."""
+        """Return a session that acts for ``caller``, and in which commands never block."""
         if self._depth >= MAX_CALL_DEPTH:
             raise ReplyError(TOO_DEEP % MAX_CALL_DEPTH)
         self._depth += 1
         session = self._idle.pop() if self._idle else _make_session(caller.engine)
-        session.engine = caller.engine  # a transaction over several slots has engines of its own
+        # A transaction over several slots has its own engines, so a pooled session may have the
+        # wrong engine.
+        session.engine = caller.engine
         session.caller = caller.caller or caller
         session.db = caller.db
         session.user = caller.user
         session.gate = caller.gate & (GATE_READS | GATE_RESTRICTED)
         session.from_master = caller.from_master
-        # EXEC keeps ASKING for its scripts. It says nothing about keys that a module finds itself.
+        # EXEC keeps the ASKING flag for its scripts, but the flag must not apply to keys that a
+        # module finds by itself.
         session.asking = caller.asking and not caller.in_exec
         session.modes.read_only = caller.modes.read_only
         return session
@@ -73,10 +76,10 @@ def _make_session(engine: Engine) -> Session:
 
 @mypyc_attr(free_list_len=1)
 class Invocation:
-    """The engine's side of a :class:`Context`. :meth:`finish` must follow the module's code.
+    """The engine's side of a :class:`Context`. Call :meth:`finish` after the module's code.
 
-    ``by_request`` is true while logging ``argv`` would replicate all changes (:mod:`.changes`).
-    The data can be used only while ``is_running`` is set.
+    ``by_request`` is true as long as logging ``argv`` would replicate all changes
+    (:mod:`.changes`). The data can be accessed only while ``is_running`` is true.
     """
 
     def __init__(
@@ -89,20 +92,21 @@ class Invocation:
     ) -> None:
         self.session = session
         self.command = command
-        self.requested = command.name  # what the client has sent, perhaps to another shard
+        # The name of the command that the client sent, which another shard may have received.
+        self.requested = command.name
         self.argv = argv
         self.by_request = by_request
         self.is_running = True
         self._pool = pool
-        self._declared: set[bytes] | None = None  # found when they are first needed
+        self._declared: set[bytes] | None = None  # the declared keys, computed on first use
         self._open: dict[bytes, OpenValue] = {}
-        self._deleted: list[bytes] = []  # not logged yet
+        self._deleted: list[bytes] = []  # deleted keys whose DEL has not been logged yet
         self._owns_unit = False
 
-    # Checks.
+    # Access checks.
 
     def check_access(self, is_write: bool) -> None:
-        """Raise an error unless the function may read, or also write, at this moment."""
+        """Raise an error unless the function may now read or, with ``is_write``, write."""
         if not self.is_running:
             raise RuntimeError("The call of this Context has ended. Keep `ctx.server` instead.")
         if is_write and not self.command.flags & WRITE:
@@ -136,7 +140,7 @@ class Invocation:
             raise ReplyError(UNDECLARED_KEY % (self.command.name, key[:128]))
 
     def _admit(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        """Check a request that the declaration does not cover."""
+        """Apply the ACL and routing checks to a request that the declared keys do not cover."""
         engine = session.engine
         if session.gate & GATE_RESTRICTED:
             denial = engine.users.check(session, command, argv, b"module")
@@ -145,10 +149,12 @@ class Invocation:
         refusal = engine.guards.ask(STAGE_ROUTE, STAGE_ROUTE, session, command, argv)
         if engine.tentative.is_open and refusal is not None:
             engine.tentative.has_failed = True
-        if type(refusal) is Error:  # a redirect would make the client repeat the earlier writes
+        # Do not pass on a redirect, because the client would then repeat the command's earlier
+        # writes.
+        if type(refusal) is Error:
             raise ReplyError(refusals.MODULE_KEY_NOT_SERVED % (self.command.name, refusal.text))
 
-    # Values.
+    # Access to values.
 
     def _find(self, key: bytes, methods: TypeMethods, is_write: bool) -> ModuleValue | None:
         self._check_key(key, is_write)
@@ -182,9 +188,10 @@ class Invocation:
         """Return a key's value. With ``is_write``, the module may change it in place."""
         _check_bytes("An event", event or b"")
         if is_write:
-            self._check_key(key, False)  # an edit reads, too
+            self._check_key(key, False)  # an edit also needs permission to read
         value = self._find(key, methods, is_write)
-        # Replication by value also notices a change that the module has not announced.
+        # With replication by value, also track values that a write command only reads. This catches
+        # changes that the module has not announced.
         if value is not None and (is_write or (self.command.flags & WRITE and not self.by_request)):
             opened = self._track(key, value, methods, False)
             opened.event = event or opened.event
@@ -192,7 +199,7 @@ class Invocation:
         return value
 
     def store(self, key: bytes, methods: TypeMethods, content: Any, event: bytes | None) -> None:
-        """Create a key, or replace its value by one of the same type."""
+        """Create a key with this content, or replace the content of a key of the same type."""
         _check_bytes("An event", event or b"")
         value = self._find(key, methods, True)
         is_new = value is None
@@ -218,7 +225,7 @@ class Invocation:
         db.changed(key, None, EVENT_MODULE, event or self.command.name)
         return True
 
-    # Other commands.
+    # Calling other commands.
 
     def call(self, argv: list[bytes]) -> Reply:
         """Execute a request as a part of this command. Raises ReplyError if it is not allowed."""
@@ -229,14 +236,15 @@ class Invocation:
         try:
             self._check_request(session, command, argv)
             self._begin_unit()
-            self._replicate_values()  # the log must have them before the effects of this call
+            self._replicate_values()  # earlier changes must precede this call in the log
             if self._open and command.flags & MODULE and command.flags & WRITE:
                 self._release_values(command, argv)
             if engine.keyspace.undo_log is not None:
                 keep_written_keys(session.db, command, argv)
             began_ns, spent_ns = engine.ended_ns, engine.statistics.spent_ns
             reply = engine.call(session, command, argv)
-            # The duration of the module's command includes that of this one.
+            # Restore the timing counters, so that the duration of the module's command includes the
+            # nested command.
             engine.ended_ns, engine.statistics.spent_ns = began_ns, spent_ns
         finally:
             self._pool.release(session)
@@ -275,7 +283,11 @@ class Invocation:
             self._admit(session, command, argv)
 
     def _release_values(self, command: Command, argv: list[bytes]) -> None:
-        """Leave values to another module command. Both could not keep track of the same one."""
+        """Stop tracking the values that a nested module command may write.
+
+        Two invocations cannot track the same value. Raises ReplyError if this invocation has edited
+        one of the values.
+        """
         for key in [argv[at] for at in command.key_positions(argv)] or list(self._open):
             if key in self._open:
                 if self._open[key].is_edited:
@@ -297,7 +309,10 @@ class Invocation:
             self._owns_unit = True
 
     def _replicate_values(self) -> None:
-        """Log the changes so far by value. If a value fails, raise after logging the others."""
+        """Log all changes so far by value.
+
+        If a value cannot be logged, the other values are logged before the exception is raised.
+        """
         self.by_request = False
         if not (self._open or self._deleted):
             return
@@ -322,11 +337,12 @@ class Invocation:
             for opened in self._open.values():
                 opened.report(self.session)
         except Exception:
-            self._replicate_values()  # the request would fail on the replicas, too
+            # Log the values instead of the request, which would also fail on the replicas.
+            self._replicate_values()
             raise
 
     def finish(self, has_failed: bool) -> None:
-        """Report and log all changes. A coroutine does so whenever it is suspended."""
+        """Report and log all changes. An async command calls this after each step."""
         self.is_running = False
         try:
             if self.by_request and not has_failed:
@@ -343,7 +359,7 @@ class Invocation:
 
 
 def _check_bytes(what: str, value: object) -> None:
-    """Make the check that compiled code makes by itself."""
+    """Raise TypeError unless a value is bytes, as the compiled build does automatically."""
     if not isinstance(value, bytes):
         raise TypeError(f"{what} must be bytes, not {type(value).__name__}")
 
@@ -360,5 +376,8 @@ def _has_unnamed_keys(command: Command, argv: list[bytes]) -> bool:
 
 
 def _is_message(command: Command) -> bool:
-    """Return whether a command is PUBLISH or SPUBLISH, which a repeated read must not send."""
+    """Return whether a command is PUBLISH or SPUBLISH.
+
+    A read must not publish messages, because it may be executed more than once.
+    """
     return command.flags & (MAY_REPLICATE | READONLY) == MAY_REPLICATE

@@ -1,4 +1,4 @@
-"""Imports a module's implementation at its first use, so that other servers do not pay for it."""
+"""Defers the import of a module's implementation, so that it costs nothing until it is used."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from sentrio.node.protocol.resp import ReplyError
 def lazy_import(name: str, *, extra: str = "") -> Any:
     """Return a proxy for the Python module ``name``, which is imported when it is first used.
 
-    If a package is missing then, the proxy raises ReplyError with the command that installs it.
-    ``extra`` names the extra of Sentrio's distribution that has the required packages.
+    If a required package is missing at that point, the proxy raises ReplyError, whose text includes
+    the command that installs the package. ``extra`` names the extra of Sentrio's distribution that
+    lists the required packages.
 
     >>> lazy_import("statistics").median([1, 2, 9])
     2
@@ -39,18 +40,19 @@ class _LazyModule:
             raise ReplyError(
                 refusals.MISSING_PACKAGE % (str(error.name).encode(), command.encode())
             ) from None
-        # Python looks up attributes faster in a class without __getattr__.
+        # Change the proxy's class, because attribute lookups are faster without __getattr__.
         proxy: Any = self
         proxy.__dict__, proxy.__class__ = vars(module), _ImportedModule
         return getattr(module, attribute)
 
 
 class _ImportedModule:
-    """Shares the namespace of a module."""
+    """The class of a proxy after the import. The proxy then shares the module's namespace."""
 
 
 def _list_requirements(extra: str) -> list[str]:
-    from importlib.metadata import requires  # takes 20 ms, and is needed only for this error
+    # This import takes 20 ms, and is needed only to report a missing package.
+    from importlib.metadata import requires
 
     entries = [entry.partition(";") for entry in requires("sentrio") or ()]
     return [package.strip() for package, _, marker in entries if f'extra == "{extra}"' in marker]

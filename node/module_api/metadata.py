@@ -1,7 +1,8 @@
-"""The definitions that modules store beside the keys, such as those of search indexes.
+"""The definitions that modules store beside the keys, such as the schemas of search indexes.
 
-They are small and rarely change, so each change makes a new revision of the whole. The command log,
-snapshots and other shards all get complete revisions, and a deletion needs no tombstone.
+This metadata is small and rarely changes, so each change creates a new revision of all of it. The
+command log, snapshots and other shards all get complete revisions, and a deletion needs no
+tombstone.
 """
 
 from __future__ import annotations
@@ -25,16 +26,18 @@ MAX_LINEAGE: Final = 64
 RANDOM_BITS: Final = 32
 
 
-# Both are by module and by name. In changes, None deletes an entry.
+# Both mappings are keyed by module name, and then by entry name. In `Changes`, None deletes an
+# entry.
 Entries = Mapping[str, Mapping[bytes, bytes]]
 Changes = Mapping[str, Mapping[bytes, bytes | None]]
 
 
 class Revision(NamedTuple):
-    """The metadata of all modules at one time. It is never changed.
+    """An immutable snapshot of the metadata of all modules.
 
-    ``lineage`` has its version, and then those of its latest ancestors. A version is a hybrid
-    logical clock in milliseconds, followed by random bits that make it unique.
+    ``lineage`` holds the revision's version, followed by the versions of its most recent ancestors.
+    A version is a hybrid logical clock in milliseconds, followed by random bits that make it
+    unique.
 
     >>> revision = Revision((7, 0), {"search": {b"books": b"..."}})
     >>> parse_revision(revision.encode()) == revision
@@ -49,7 +52,7 @@ class Revision(NamedTuple):
         return self.lineage[0]
 
     def encode(self) -> bytes:
-        """Return the form that it has in files and between nodes."""
+        """Serialize the revision for files and for other nodes."""
         words = [b" ".join(b"%x" % version for version in self.lineage)]
         for module, entries in self.entries.items():
             for name, value in entries.items():
@@ -61,7 +64,7 @@ INITIAL: Final = Revision((0,), {})
 
 
 def parse_revision(data: bytes) -> Revision:
-    """Return an encoded revision, or the initial one for b"". Raises ValueError."""
+    """Decode a revision, or return the initial revision for b"". Raises ValueError."""
     if not data:
         return INITIAL
     lineage, *words = unpack_words(data)
@@ -72,7 +75,10 @@ def parse_revision(data: bytes) -> Revision:
 
 
 class Metadata(KeyspaceObserver):
-    """A server's revision, as a LoggedState. Entries of modules that are not loaded are kept."""
+    """A server's current revision of the metadata, which is saved and replicated (LoggedState).
+
+    The entries of modules that are not loaded are preserved.
+    """
 
     def __init__(self, engine: Engine) -> None:
         super().__init__()
@@ -88,7 +94,7 @@ class Metadata(KeyspaceObserver):
         return self.revision.entries.get(module, {})
 
     def derive(self, base: Revision, changes: Changes) -> Revision:
-        """Return a successor of a revision. Raises ReplyError if it is too large."""
+        """Return a new revision with ``changes`` applied. Raises ReplyError if it is too large."""
         entries = dict(base.entries)
         for module, changed in changes.items():
             merged = {**entries.pop(module, {}), **changed}
@@ -124,7 +130,7 @@ class Metadata(KeyspaceObserver):
         self._replace(revision)
 
     def forget(self, session: Session) -> None:
-        """Return to the initial revision, over which that of any other node wins."""
+        """Reset the metadata to the initial revision, which loses to any other node's revision."""
         if self.revision.version:
             self.store(session, INITIAL)
 
@@ -141,20 +147,23 @@ class Metadata(KeyspaceObserver):
     # Flushes.
 
     def _erase_everywhere(self, session: Session, databases: list[Database]) -> None:
-        """Make a client's flush of a shard a revision, or the other shards would undo it."""
+        """Record a client's flush of database 0 on a shard as a new, empty revision.
+
+        Otherwise the other shards would restore the old metadata.
+        """
         cluster = self._engine.cluster
         if cluster is None or session.is_replaying or databases[0].index:
             return
         if self.revision.entries and cluster.list_shard_slots():
             self._replace(Revision(self._extend_lineage(self.revision), {}))
-            self._engine.keyspace.pending = True  # one transaction with the flush
+            self._engine.keyspace.pending = True  # logs it in one transaction with the flush
             self._engine.propagation.log_entry(LOG_NAME, self.dump())
 
     def flushed(self, databases: list[Database]) -> None:
         if databases[0].index == 0 and self.revision.entries:
             self._replace(INITIAL)
 
-    # LoggedState.
+    # The LoggedState protocol.
 
     def dump(self) -> bytes:
         return self.revision.encode() if self.revision.version else b""

@@ -39,7 +39,7 @@ class ShardFunction(NamedTuple):
 
 
 class Declarations:
-    """Everything that a module has declared, in the engine's terms."""
+    """Everything that a module has declared, converted to the engine's types."""
 
     def __init__(self, name: str, category: str) -> None:
         self.group = Group(category, category, name)
@@ -49,18 +49,29 @@ class Declarations:
         self.shard_functions: dict[str, ShardFunction] = {}
         self.on_load: list[Callback] = []
         self.on_metadata: list[Callback] = []
-        # The formats of its data types, as `name_format` calls them.
+        # The serialization formats that the module's data types write and can read, such as
+        # "tally-map#2" (see `name_format`).
         self.written: list[str] = []
         self.readable: list[str] = []
         self.release = ""  # `name@version/checksum of the source`; empty if the module is bundled
 
 
 class Module:
-    """A module. A file or package that `loadmodule` names has one, in the variable ``module``.
+    """The declarations of one module: its commands, data types, directives and callbacks.
 
-    ``name`` and ``version`` appear in MODULE LIST. ``category`` is the ACL category of its commands
-    and their group in COMMAND DOCS, by default the name in lower case. All methods raise ValueError
-    or TypeError for an invalid declaration.
+    The file or package that `loadmodule` names must have an instance in the variable ``module``.
+
+    ``name`` and ``version`` appear in MODULE LIST. ``category`` is the ACL category of the module's
+    commands and their group in COMMAND DOCS, by default the name in lower case. All methods raise
+    ValueError or TypeError for an invalid declaration.
+
+    Example::
+
+        module = Module("greeter")
+
+        @module.command("greeter.hello")
+        def hello(ctx: Context, name: str) -> str:
+            return "Hello, " + name
     """
 
     def __init__(self, name: str, *, version: int = 1, category: str = "") -> None:
@@ -86,18 +97,21 @@ class Module:
         syntax: str = "",
         arity: int | None = None,
     ) -> Callable[[F], F]:
-        """Return a decorator that makes a function a command. Two words name a subcommand.
+        """Return a decorator that makes a function a command.
 
-        The function takes a :class:`Context`, and then the command's arguments as their type hints
-        say. The first line of its docstring is the summary in COMMAND DOCS.
+        A ``name`` of two words declares a subcommand. The function takes a :class:`Context`,
+        followed by the command's arguments, which are parsed according to their type hints. The
+        first line of its docstring is the summary in COMMAND DOCS.
 
-        write           it may change data, so only a master executes it
+        write           the command may change data, so only a master executes it
         deterministic   its changes depend only on its arguments and its keys' values, so replicas
                         can repeat the request instead of receiving whole values
         allow_oom       it may write even if `maxmemory` is exceeded, because it frees memory
-        fast            it takes O(1) or O(log N): the ACL category ``@fast``
-        complexity      for COMMAND DOCS, like ``since``
-        syntax          for a function that takes `Arguments`, like ``arity``
+        fast            it takes O(1) or O(log N), and gets the ACL category ``@fast``
+        complexity      the time complexity that COMMAND DOCS shows
+        since           the version that COMMAND DOCS shows as the first with this command
+        syntax, arity   replace what is derived from the type hints. Use them for a function that
+                        parses its own `Arguments`
         """
         if callable(name):
             raise TypeError('A command needs a name: write @module.command("shop.buy")')
@@ -158,7 +172,7 @@ class Module:
         rewrite: Callable[[bytes, T], Iterable[list[bytes]]] | None = None,
         reverts_edits: bool = False,
     ) -> ValueType[T]:
-        """Declare a data type whose values are any Python objects.
+        """Declare a data type whose values are arbitrary Python objects.
 
         A value must not contain reference cycles, or deleting it may never free its memory: the
         garbage collector skips the dataset. Use ``weakref`` for a reference back to a parent.
@@ -166,15 +180,19 @@ class Module:
         name             the reply of TYPE. It identifies the type in files, where Redis's format
                          requires exactly 9 letters, digits, ``-`` or ``_``
         save             serializes a value
-        load             the reverse. It must raise an exception for invalid data, since clients can
-                         send any with RESTORE. Never use pickle
-        version          of the serialized form, from 0 to 1023
-        other_versions   the ``load`` for each other version that files may have
+        load             deserializes a value. It must raise an exception for invalid data, since
+                         clients can send arbitrary bytes with RESTORE. Never use pickle
+        version          the version of the serialized form, from 0 to 1023
+        other_versions   a ``load`` function for each other version that files may contain
         measure          returns the bytes of memory that a value takes; by default an estimate
-        copy             for COPY; by default ``load(save(value))``
+        copy             copies a value for COPY; by default ``load(save(value))``
         rewrite          returns the requests that recreate a key; by default a RESTORE
-        reverts_edits    the commands take back their own edits (:meth:`Context.on_rollback`).
+        reverts_edits    the commands undo their own edits (:meth:`Context.on_rollback`).
                          Otherwise a transaction that may roll back copies the values it writes
+
+        Example::
+
+            TALLY = module.data_type("tally-map", save=save_tally, load=load_tally)
         """
         if any(each.name == name.lower() for each in self._declared.types):
             raise ValueError(f"The data type {name} is declared twice: rename one of them")
@@ -197,8 +215,13 @@ class Module:
     ) -> Setting[S]:
         """Declare a directive for the config file, the command line and CONFIG.
 
-        As in Redis, ``name`` has the form ``module.directive``. The type of ``default`` is that of
-        the directive. An `int` may have bounds, and a `str` may have ``choices`` in lower case.
+        As in Redis, ``name`` has the form ``module.directive``. The type of ``default`` (`bool`,
+        `int` or `str`) determines the type of the directive. An `int` may have bounds, and a `str`
+        may have ``choices`` in lower case. :meth:`Server.get` returns the current value.
+
+        Example::
+
+            PREFIX = module.directive("carts.prefix", "cart:", "The prefix of the keys of carts.")
         """
         _check_name("directive", name)
         name = name.lower()
@@ -225,9 +248,11 @@ class Module:
         return declare
 
     def on_load(self, function: Callback) -> Callback:
-        """Decorate a function that starts timers and observers. An exception cancels the loading.
+        """Register a function to call when the module is loaded. Use this as a decorator.
 
-        At the server's start, it is called before the data are loaded.
+        The function takes the :class:`Server`, and typically starts timers and observers. If it
+        raises an exception, the module is not loaded. When the server starts, the function is
+        called before the data are loaded.
         """
         _check_synchronous(function)
         self._declared.on_load.append(function)
@@ -244,9 +269,12 @@ class Module:
     ) -> Callable[[ShardCallback], ShardFunction]:
         """Return a decorator for a function that :meth:`Context.gather` calls on every shard.
 
-        ``unchanged_since`` is the version of the module since which the function's request and
-        result have had their meaning, by default the current one. A node refuses a call from a
-        node that has another value.
+        The function takes a :class:`Context` and the request as `bytes`, and returns `bytes`. It
+        may be async. It may change data only with ``write=True``.
+
+        ``unchanged_since`` is the version of the module in which the meaning of the function's
+        request or result last changed, by default the current version. A node refuses a call from a
+        node whose value of ``unchanged_since`` differs.
         """
         since = self.version if unchanged_since is None else unchanged_since
 

@@ -10,10 +10,11 @@ from sentrio.node.keyspace.observer import KeyspaceObserver
 
 
 class Observer:
-    """Override the methods that you need, and pass an instance to :meth:`Server.observe`.
+    """The base class for a module's observers of key changes.
 
-    They are called on masters and replicas, in the middle of the command that makes the change. So
-    they should only take note, and leave reading the key to a later command or timer.
+    Override the methods that you need, and pass an instance to :meth:`Server.observe`. The methods
+    are called on masters and replicas, in the middle of the command that makes the change. They
+    should therefore only record the change, and leave reading the key to a later command or timer.
     """
 
     def key_changed(self, db: int, key: bytes) -> None:
@@ -27,7 +28,10 @@ class Observer:
 
 
 class ObserverAdapter(KeyspaceObserver):
-    """Passes changes on. An exception goes to ``report``, since it must not end the command."""
+    """Forwards keyspace changes to a module's observer.
+
+    The observer's exceptions are passed to ``report``, since they must not abort the command.
+    """
 
     def __init__(
         self, observer: Observer, keyspace: Keyspace, report: Callable[[BaseException], None]

@@ -8,7 +8,7 @@ from sentrio.node.engine.arguments import SYNTAX_ERROR, arity_error, double, int
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.protocol.resp import ReplyError
 
-# The kinds of words.
+# The types to which a word of a request can be converted.
 KEY: Final = 0
 BYTES: Final = 1
 TEXT: Final = 2
@@ -27,14 +27,17 @@ NOT_UTF8: Final = b"ERR value is not valid UTF-8"
 
 
 class Word:
-    """The type of one word. ``choices`` has the values of a CHOICE, by their lower-case words."""
+    """The type of one word of a request.
+
+    For a CHOICE, ``choices`` maps each accepted word, in lower case, to the value that is passed.
+    """
 
     def __init__(self, kind: int, choices: dict[bytes, str] | None = None) -> None:
         self.kind = kind
         self.choices = choices or {}
 
     def convert(self, word: bytes) -> object:
-        """Return the word's value. Raises ReplyError, with Redis's text where it has one."""
+        """Convert a word to this type. Raises ReplyError, with Redis's message if it has one."""
         kind = self.kind
         if kind <= BYTES:
             return word
@@ -54,7 +57,11 @@ class Word:
 
 
 class Parameter:
-    """A parameter of a function. With several ``words`` it is a tuple, and with none a flag."""
+    """A parameter of a module's function.
+
+    ``words`` has the type of each word that it consumes. A parameter with several words is passed
+    as a tuple, and a parameter without words is a flag.
+    """
 
     def __init__(self, name: str, words: list[Word], occurrence: int, default: object) -> None:
         self.name = name
@@ -71,9 +78,10 @@ class Parameter:
 
 
 class Parser:
-    """The parameters of a command. ``options`` are the keyword-only ones, by lower-case word.
+    """The parser for the arguments of one command.
 
-    ``min_length`` is the length of the shortest request, including the command's name.
+    ``options`` maps each lower-case keyword to its keyword-only parameter. ``min_length`` is the
+    length of the shortest request, including the command's name.
     """
 
     def __init__(

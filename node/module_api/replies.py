@@ -37,8 +37,9 @@ def make_word(argument: object) -> bytes:
 
 
 def _format_integer(number: int) -> bytes:
-    """Return an integer's digits. Raises ValueError beyond Python's limit on their number."""
-    return str(int(number)).encode()  # compiled, formatting with % does not check for that error
+    """Return an integer's digits. Raises ValueError if they exceed Python's limit on digits."""
+    # In compiled code, formatting with % does not check for the ValueError, so use str().
+    return str(int(number)).encode()
 
 
 def make_reply(result: Any, depth: int = 0) -> Reply:

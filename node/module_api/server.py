@@ -1,4 +1,4 @@
-"""A server as one of its modules sees it."""
+"""The interface through which a module uses its server outside of commands."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ T = TypeVar("T")
 class Server:
     """A module's state, settings and background work on one server.
 
-    name        the module's name
-    arguments   the words after its path in `loadmodule` or MODULE LOAD
+    ``name`` is the module's name. ``arguments`` are the words that follow the module's path in
+    `loadmodule` or MODULE LOAD.
     """
 
     def __init__(
@@ -44,10 +44,14 @@ class Server:
         self._memory = 0
 
     def state(self, factory: Callable[[Server], T]) -> T:
-        """Return this server's result of ``factory(server)``, which is called at the first use.
+        """Return the per-server state that ``factory(server)`` creates on the first call.
 
-        Use it instead of global variables: a test process may run several servers. The state is
-        neither saved nor replicated.
+        Use this instead of global variables, because a test process may run several servers. The
+        state is neither saved nor replicated.
+
+        Example::
+
+            ctx.server.state(AbandonedCarts).count += 1
         """
         if factory not in self._states:
             self._states[factory] = factory(self)
@@ -68,12 +72,12 @@ class Server:
         return self._engine.keyspace.now
 
     def monotonic(self) -> float:
-        """Return the seconds of a clock that also advances during a command, for timeouts."""
+        """Return a monotonic time in seconds. Unlike :attr:`now`, it advances during a command."""
         return self._engine.clock.monotonic()
 
     @property
     def random(self) -> Random:
-        """The server's random numbers, which tests can seed. They are not for secrets."""
+        """The server's random number generator, which tests can seed. Do not use it for secrets."""
         return self._engine.keyspace.random
 
     @property
@@ -83,9 +87,9 @@ class Server:
 
     @property
     def metadata(self) -> Mapping[bytes, bytes]:
-        """Small definitions that are saved, replicated and the same on all shards.
+        """The module's small definitions, which are saved, replicated and the same on all shards.
 
-        :meth:`Context.update_metadata` changes them. Flushing database 0 deletes them.
+        :meth:`Context.update_metadata` changes the entries. Flushing database 0 deletes them.
         """
         return self._coroutines.metadata.get(self.name)
 
@@ -100,7 +104,7 @@ class Server:
         self._memory = int(size)
 
     def database(self, number: int) -> DatabaseView:
-        """Return a read-only view of a database. Raises IndexError."""
+        """Return a read-only view of a database. Raises IndexError if it does not exist."""
         return DatabaseView(self._engine.keyspace.databases[number])
 
     def observe(self, observer: Observer) -> Handle:
@@ -115,8 +119,13 @@ class Server:
     ) -> Handle:
         """Call a function periodically, at most ``hz`` times a second, with database 0 selected.
 
-        Each call is atomic, like a command. It is skipped if such a command could not run: during
-        loading or, with ``write``, on a replica, during a pause and while memory is full.
+        Each call is atomic, like a command. A call is skipped while data are being loaded. With
+        ``write=True``, it is also skipped on a replica, during a client pause and while memory is
+        full. Raises ValueError if ``seconds`` is not positive, or if the function is async.
+
+        Example::
+
+            server.every(60, publish_count, write=True)
         """
         if seconds <= 0 or inspect.iscoroutinefunction(callback):
             raise ValueError("A timer needs a positive interval, and a function without `async`")
@@ -132,8 +141,9 @@ class Server:
     def spawn(self, steps: Iterable[object]) -> Handle:
         """Run a generator in the background. It should yield about twice a millisecond.
 
-        Clients are served between its steps. It can read through :meth:`database`, and is paused
-        during loading and long scripts. An exception is logged, and ends it.
+        Clients are served between its steps. The generator can read through :meth:`database`, and
+        is paused during loading and long scripts. If it raises an exception, the exception is
+        logged and the task ends.
         """
 
         def run() -> Iterator[object]:
@@ -151,7 +161,7 @@ class Server:
         return handle
 
     def _revert(self, function: Callable[[], None]) -> None:
-        """Call a module's function for a rollback, which an exception must not interrupt."""
+        """Call a module's rollback callback. Log any exception, so that the rollback continues."""
         try:
             function()
         except BaseException as error:

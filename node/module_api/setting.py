@@ -11,7 +11,10 @@ S = TypeVar("S", bool, int, str)
 
 
 class Setting(Generic[S]):
-    """The result of :meth:`Module.directive`. :meth:`Server.get` returns its current value."""
+    """A directive that :meth:`Module.directive` has declared.
+
+    Pass it to :meth:`Server.get` to read the current value.
+    """
 
     def __init__(self, name: str, default: S) -> None:
         self.name = name
@@ -21,7 +24,7 @@ class Setting(Generic[S]):
 def make_directive(
     name: str, default: object, summary: str, minimum: int, maximum: int, choices: Sequence[str]
 ) -> Directive:
-    """Return the kind of directive that suits its default. Raises TypeError and ValueError."""
+    """Create a directive of the same type as its default. Raises TypeError and ValueError."""
     if isinstance(default, bool):
         return Bool(name, default, summary)
     if isinstance(default, int):

@@ -1,4 +1,4 @@
-"""Calls a shard function on this server, in a forked child if it says that it is slow."""
+"""Calls a shard function on this server, and in a forked child if the function is slow."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ CROWDED_POLL_SECONDS: Final = 0.01
 
 
 class SlowCall(BaseException):
-    """Ends a shard function that a child is to repeat. Modules must not catch it."""
+    """Aborts a slow shard function so that a child can repeat it. Modules must not catch it."""
 
     def __init__(self, offloader: Offloader) -> None:
         self.offloader = offloader
 
 
 def offload_call(execution: Execution, cost_ns: int) -> None:
-    """Raise SlowCall if the running shard function is better left to a child."""
+    """Raise SlowCall if the running shard function should be repeated in a forked child."""
     offloading = execution.session.engine.offloading
     if execution.can_offload and cost_ns >= offloading.threshold_ns:
         if offloading.offloader is not None and offloading.offloader.is_worthwhile(cost_ns):
@@ -44,7 +44,10 @@ async def await_result(call: Call) -> bytes:
 
 
 async def call_here(execution: Execution, call: Call) -> bytes:
-    """Return the result of a shard function. Raises its errors."""
+    """Call a shard function on this server, and return its result.
+
+    The function is repeated in a forked child if it offloads its work. Its errors are propagated.
+    """
     execution.is_on_shard = True
     execution.can_offload = execution.can_suspend and not execution.invocation.command.flags & WRITE
     try:
@@ -84,5 +87,5 @@ def _run_through(execution: Execution, call: Call) -> bytes:
     except StopIteration as end:
         return bytes(end.value)
     finally:
-        execution.can_suspend = True  # a simulated child is no process of its own
+        execution.can_suspend = True  # a simulated child shares its parent's memory
     raise TypeError(FOREIGN_AWAIT)

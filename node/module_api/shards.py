@@ -1,4 +1,4 @@
-"""What an async command does on all shards. A server that has all keys needs no other node."""
+"""The operations of async commands on all shards. They run locally if this node has all keys."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ class Shards(Protocol):
     async def gather(
         self, execution: Execution, module: str, function: ShardFunction, request: bytes
     ) -> list[bytes]:
-        """Return results of a shard function that together cover each key once."""
+        """Call a shard function on all shards. Together, the results cover each key once."""
 
     async def update_metadata(self, execution: Execution, changes: Changes) -> None:
-        """Change the metadata on all shards. Raises Restart if the command has seen older ones."""
+        """Change the metadata on all shards. Raises Restart if the command saw stale metadata."""
 
 
 async def gather(ctx: Context, function: ShardFunction, request: bytes) -> list[bytes]:
@@ -41,7 +41,7 @@ async def gather(ctx: Context, function: ShardFunction, request: bytes) -> list[
     shards = coroutines.shards
     if shards is None or shards.is_alone:
         result = await call_here(execution, partial(function.function, ctx, request))
-        if shards is None or shards.is_alone:  # otherwise slots have left meanwhile
+        if shards is None or shards.is_alone:  # slots may have moved away during the call
             return [result]
     _check_can_wait(execution)
     return await suspend(partial(shards.gather, execution, ctx.server.name, function, request))

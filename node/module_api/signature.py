@@ -35,7 +35,7 @@ DOCUMENTED_TYPES: Final = {kinds.KEY: "key", kinds.INTEGER: "integer", kinds.FLO
 
 
 def make_parser(name: str, function: Callable[..., object]) -> Parser:
-    """Return the parser for the parameters of a function. Raises TypeError if it cannot be made."""
+    """Build a parser from a function's parameters. Raises TypeError if they are unsupported."""
     declared = list(inspect.signature(function).parameters.values())
     if not declared or declared[0].annotation in (*WORD_KINDS, "Key", "bytes", "str", "int"):
         raise TypeError(f"The command {name} lacks its first parameter: add `ctx: Context`")
@@ -45,7 +45,8 @@ def make_parser(name: str, function: Callable[..., object]) -> Parser:
     for each in declared[1:]:
         hint = each.annotation
         try:
-            # Unlike `get_type_hints`, this works if other hints exist only for type checkers.
+            # Evaluate each hint separately. `get_type_hints` would fail if another hint uses a name
+            # that exists only for type checkers.
             parameter = _read_parameter(each, eval(hint, namespace) if type(hint) is str else hint)
             _check_order(parameter, each.kind is each.KEYWORD_ONLY, positional)
         except TypeError as error:

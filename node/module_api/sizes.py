@@ -25,7 +25,7 @@ def estimate_memory(value: object) -> int:
     """
     total = 0.0
     seen: set[int] = set()
-    queue = deque([(value, 1.0)])  # each object, and how many it stands for
+    queue = deque([(value, 1.0)])  # each object, and the number of objects that it represents
     while queue and len(seen) < MAX_OBJECTS:
         item, count = queue.popleft()
         if id(item) in seen or callable(item):  # classes and functions are shared
@@ -39,7 +39,7 @@ def estimate_memory(value: object) -> int:
 
 
 def _list_parts(item: object) -> list[Collection[object]]:
-    """Return the objects that ``item`` refers to, in groups of similar ones."""
+    """Return the objects that ``item`` refers to, in groups that can be sampled separately."""
     if isinstance(item, dict):
         return [item.keys(), item.values()]
     if isinstance(item, list | tuple | set | frozenset | deque):

@@ -18,7 +18,10 @@ T = TypeVar("T")
 
 
 class ValueType(Generic[T]):
-    """The result of :meth:`Module.data_type`, which the methods of a :class:`Context` take."""
+    """A data type that :meth:`Module.data_type` has declared.
+
+    Pass it to :meth:`Context.get`, :meth:`Context.edit` and :meth:`Context.set`.
+    """
 
     def __init__(self, methods: TypeMethods) -> None:
         self.name = methods.name
@@ -98,7 +101,7 @@ class TypeMethods:
             )
         try:
             return self.wrap(load(data), limits)
-        except Exception as error:  # clients can send anything, and parsers raise many things
+        except Exception as error:  # clients can send any data, and `load` may raise anything
             raise ValueError(f"Invalid value of module type '{self.name}': {error!r}") from None
 
     def copy_content(self, value: ModuleValue) -> Any:
@@ -118,7 +121,11 @@ class TypeMethods:
         return mix(digest, self.save(value))
 
     def _read_part(self, value: ModuleValue, part: Part) -> list[bytes]:
-        """Describe the whole value, unless the master finds it too large for one step."""
+        """Describe a value so that it can be compared between a master and its replica.
+
+        The whole value is one part. The description is empty if the master finds the value too
+        large for one step.
+        """
         if part.names is None:
             part.names = [self._version] if value.memory <= 4 * MAX_PART_BYTES else []
         if not part.names:
@@ -128,9 +135,10 @@ class TypeMethods:
             return []
         try:
             saved = self.save(value)
-        except Exception:  # the next snapshot reports that
+        except Exception:  # the next snapshot will report the failure
             return []
         if len(saved) > MAX_PART_BYTES:
             return [b"%d" % len(saved)]
-        # A module may save the elements of a Python set, whose order differs between processes.
+        # Sort the bytes, because a module may save the elements of a Python set, whose order
+        # differs between processes.
         return [bytes(sorted(saved))]

@@ -26,7 +26,7 @@ def measure() -> tuple[int, int, int, int, int]:
 def release(only_spares: bool, /) -> int:
     """Return up to 2 MB of dirty pages to the system, and return their size; 0 if none are left.
 
-    With ``only_spares``, instead free the empty slab that each size of block keeps in reserve.
+    With ``only_spares``, instead free the empty slab that is kept in reserve for each block size.
     """
 
 def enter_fork_child() -> None:
@@ -36,16 +36,18 @@ def enter_fork_child() -> None:
     """
 
 def move_part(owner: object, at: int, /) -> object:
-    """Move an item of a list, or the part at an index of the owner's layout, and return it.
+    """Move an object that ``owner`` refers to out of a sparse slab, and return the object.
 
-    It is moved only if it lies in a sparse slab and nothing else refers to it. The array of a list
-    and the buffer of a bytearray are moved with them. Return None if there is no such object.
+    ``at`` is an index into the owner if that is a list, and otherwise into the owner's layout. The
+    object is moved only if it lies in a sparse slab and nothing else refers to it. The array of a
+    list and the buffer of a bytearray are moved with them. Return None if there is no such object.
     """
 
 def copy_item(items: list[Any] | dict[Any, Any], at: int, /) -> tuple[int, Any, Any] | None:
-    """Return the next position and read-only copies of the key and the value at a position.
+    """Return the next position, and read-only copies of the key and the value at ``at``.
 
-    Positions start at 0, and the result is None at the end. The keys of a list are None. Nothing
-    is written to the originals, except to one of more than 256 kB, which is returned itself. The
-    copy of a container shares its blocks, so the originals must not change any more.
+    Positions start at 0, and the result is None at the end. For a list, the key is None. The
+    originals are not written to, except that an object of more than 256 kB is returned itself
+    instead of a copy. The copy of a container shares its blocks, so the originals must not change
+    any more.
     """

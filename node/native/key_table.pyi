@@ -14,13 +14,13 @@ KeyInfo = tuple[bytes, int | None, int]
 Row = tuple[bytes, Value, int | None, int]
 
 def set_shared(is_shared: bool, /) -> None:
-    """Tell all tables whether a snapshot's child shares their memory.
+    """Tell all tables whether a forked snapshot child shares their memory.
 
-    While it does, commands do not update access clocks, which would cause copy-on-write.
+    While it does, commands do not update access clocks, because that would cause copy-on-write.
     """
 
 def sum_memory(tables: list[KeyTable], /) -> int:
-    """Return the total ``memory`` of tables. With `maxmemory`, each command needs it."""
+    """Return the total ``memory`` of tables. With `maxmemory`, this runs for every command."""
 
 class Entry:
     """A key in a table.
@@ -62,19 +62,22 @@ class KeyTable:
     # Reading.
 
     def find(self, key: bytes, now: object, touch: bool, /) -> Value | None:
-        """Return the value of a key that has not expired, and set its clock if ``touch``."""
+        """Return a key's value, or None if it is missing or expired.
+
+        With ``touch``, also update the key's access clock.
+        """
 
     def read(self, key: bytes, now: object, touch: bool, /) -> Value | None:
-        """Like :meth:`find`, but a packed value stays packed, and the result is a copy of it.
+        """Like :meth:`find`, but leave a packed value packed, and return an unpacked copy.
 
-        The caller must neither change nor store it, nor rely on its ``memory``.
+        The caller must neither change nor store the result, nor rely on its ``memory``.
         """
 
     def probe(self, key: bytes, now: object, touch: bool, /) -> bool | None:
         """Like :meth:`find`, but return True instead of the value."""
 
     def find_many(self, words: list[bytes], now: object, touch: bool, /) -> list[Value | None]:
-        """Return the results of :meth:`find` for ``words[1:]``. They must not be modified."""
+        """Call :meth:`find` for each of ``words[1:]``. The values must not be modified."""
 
     def stored(self, key: bytes, /) -> Value | None:
         """Return the value of a key, even if it has expired."""
@@ -85,7 +88,7 @@ class KeyTable:
     def get_entry(self, key: bytes, /) -> Entry | None:
         """Return the entry of a key, even if it has expired."""
 
-    # Changing.
+    # Writing.
 
     def put(
         self, key: bytes, value: Value, now: object, keep_deadline: bool, /
@@ -126,12 +129,17 @@ class KeyTable:
         """Prefetch the slots for up to 32 requests from ``at`` on, taking argv[1] as the key."""
 
     def prefetch_slots(self, slot: int, count: int, /) -> None:
-        """Prefetch the keys of up to 32 slots, and complete a call for those before them."""
+        """Prefetch the first entry of each of ``count`` slots (at most 32), from ``slot`` on.
+
+        Also prefetch the second entries of the ``count`` slots before ``slot``, whose first entries
+        the previous call has fetched.
+        """
 
     def take(self, key: bytes, keep: bool, /) -> Value | None:
         """Remove a key and return its value.
 
-        Unless ``keep``, a packed value is returned as bytes, and a short string as an empty one.
+        If ``keep`` is false, a packed value is returned as bytes, and a short string as empty
+        bytes.
         """
 
     def drain(self, budget: int, /) -> list[Value]:
@@ -143,9 +151,9 @@ class KeyTable:
         """Move the entries of a few dozen slots, and their values, out of sparse slabs.
 
         Return the next slot, which is 0 at the end, and how many entries were visited and moved.
-        Collections are appended to ``values``, since their parts are left to the caller. ``lists``
-        are those of the key index (`KeyIndex.entry_lists`), whose references are updated. An entry
-        or a value that anything else refers to stays where it is.
+        Collections are appended to ``values``, because the caller must move their parts. ``lists``
+        are the entry lists of the key index (`KeyIndex.entry_lists`), whose references are updated.
+        An entry or a value that anything else refers to stays where it is.
         """
 
     def load(
@@ -220,9 +228,9 @@ class KeyTable:
     def clocks(self, slot: int, count: int, /) -> bytes:
         """Return the access clocks of the next ``count`` keys, in the order of :meth:`keys`.
 
-        Each is a little-endian 64-bit number: the slot (32 bits), the key's index among those of
-        its slot (8 bits), and the clock (24 bits). The first slot follows the last.
+        Each key yields a little-endian 64-bit number: the slot (32 bits), the key's index within
+        its slot (8 bits), and the clock (24 bits). The iteration wraps around after the last slot.
         """
 
     def random_key(self, random: Random, /) -> bytes:
-        """Return a random key, each with the same probability. Raises IndexError without keys."""
+        """Return a uniformly random key. Raises IndexError if the table is empty."""

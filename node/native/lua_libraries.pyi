@@ -4,10 +4,10 @@ from sentrio.node.lua.conversion import Failure, Function
 from sentrio.node.protocol.resp import Reply
 
 def connect(path: str) -> None:
-    """Find the functions of Lua in lupa's module. Raise ImportError if one is missing."""
+    """Look up Lua's C functions in lupa's extension module. Raise ImportError if one is missing."""
 
 class Machine:
-    """Runs scripts in the Lua state that was the last one to load the libraries.
+    """Runs scripts in the Lua state that most recently loaded the libraries.
 
     See :class:`sentrio.node.lua.interpreter.Interpreter` for the arguments and attributes.
     """

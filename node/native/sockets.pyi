@@ -5,7 +5,7 @@ import socket
 from typing_extensions import Buffer
 
 class Wire:
-    """A wire over a socket's descriptor, see node/system/wire.py."""
+    """Reads from and writes to a socket's descriptor. See node/system/wire.py."""
 
     can_fill: bool
     def __init__(self, sock: socket.socket) -> None: ...
@@ -17,7 +17,7 @@ class Wire:
 class Epoll:
     """Waits for the sockets of an epoll descriptor. Only on Linux."""
 
-    busy_ns: int  # see Poller.set_busy_poll in node/system/poller.py
+    busy_ns: int  # how long `poll` spins before it sleeps; see Poller.set_busy_poll
     def __init__(self, fd: int) -> None: ...
     def poll(self, milliseconds: int, /) -> list[tuple[int, int]]:
         """Wait up to ``milliseconds``. Return the ready descriptors as (fd, events).

@@ -1,7 +1,7 @@
 """The interface of stall_watch.c. Import it only if `compilation.USE_C` is true."""
 
 class StallWatch:
-    """Notices stalls without the GIL, see node/system/stall_watch.py."""
+    """Detects stalls of the server's thread without the GIL. See node/system/stall_watch.py."""
 
     def start(self, command: tuple[bytes, ...], greeting: bytes, /) -> None: ...
     def stop(self) -> None: ...

@@ -61,7 +61,7 @@ GROUP: Final = Group("server")
 # States of the log.
 OFF: Final = 0
 ON: Final = 1
-WAIT_REWRITE: Final = 2  # enabled, but its first base has not been written yet
+WAIT_REWRITE: Final = 2  # the AOF is enabled, but its first base has not been written yet
 
 # Consecutive failures after which automatic rewrites are delayed.
 REWRITE_LIMIT_FAILURES: Final = 3
@@ -71,7 +71,7 @@ TIMESTAMP_DIRECTIVES: Final = ("aof-timestamp-enabled", "sync-replication")
 """If any of these directives is enabled, the batches in the AOF get timestamps."""
 
 # How long `delay_base` may postpone the installation of a new base. An automatic rewrite gets more
-# time, because no operator is waiting for its end.
+# time, because no operator is waiting for it to finish.
 MAX_BASE_DELAY_SECONDS: Final = 5.0
 MAX_AUTOMATIC_BASE_DELAY_SECONDS: Final = 600.0
 
@@ -113,8 +113,8 @@ class AppendOnlyFile(Component):
         # OFF, ON or WAIT_REWRITE.
         self.state = OFF
         self._rewrite_done = trio.Event()  # set at the end of the next rewrite, successful or not
-        # Has an open file while the state is ON, and in WAIT_REWRITE once the first rewrite has
-        # begun.
+        # The writer has an open file while the state is ON, and in WAIT_REWRITE once the first
+        # rewrite has begun.
         self.writer = AofWriter(
             server.files,
             server.clock,
@@ -126,36 +126,39 @@ class AppendOnlyFile(Component):
             on_change=self._guard_writes,
             on_recovery=self._rewrite_after_recovery,
         )
-        self._open_path = ""  # of the writer's file, under the name that the manifest has
+        self._open_path = ""  # the path of the writer's open file, as the manifest names it
         self.writer.on_progress.append(self._record_length)
-        self.was_missing = False  # the log is enabled, and there was none to load at start
+        self.was_missing = False  # the AOF was enabled at startup, but no AOF existed on disk
         self.engine.command_log.file_buffers.append(lambda: self.writer.buffered)
-        # Called with the replication ID and offset of the log that was loaded at start, if it
-        # names them.
+        # Callbacks for an AOF that was loaded at startup and records its replication position. They
+        # get the replication ID, the offset, and the number of the master's commands that had
+        # failed.
         self.on_position: list[Callable[[bytes, int, int], None]] = []
-        # Gets a limit in seconds, and a function that installs a new base. Returns True if the old
-        # files are still needed, and then calls that function within the limit.
+        # An optional hook that can postpone the installation of a new base. It gets a time limit in
+        # seconds and a function that installs the base. If the old files are still needed, the hook
+        # returns True and calls that function within the limit.
         self.delay_base: Callable[[float, Callable[[], None]], bool] | None = None
-        self._delayed: ChildExit | None = None  # the rewrite whose base is waiting for that
+        # A finished rewrite whose base `delay_base` is holding back.
+        self._delayed: ChildExit | None = None
         self._max_base_delay = MAX_BASE_DELAY_SECONDS
         # Exits the process at once, so that no pending reply is sent.
         self.end = end
         self.scheduled = False  # a rewrite starts as soon as no child is running
-        self.rewrites = 0  # started since CONFIG RESETSTAT
+        self.rewrites = 0  # rewrites started since CONFIG RESETSTAT
         self.failures = 0  # rewrites that failed since the last success
         self.last_ok = True  # whether the last rewrite succeeded
         self.last_seconds = -1  # duration of the last rewrite; -1: none yet
         self.last_cow = 0  # bytes that the last rewrite's child copied on write
-        # Bytes of the log after its last rewrite, or of its base when it was loaded. Growth beyond
-        # this triggers an automatic rewrite.
+        # The size in bytes of the AOF after its last rewrite, or of its base file when it was
+        # loaded. Automatic rewrites measure growth against this size.
         self.base_size = 0
-        self._snapshot_base = True  # whether the child writes an RDB file, not commands
-        self._fork_position = self.writer.mark()  # what had been written when the child was forked
+        self._snapshot_base = True  # whether the child writes the base as RDB instead of commands
+        self._fork_position = self.writer.mark()  # The writer's position when the child was forked.
         self._discards_result = (
             False  # set while the child is being killed: its result is discarded
         )
-        self._delay_minutes = 0  # the current delay after repeated failures; doubles each time
-        self._next_try_ns = 0  # monotonic end of that delay; 0: no delay is running
+        self._delay_minutes = 0  # the backoff after repeated failed rewrites; doubles each time
+        self._next_try_ns = 0  # monotonic time at which the backoff ends; 0: no backoff
         # The command log's callback for each change. Attached only while the AOF is being written.
         self._reader: Reader = self.writer.buffer.append
         self._flush_sleep_seconds = 0.0  # seconds to sleep before each write, for tests
@@ -195,7 +198,7 @@ class AppendOnlyFile(Component):
         """The replication offset up to which all changes are synced; -1 unless the log is ON."""
         return self.writer.durable_offset if self.state == ON else -1
 
-    # The command log.
+    # Receiving changes from the command log.
 
     def _attach(self) -> None:
         if self._reader not in self.engine.command_log.readers:
@@ -204,7 +207,7 @@ class AppendOnlyFile(Component):
         self._update_group_commit()
 
     def set_group_commit(self, is_wanted: bool) -> None:
-        """Gather large batches whatever the policy, because another component syncs each one."""
+        """Turn on group commit for any fsync policy, because the caller syncs each batch."""
         self._wants_group_commit = is_wanted
         if self.state == ON:
             self._update_group_commit()
@@ -221,11 +224,11 @@ class AppendOnlyFile(Component):
     # Loading at start.
 
     async def load(self) -> bool:
-        """Load the log at start and open it for appending; return False if it is disabled.
+        """Load the AOF at startup and open it for appending. Return False if it is disabled.
 
-        A damaged log is replaced by a new one with the data before the damage, if the server may
-        start with those. A manifest that cannot be parsed aborts startup even if the log is
-        disabled. Raises LoadFailed.
+        If the AOF is damaged and the server may start anyway, the AOF is replaced by a new one with
+        the data that precede the damage. A manifest that cannot be parsed aborts startup even if
+        the AOF is disabled. Raises LoadFailed.
         """
         directory = self.directory
         directory.set_parent(self._config.text("dir"))
@@ -300,7 +303,7 @@ class AppendOnlyFile(Component):
         self._open_path = directory.path_of(name)
         self.state = ON
         if offset:
-            self.writer.sync_now()  # the previous process may not have done that
+            self.writer.sync_now()  # the previous process may have left unsynced data
         self._attach()
         self._remove_history()
 
@@ -320,7 +323,7 @@ class AppendOnlyFile(Component):
             raise ReplyError(IN_PROGRESS)
         if self._child.running or ctx.in_exec or not self.engine.propagation.can_snapshot:
             self.scheduled = True
-            # An explicit request overrides the delay after failures.
+            # An explicit request resets the backoff after failed rewrites.
             self.failures = 0
             return Status(b"Background append only file rewriting scheduled")
         if not self.rewrite():
@@ -329,7 +332,7 @@ class AppendOnlyFile(Component):
 
     @property
     def is_rewriting(self) -> bool:
-        """Whether a rewrite has begun, and has neither failed nor installed its base."""
+        """Whether a rewrite is running, or has finished but not yet installed its base."""
         return self._child.kind == KIND_REWRITE or self._delayed is not None
 
     def schedule(self) -> None:
@@ -338,7 +341,7 @@ class AppendOnlyFile(Component):
             self.scheduled = True
 
     def _rewrite_after_recovery(self) -> None:
-        """Schedule a rewrite without the delay from failures during the disk's fault."""
+        """Schedule a rewrite after the disk has recovered, and reset the backoff."""
         self.failures = 0
         self.schedule()
 
@@ -357,7 +360,7 @@ class AppendOnlyFile(Component):
         if self.state != OFF:
             self.writer.flush(force=True)
             if self.state == WAIT_REWRITE:
-                self.writer.drop()  # the new base will include it
+                self.writer.drop()  # the new base will include the buffered changes
             if self.writer.buffer:
                 # The new base would include these changes, and loading would apply them twice.
                 self._log.warning(
@@ -404,7 +407,8 @@ class AppendOnlyFile(Component):
             manifest = self.directory.manifest.copy()
             name = manifest.add_incremental().name
         try:
-            # Append mode: after a short write has been cut off, the next must not leave a hole.
+            # Open the file in append mode. Otherwise, after a short write has been truncated, the
+            # next write would leave a hole.
             files.close(files.create(self.directory.path_of(name)))
             descriptor = files.append(self.directory.path_of(name))
         except OSError as error:
@@ -412,9 +416,10 @@ class AppendOnlyFile(Component):
             return False
         log.notice(f"Creating AOF incr file {name} on background rewrite")
         if manifest is not None:
-            # Only the last file of a log may be truncated, so this one must be complete on disk.
+            # Only the last file of an AOF may be truncated, so the current file must be complete on
+            # disk before the manifest lists a newer file.
             if self._config.boolean("sync-replication"):
-                self.writer.make_durable()  # unlike the next call, this remembers a failure
+                self.writer.make_durable()  # unlike `sync_now`, this records a failed sync
             self.writer.sync_now()
             if not self.directory.persist(manifest):
                 files.close(descriptor)
@@ -422,7 +427,8 @@ class AppendOnlyFile(Component):
         self.writer.open(descriptor, 0)
         self._open_path = self.directory.path_of(name)
         if manifest is not None and self._config.boolean("sync-replication"):
-            # The new base will lack the position, by which members are compared after a crash.
+            # The new base will not record the replication offset, so write it to the new file.
+            # After a crash, the members of the in-sync set are compared by that offset.
             self.writer.annotate()
             self.writer.make_durable()
         return True
@@ -556,7 +562,7 @@ class AppendOnlyFile(Component):
             self.writer.size = self.base_size = size + self.writer.offset
         return True
 
-    # Enabling and disabling.
+    # Enabling and disabling the AOF.
 
     def _apply_appendonly(self) -> None:
         """Enable or disable the log after CONFIG SET appendonly. Raises ConfigError."""
@@ -628,12 +634,12 @@ class AppendOnlyFile(Component):
             self._child.kill()
             self._discards_result = False
 
-    # DEBUG.
+    # Subcommands of DEBUG.
 
     def debug_loadaof(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """DEBUG LOADAOF: delete the data, and load them from the log, even if it is disabled.
+        """DEBUG LOADAOF: replace the dataset with the AOF's contents, even if the AOF is off.
 
-        Unlike in Redis, the dataset is kept if there is no log.
+        Unlike in Redis, the dataset is kept if there is no AOF.
         """
         writer = self.writer
         if self.state == ON and not self.engine.propagation.in_unit:
@@ -676,14 +682,14 @@ class AppendOnlyFile(Component):
     # Periodic work.
 
     def tick(self, now_ns: int) -> None:
-        """Write changes that no client's batch has written, and start a rewrite that is due."""
+        """Flush changes that were logged outside client batches, and start a rewrite if due."""
         if self.writer.annotations.is_outdated:
             self.writer.annotate()
         self.keep_alive(now_ns)
         if self._child.running or self._server.loading or not self.engine.propagation.can_snapshot:
             return
         if self.writer.measure_sync_ms() >= 1000:
-            return  # a rewrite begins with a sync on this thread
+            return  # the disk is slow, and a rewrite would block this thread with an fsync
         if self.scheduled:
             if not self._is_rate_limited(now_ns):
                 self.rewrite()
@@ -737,7 +743,7 @@ class AppendOnlyFile(Component):
         self._guarding = wanted
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Refuse writes. Refuse PING, too, so that monitoring notices."""
+        """Refuse writes with MISCONF. Refuse PING too, so that monitoring notices."""
         text = b"MISCONF Errors writing to the AOF file: %b" % self.writer.error.encode()
         return reject_writes(session, command, argv, text)
 

@@ -5,9 +5,10 @@ comment::
 
     #CRC:<length>:<length>:<CRC-32>\r\n
 
-The length counts the bytes of the batch, which are whole commands and annotations. It is written
-twice, because a damaged length could otherwise make the rest of the file look like an interrupted
-write. Commands outside batches have no checksum: older versions and other servers write them.
+The length is the size of the batch in bytes. A batch consists of whole commands and annotations.
+The length is written twice, because a damaged length could otherwise make the rest of the file look
+like an interrupted write. Older versions and other servers write commands outside batches, and
+those commands have no checksum.
 
 This module does no I/O.
 """
@@ -31,7 +32,7 @@ _LENGTH: Final = re.compile(rb"[*$]([0-9]{1,18})\r?")
 
 
 class AofFormatError(Exception):
-    """Bytes that are not a command, or not the ones that were written.
+    """An AOF contains bytes that are not a valid command, or that fail their checksum.
 
     ``offset`` is the position of the first invalid byte, or of the header of a damaged batch.
     """
@@ -43,7 +44,9 @@ class AofFormatError(Exception):
 
 
 def seal_batch(batch: bytes) -> bytes:
-    r"""Return whole commands and annotations, at least one, with their header in front.
+    r"""Return ``batch`` with its checksum header in front.
+
+    ``batch`` must consist of one or more whole commands or annotations.
 
     >>> seal_batch(b"#TS:1\r\n")[:9]
     b'#CRC:7:7:'
@@ -53,14 +56,15 @@ def seal_batch(batch: bytes) -> bytes:
 
 
 def encode_timestamp(seconds: int) -> bytes:
-    """Return the annotation that dates the changes after it, in Unix seconds."""
+    """Return the #TS annotation, which gives the Unix time of the changes that follow it."""
     return b"#TS:%d\r\n" % seconds
 
 
 def check_comment(line: bytes, offset: int) -> None:
-    """Raise AofFormatError if a comment that is no valid header once was one, or has zeros.
+    """Raise AofFormatError if a comment looks like a damaged batch header or contains NUL bytes.
 
-    ``line`` lacks its final LF, and begins at ``offset`` in the file.
+    Call it only for comments that are not valid headers. ``line`` lacks its final LF, and begins at
+    ``offset`` in the file.
     """
     if _HEADER_REMAINS.search(line) is not None:
         raise AofFormatError(BAD_HEADER, offset)
@@ -82,13 +86,13 @@ class AofVerifier:
     __slots__ = ("verified", "_fed", "_line", "_remaining", "_expected", "_crc", "_arguments")
 
     def __init__(self, offset: int = 0) -> None:
-        self.verified = offset  # the end of the last complete batch, command or comment
-        self._fed = offset  # the end of the last chunk
-        self._line = b""  # the beginning of a line whose end has not been fed
-        self._remaining = 0  # bytes of the current batch or argument that have not been fed
+        self.verified = offset  # the file offset after the last complete batch, command or comment
+        self._fed = offset  # the file offset after the last chunk
+        self._line = b""  # an incomplete line at the end of the last chunk
+        self._remaining = 0  # bytes still missing from the current batch or argument
         self._expected = -1  # the checksum in the current batch's header; -1: not in a batch
         self._crc = 0  # the checksum of the current batch so far
-        self._arguments = 0  # of the current command outside a batch, that have not begun
+        self._arguments = 0  # arguments still to begin in the current command outside a batch
 
     def feed(self, data: bytes) -> None:
         """Verify the next bytes. Raises AofFormatError, after which nothing more may be fed."""
@@ -128,7 +132,7 @@ class AofVerifier:
         self._line = start
 
     def _read_line(self, line: bytes, offset: int) -> None:
-        if line[0] == 35 and not self._arguments:  # #
+        if line[0] == 35 and not self._arguments:  # b"#" begins a comment
             header = HEADER.match(line)
             if header is None:
                 check_comment(line[:-1], offset)
@@ -138,7 +142,7 @@ class AofVerifier:
                 self._crc = 0
             return
         length = _LENGTH.fullmatch(line[:-1])
-        if length is None or line[0] != (36 if self._arguments else 42):  # $ or *
+        if length is None or line[0] != (36 if self._arguments else 42):  # b"$" or b"*"
             raise AofFormatError("Expected a command or one of its arguments", offset)
         if self._arguments:
             self._arguments -= 1

@@ -56,7 +56,9 @@ class AofDirectory:
         # The manifest on disk. Never changed in place: change a copy and persist() it.
         self.manifest = Manifest(name)
         self.lengths = SyncedLengths(files, log, name)
-        self.synced: dict[str, int] = {}  # the files' least lengths that read() has found, by name
+        # The length up to which each file is known to have been synced, by file name. Set by
+        # read().
+        self.synced: dict[str, int] = {}
         self._files = files
         self._clock = clock
         self._log = log
@@ -95,7 +97,7 @@ class AofDirectory:
         with contextlib.suppress(OSError):
             self._files.remove(path)
 
-    # The manifest.
+    # Reading and writing the manifest.
 
     def read(self) -> None:
         """Read the manifest or its copy, if there is one.
@@ -154,9 +156,11 @@ class AofDirectory:
         log.warning(f"{error.reason}\n")
 
     def _list_files(self, manifest: Manifest | None, *, with_first_base: bool) -> dict[str, int]:
-        """Return the sequence numbers of a manifest's files and of all others like them, by name.
+        """Return the sequence number of each AOF file, by file name.
 
-        The first base is written before any manifest, so on its own it is no sign of a lost one.
+        The result has the files of ``manifest``, and all files in the directory that are named like
+        AOF files. Without ``with_first_base``, an unlisted first base is left out. It is written
+        before any manifest, so its presence alone does not show that a manifest has been lost.
         """
         found = {file.name: file.sequence for file in manifest.files} if manifest else {}
         pattern = re.compile(rf"{re.escape(self.name)}\.([0-9]+)\.(base|incr)\.(rdb|aof)")
@@ -168,9 +172,9 @@ class AofDirectory:
         return found
 
     def abandon(self) -> list[str]:
-        """Begin an empty manifest, whose files get new names. Return the damaged log's paths.
+        """Start an empty manifest with unused file names. Return the damaged AOF's paths.
 
-        The caller sets those aside once the new manifest is on disk.
+        The caller sets the damaged files aside once the new manifest is on disk.
         """
         if self.manifest.is_empty:
             path = self.path_of(manifest_name(self.name))
@@ -181,9 +185,9 @@ class AofDirectory:
         return [self.path_of(name) for name in old]
 
     def persist(self, manifest: Manifest) -> bool:
-        """Replace the manifest on disk; return False, and log why, if that failed.
+        """Replace the manifest on disk. On failure, log the reason and return False.
 
-        If only the sync of the directory failed, :attr:`manifest` is the new one nevertheless.
+        If only the sync of the directory failed, :attr:`manifest` is updated anyway.
         """
         path = self.path_of(manifest_name(self.name))
         content = COMMENT_SEAL.add(format_manifest(manifest))
@@ -220,10 +224,10 @@ class AofDirectory:
         self.persist(manifest)
 
     def upgrade_single_file(self) -> None:
-        """Make the single-file log of Redis 6, if there is one in ``parent``, the base of this log.
+        """Adopt a single-file AOF of Redis 6 as the base, if there is one in ``parent``.
 
-        The manifest is written before the file is moved. If that was interrupted, the next start
-        moves the file. Raises LoadFailed after logging the reason.
+        The manifest is written before the file is moved. If the upgrade is interrupted in between,
+        the next start moves the file. Raises LoadFailed after logging the reason.
         """
         name = self.name
         files = self._files

@@ -1,16 +1,18 @@
-"""How much of each file of the log is known to be on disk, so that a shorter file is noticed.
+"""Records how much of each AOF file has been synced, so that a truncated file is detected.
 
 The file ``<appendfilename>.synced`` has two parts, each with its own checksum:
 
-1. A line of fixed width with the synced length of the file that is being appended to. It is
-   overwritten after each sync of the log, and is not synced itself: an older value is still true.
-2. A copy of the manifest, with the lengths of the files that no longer change. It replaces a
+1. A line of fixed width with the synced length of the file that is being appended to. The line is
+   overwritten after each sync of the AOF. It is not synced itself, because an older value is still
+   a valid lower bound.
+2. A copy of the manifest, with the lengths of the files that no longer change. The copy replaces a
    manifest that is damaged or missing.
 
-A copy of a running server's directory may have a newer first part than log. So that part also
-names the directory's inode, and counts nowhere else, unless the server has shut down.
+If someone copies the directory of a running server, the copied first part may be newer than the
+copied AOF. The first part therefore also records the directory's inode, and is ignored in any other
+directory, unless it was written at shutdown.
 
-Nothing depends on this file. Without it, a truncated log looks like an interrupted write.
+The file is optional. Without it, a truncated AOF looks like an interrupted write.
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ MARK_BYTES: Final = len(_format_mark(0, 0))
 
 
 class SyncedLengths:
-    """Reads and writes the file of one log. No method raises."""
+    """Reads and writes the ``.synced`` file of one AOF. No method raises."""
 
     __slots__ = ("_files", "_name", "_warn", "_descriptor", "_directory", "_last", "_length")
 
@@ -51,14 +53,14 @@ class SyncedLengths:
         self._files = files
         self._name = name  # the directive `appendfilename`
         self._warn = once_per_text(log.warning)
-        self._descriptor = -1  # open while the first part is being updated
+        self._descriptor = -1  # the file stays open so that `note` can overwrite its first line
         self._directory = ANY_DIRECTORY
         # The path of the manifest's last file, and its synced length.
         self._last = ""
         self._length = 0
 
     def read(self, folder: str, log: Log | None = None) -> tuple[Manifest | None, dict[str, int]]:
-        """Return the copy of the manifest, if it is intact, and the lengths by file name.
+        """Return the copy of the manifest, if intact, and the synced lengths by file name.
 
         Damage is reported to ``log``.
         """
@@ -76,7 +78,7 @@ class SyncedLengths:
             if log is not None:
                 log.damage(f"{path} is damaged: {error}", "It is written again.")
             return None, {}
-        with contextlib.suppress(ValueError):  # a power failure may have torn it
+        with contextlib.suppress(ValueError):  # a power failure may have torn the first line
             *_, written_in, length = COMMENT_SEAL.check(found[:MARK_BYTES]).split()
             is_current = written_in in (b"%020d" % directory, b"%020d" % ANY_DIRECTORY)
             if is_current and manifest.incremental and length.isdigit():
@@ -84,7 +86,7 @@ class SyncedLengths:
         return manifest, lengths
 
     def write(self, folder: str, manifest: Manifest) -> None:
-        """Record a new manifest. All its files are synced, except for the last incremental one."""
+        """Record a new manifest. All its files but the last incremental file must be synced."""
         files = self._files
         self.close()
         path = os.path.join(folder, self._name + SUFFIX)  # noqa: PTH118
@@ -102,10 +104,10 @@ class SyncedLengths:
         except OSError as error:
             self._warn(f"Can't write {path}: {explain(error)}")
             with contextlib.suppress(OSError):
-                files.remove(path)  # it must not stand in for the new manifest
+                files.remove(path)  # the outdated copy must never replace the new manifest
 
     def note(self, path: str, length: int, *, is_final: bool = False) -> None:
-        """Record that a file is synced up to ``length``. ``is_final``: the server shuts down."""
+        """Record that a file is synced up to ``length``. Pass ``is_final`` at shutdown."""
         if path != self._last or self._descriptor < 0 or (length <= self._length and not is_final):
             return
         self._length = max(self._length, length)

@@ -51,8 +51,8 @@ class AofLoader:
         self._path = directory.path_of
         # The command that repairs the log, for error messages.
         self._repair_command = f"redis-check-aof --fix {self._path(manifest_name(directory.name))}"
-        # The replication ID, the offset and the number of the master's commands that had failed, at
-        # the end of what has been loaded; None: unknown.
+        # The replication position of the data loaded so far: the replication ID, the offset, and
+        # the number of the master's commands that had failed. None if unknown.
         self.position: tuple[bytes, int, int] | None = None
         self._loaded_bytes = 0  # bytes of the files that have been loaded completely
         # Each file's size in bytes, by name; None: it is missing.
@@ -77,7 +77,7 @@ class AofLoader:
         return self._describe_damage(name, 0, "The manifest lists it, but it doesn't exist")
 
     def _describe_damage(self, name: str, offset: int, reason: str, valid: int = 0) -> DamagedFile:
-        """Return damage at ``offset`` in a file, of which ``valid`` bytes have been loaded."""
+        """Return the exception for damage at ``offset``, after ``valid`` bytes were loaded."""
         synced = self._directory.synced
         total = sum(max(size or 0, synced.get(each, 0)) for each, size in self._sizes.items())
         loaded = self._loaded_bytes + valid
@@ -113,7 +113,7 @@ class AofLoader:
             replay.close()
 
     def _check_length(self, name: str, valid: int) -> None:
-        """Raise DamagedFile if a file had more than ``valid`` bytes that were synced."""
+        """Raise DamagedFile if more than ``valid`` bytes of the file had been synced."""
         synced = self._directory.synced.get(name, 0)
         if valid < synced:
             reason = f"Its data end there, but {synced} bytes had been synced"
@@ -149,7 +149,7 @@ class AofLoader:
             )
             if error.errno != errno.EIO:
                 raise LoadFailed from None
-            self.position = None  # an unknown number of the file's commands has run
+            self.position = None  # it is unknown how many of the file's commands have run
             valid = replay.valid_up_to
             raise self._describe_damage(name, valid, str(error.strerror), valid) from None
         self._check_length(name, replay.valid_up_to)
@@ -159,10 +159,10 @@ class AofLoader:
     async def _read_file(
         self, name: str, replay: AofReplay, offset: int = 0
     ) -> tuple[int, AofFormatError | None]:
-        """Execute a file from ``offset`` on, as far as it is valid.
+        """Replay a file's commands from ``offset`` on, as far as the file is valid.
 
-        Return the offset at which parsing has stopped, and the error there, if any. Raises
-        DamagedFile, LoadFailed, ReplayError and OSError.
+        Return the offset at which parsing stopped, and the format error at that offset, if any.
+        Raises DamagedFile, LoadFailed, ReplayError and OSError.
         """
         files = self._files
         try:
@@ -177,7 +177,7 @@ class AofLoader:
             for at in range(0, offset, READ_CHUNK_BYTES):
                 files.read(descriptor, min(READ_CHUNK_BYTES, offset - at))
             data = files.read(descriptor, READ_CHUNK_BYTES)
-            skipped = offset  # bytes that `position` includes already
+            skipped = offset  # bytes that `self.position` already accounts for
             if data.startswith((MAGIC, VALKEY_MAGIC)):
                 data, offset = await self._load_snapshot(name, descriptor, data)
             parser = AofParser(files.size_of(descriptor), offset, verify=True)
@@ -195,10 +195,11 @@ class AofLoader:
         return parser.offset, fault
 
     def _resume_cut_batch(self, name: str, offset: int, total: int) -> bool:
-        """Return whether another program has cut the batch at ``offset``, and blank its header.
+        """Make the batch at ``offset`` loadable if another program has truncated it.
 
-        The commands that remain have no checksum, so a member of an in-sync set does without them.
-        Raises OSError.
+        Overwrite the batch's header with a plain comment, and return whether that was done. The
+        remaining commands then have no checksum, so a node with synchronous replication does not
+        use them. Raises OSError.
         """
         if self._engine.config.boolean("sync-replication"):
             return False
@@ -223,7 +224,7 @@ class AofLoader:
     async def _load_snapshot(self, name: str, descriptor: int, data: bytes) -> tuple[bytes, int]:
         """Load the snapshot at the beginning of a file.
 
-        Returns the bytes already read beyond it, and its length.
+        Return the bytes that have already been read beyond the snapshot, and the snapshot's length.
         """
         log = self._log
         loading = self._loading
@@ -281,7 +282,7 @@ class AofLoader:
             await loading.report_progress(done)
             data = read(descriptor, READ_CHUNK_BYTES)
         replay.run(parser.finish(), parser.ends)
-        parser.finish()  # raises the error that follows those requests, if any
+        parser.finish()  # a second call raises any format error that follows the last requests
 
     def _truncate_tail(
         self, name: str, replay: AofReplay, total: int, *, truncate: bool, last: bool

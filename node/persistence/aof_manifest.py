@@ -78,7 +78,7 @@ class Manifest:
     def __init__(self, name: str) -> None:
         self.name = name  # the directive `appendfilename`: prefix of all file names
         self.base: AofFile | None = None
-        # By ascending sequence number. The last is the one that is appended to.
+        # Sorted by sequence number. Changes are appended to the last file.
         self.incremental: list[AofFile] = []
         self.history: list[AofFile] = []  # the most recently superseded first
         # The last sequence numbers in use. They only grow, so that no file name is used twice.
@@ -106,7 +106,7 @@ class Manifest:
         return other
 
     def add_base(self, *, snapshot: bool) -> AofFile:
-        """Add a base and return it; the previous one becomes history."""
+        """Add a base file and return it. The previous base becomes a history file."""
         if self.base is not None:
             self._retire(self.base)
         self.base_sequence += 1
@@ -133,9 +133,9 @@ class Manifest:
         return self.incremental[-1] if self.incremental else self.add_incremental()
 
     def retire_incremental(self, *, keep_last: bool) -> None:
-        """Turn the incremental files into history: the new base includes their changes.
+        """Turn the incremental files into history files, since the new base has their changes.
 
-        ``keep_last``: except for the last, which the rewrite began.
+        With ``keep_last``, keep the last incremental file, which was opened when the rewrite began.
         """
         kept = self.incremental[-1:] if keep_last else []
         for file in self.incremental[: len(self.incremental) - len(kept)]:
@@ -204,7 +204,7 @@ def _add_line(manifest: Manifest, line: bytes) -> None:
     file_name = b""
     sequence = 0
     kind = b""
-    # Unknown fields are ignored: later versions may add some.
+    # Unknown fields are ignored, because later versions may add new fields.
     for field, value in zip(words[::2], words[1::2], strict=True):
         match field.lower():
             case b"file":

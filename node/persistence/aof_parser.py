@@ -54,10 +54,11 @@ be inside a verified batch, and the total size of the batch headers. The parser 
 
 
 class AofParser:
-    """Parses one file, which is fed in chunks of any size.
+    """Parses one AOF file, which is fed in chunks of any size.
 
     Parsing starts at ``offset``, which may be the end of any request. With ``verify``, the requests
-    of a batch (:mod:`.aof_checksums`) are returned only once all of it has matched its checksum.
+    of a batch (:mod:`.aof_checksums`) are returned only after the whole batch has matched its
+    checksum.
     """
 
     __slots__ = (
@@ -78,30 +79,37 @@ class AofParser:
 
     def __init__(self, total: int, offset: int = 0, verify: bool = False) -> None:
         self.total = total  # length of the file in bytes
-        # Where parsing starts, then the end of the last complete request or comment.
+        # The file offset after the last complete request or comment; initially where parsing
+        # starts.
         self.offset = offset
-        # The end offset of each request that feed() or finish() returned last.
+        # The end offset of each request that the last call of feed() or finish() returned.
         self.ends: list[int] = []
-        # The #TS annotations that the same call has read: where each begins, and its Unix seconds.
+        # The #TS annotations that the last call of feed() or finish() read, as pairs of file offset
+        # and Unix seconds.
         self.timestamps: list[tuple[int, int]] = []
-        # A string or a batch would end beyond the end of the file: stop feeding.
+        # Set if an argument or a batch would extend beyond the end of the file. The caller then
+        # stops feeding.
         self.is_truncated = False
-        # From the last #REPL annotation, or None: the replication ID, the replication offset
-        # less the file's bytes before it that are no comments, and the number of failed commands.
+        # The replication ID, a base offset and the number of failed commands, from the last #REPL
+        # annotation; None if there was none. The replication offset at any later point is the base
+        # offset plus the file's bytes up to that point, not counting comments.
         self.position: tuple[bytes, int, int] | None = None
-        self.comment_bytes = 0  # of all comments so far, which the replication offset omits
-        self.batches = 0  # the number of headers that have been skipped, without `verify`
+        # The total size of the comments so far. Comments do not count towards the replication
+        # offset.
+        self.comment_bytes = 0
+        self.batches = 0  # batch headers skipped so far; only counted without `verify`
         self._verify = verify
         self._chunks: list[bytes] = []  # chunks of an incomplete request or batch
-        self._chunk_bytes = 0  # their length in bytes
-        self._needed_bytes = 0  # bytes that must be held before parsing them again is worthwhile
-        self._is_canonical = True  # the chunk's requests so far were encoded as servers write them
+        self._chunk_bytes = 0  # the total length of `_chunks`
+        self._needed_bytes = 0  # how many bytes must be buffered before parsing is retried
+        # Whether the chunk's requests so far were in canonical RESP, which the fast path requires.
+        self._is_canonical = True
 
     def feed(self, data: bytes) -> list[list[bytes]]:
-        """Return the requests that are complete. Some may be held back until :meth:`finish`.
+        """Return the complete requests. Some may be held back until :meth:`finish`.
 
-        Raises AofFormatError. Without ``verify``, complete requests before the invalid byte are
-        lost then. With it, they are returned first, and the next call raises.
+        Raises AofFormatError. Without ``verify``, the complete requests before the invalid byte are
+        lost. With ``verify``, those requests are returned first, and the next call raises.
         """
         if self._chunk_bytes:
             self._chunks.append(data)
@@ -114,9 +122,10 @@ class AofParser:
         return self._parse(data)
 
     def finish(self) -> list[list[bytes]]:
-        """Return the complete requests among the bytes held, at the end of the file.
+        """Return the complete requests that are still buffered at the end of the file.
 
-        Raises AofFormatError as :meth:`feed` does. So with ``verify``, call it twice.
+        Raises AofFormatError as :meth:`feed` does. With ``verify``, call this method twice, because
+        an error may only be raised by the second call.
         """
         return self._parse(b"".join(self._chunks))
 
@@ -132,7 +141,7 @@ class AofParser:
         is_damaged = False
         try:
             while at < size:
-                if data[at] == 35:  # #
+                if data[at] == 35:  # b"#" begins a comment
                     after = self._read_comment(data, at, base, requests)
                 else:
                     after = self._read_requests(data, at, base, requests)
@@ -148,7 +157,8 @@ class AofParser:
             rest = data[at:]
             self._chunks = [rest]
             self._chunk_bytes = len(rest)
-            # Do not parse a long request again from its start for each chunk of it.
+            # Wait for the buffer to double, so that a long request is not parsed again for each
+            # chunk.
             self._needed_bytes = 0 if is_damaged else max(self._needed_bytes - at, 2 * len(rest))
         else:
             self._chunks = []
@@ -156,11 +166,11 @@ class AofParser:
         return requests
 
     def _read_requests(self, data: bytes, at: int, base: int, requests: list[list[bytes]]) -> int:
-        """Append the request at ``at``, and perhaps the next ones, to ``requests``.
+        """Append the request at ``at``, and possibly the following requests, to ``requests``.
 
-        Returns the position after them, or -1 if the first is incomplete.
+        Return the position after the last appended request, or -1 if the first is incomplete.
         """
-        if data[at] != 42:  # *
+        if data[at] != 42:  # b"*"
             raise AofFormatError("Expected a command, which begins with '*'", base + at)
         if self._is_canonical:
             taken = take_requests_with_ends(
@@ -177,9 +187,9 @@ class AofParser:
         return after
 
     def _read_comment(self, data: bytes, at: int, base: int, requests: list[list[bytes]]) -> int:
-        """Read the comment at ``at`` and, if it is a header to verify, the requests that follow.
+        """Read the comment at ``at``. With ``verify``, also read the batch after a header.
 
-        Returns the position after that, or -1 if it is incomplete.
+        Return the position at which parsing continues, or -1 if the comment or batch is incomplete.
         """
         if self._verify:
             after, header_bytes = take_batches(data, at, requests, self.ends, base)
@@ -210,7 +220,7 @@ class AofParser:
     ) -> int:
         """Verify the batch after ``header``, and append its first requests to ``requests``.
 
-        Returns the position after those, or -1 if the batch is incomplete.
+        Return the position after the appended requests, or -1 if the batch is incomplete.
         """
         at: int = header.start()
         start: int = header.end()
@@ -245,7 +255,7 @@ class AofParser:
         for _ in range(count):
             if at >= size:
                 return -1
-            if data[at] != 36:  # $
+            if data[at] != 36:  # b"$"
                 raise AofFormatError("Expected an argument, which begins with '$'", base + at)
             line_end = data.find(b"\n", at)
             if line_end < 0:

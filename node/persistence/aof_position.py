@@ -1,12 +1,12 @@
-"""Annotations that say at which replication offset an append-only file ends.
+"""Annotations that record the replication offset at which an append-only file ends.
 
-A restarted master needs that to know whether a replica has more data. The line
-``#REPL:<replication ID>:<offset>`` gives the position at that point in the file. The commands
-after it are the same bytes as in the replication stream, so they advance the offset by their
-length, while comments do not. Another line is needed only where the two differ: after a ping or a
-published message, for example. Redis and Valkey skip lines that begin with ``#``.
+A restarted master needs this offset to find out whether a replica has more data. The line
+``#REPL:<replication ID>:<offset>`` gives the position at that point in the file. The commands after
+the line are the same bytes as in the replication stream, so they advance the offset by their
+length, while comments do not. Another line is needed only where the file and the stream differ, for
+example after a ping or a published message. Redis and Valkey skip lines that begin with ``#``.
 
-On a replica where commands of the master have failed, the line ends with ``:<their number>``.
+On a replica where commands of the master have failed, the line ends with ``:<number of failures>``.
 
 A server that has never had a master or a replica writes no annotations.
 """
@@ -46,7 +46,7 @@ class ReplicationPosition(Protocol):
 
 
 class PositionAnnotator:
-    """Decides when the open file needs an annotation."""
+    """Decides when the open AOF file needs a #REPL line with the replication position."""
 
     __slots__ = ("_position", "_id", "_offset", "_failures")
 
@@ -68,7 +68,10 @@ class PositionAnnotator:
         self._id = b""
 
     def next_annotation(self, size: int, offset: int) -> bytes:
-        """Return the line, if any, to write after ``size`` bytes that end at ``offset``."""
+        """Return the #REPL line to write after a batch, or b"" if none is needed.
+
+        The batch has ``size`` bytes, and ends at the replication offset ``offset``.
+        """
         replid = self._position.counted_id
         is_implied = replid == self._id and offset == self._offset + size
         self._id = replid

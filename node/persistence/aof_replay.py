@@ -41,7 +41,7 @@ class AofReplay:
             0  # offset in the current file after the last executed command or transaction
         )
         self._engine = engine
-        # Not registered with the engine, so that CLIENT LIST omits it.
+        # The session is not registered with the engine, so CLIENT LIST omits it.
         self._session = Session(engine, 0, engine.keyspace.databases[0])
         # The queued commands of an open transaction; None: there is none.
         self._transaction: list[tuple[Command, list[bytes]]] | None = None
@@ -57,7 +57,7 @@ class AofReplay:
         self.select(0)
 
     def select(self, db: int) -> None:
-        """Execute the next commands in a database."""
+        """Execute the following commands in the database with the number ``db``."""
         self._session.db = self._engine.keyspace.databases[db]
 
     def discard_transaction(self) -> None:
@@ -110,7 +110,8 @@ class AofReplay:
                 raise ReplyError(reply.text)
         except ReplyError as error:
             if error.text == BAD_DATA or command.flags & MODULE:
-                # A module is missing or has changed. The next rewrite would drop the data for good.
+                # A module is missing or has changed. Abort loading, because the next rewrite would
+                # otherwise drop the module's data for good.
                 text = b"The command '%b' has failed (%b)" % (command.name, error.text)
                 raise ReplayError(
                     text.decode(errors="replace"), end, error.text == BAD_DATA

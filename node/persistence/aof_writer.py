@@ -55,7 +55,7 @@ class LogPosition:
     def __init__(self, written: int, offset: int, generation: int) -> None:
         self.written = written  # bytes since the server started, across all files
         self.offset = offset  # the replication offset at that moment
-        self.generation = generation  # stale if the writer's generation differs
+        self.generation = generation  # the position is stale if the writer's generation differs
 
 
 class AofWriter:
@@ -125,22 +125,24 @@ class AofWriter:
         on_change: Callable[[], None],
         on_recovery: Callable[[], None],
     ) -> None:
-        # Changes not written yet. The command log appends to this very list, so it is never
-        # replaced.
+        # Changes that have not been written yet. The command log appends directly to this list
+        # object, so it must never be replaced.
         self.buffer: list[bytes] = []
         # ALWAYS, EVERY_SECOND or NEVER.
         self.policy = EVERY_SECOND
         self.skip_sync_during_child = (
             False  # no-appendfsync-on-rewrite: do not sync while a child is writing
         )
-        self.writes_timestamps = False  # whether the first batch of each second is dated
-        self.size = 0  # bytes of all files of the log
-        self.offset = 0  # bytes of the open file
-        # Bytes of the open file that are synced, or being synced; -1 after a failed sync. A sync is
-        # due while this differs from `offset`.
+        # Whether the first batch of each second gets a #TS annotation.
+        self.writes_timestamps = False
+        self.size = 0  # the total size of all AOF files, in bytes
+        self.offset = 0  # the size of the open file, in bytes
+        # How many bytes of the open file are synced or being synced; -1 after a failed sync. A sync
+        # is due while this number differs from `offset`.
         self.synced = 0
         self.delayed = 0  # writes that stopped waiting for a sync (aof_delayed_fsync)
-        # When the first change was flushed since the reader of this field reset it to 0.
+        # The monotonic time of the first flush of changes since LossBound last reset this field to
+        # 0.
         self.changed_ns = 0
         self.write_error = ""  # why the last write failed; empty after a success
         self.sync_error = ""  # why the last sync failed; empty after a success
@@ -161,11 +163,13 @@ class AofWriter:
         self._on_recovery = on_recovery
         # Monotonic times, in nanoseconds.
         self._last_sync_ns = 0
-        self._postponed_ns = 0  # since when writes have been postponed for a sync; 0: they are not
-        self._error_logged_ns = -ERROR_LOG_INTERVAL_NS  # last log message about a failed write
-        self._retry_ns = 0  # earliest retry after a failed write
-        self._syncing_fd = -1  # the file that the worker is syncing for the policy; -1: none
-        self._syncing_to = LogPosition(0, 0, 0)  # what is durable once that sync succeeds
+        # When writes began to be postponed for a running sync; 0 if they are not postponed.
+        self._postponed_ns = 0
+        self._error_logged_ns = -ERROR_LOG_INTERVAL_NS  # When a failed write was last logged.
+        self._retry_ns = 0  # when a failed write may be retried
+        self._syncing_fd = -1  # the file for which the worker runs a periodic sync; -1: none
+        # The position that is durable once the periodic sync succeeds.
+        self._syncing_to = LogPosition(0, 0, 0)
         self._sync_began_ns = 0  # when the worker began its current sync; 0: there is none
         self._wakeup = trio.Event()  # set when the worker has something to do
         # Files for the worker to close. A file with a position is synced first, which makes
@@ -174,15 +178,15 @@ class AofWriter:
         self._worker_running = (
             False  # whether the worker task runs; if not, files are closed at once
         )
-        self._written = 0  # bytes taken out of the buffer since the server started
-        self._sealed = 0  # the number of items at the front of the buffer that have their headers
-        self._partial = 0  # bytes of a failed write that are in the file, and not in `_written`
-        self._timestamp = 0  # the last one in the open file, in Unix seconds
+        self._written = 0  # bytes written or dropped from the buffer since the server started
+        self._sealed = 0  # how many items at the front of the buffer already have a batch header
+        self._partial = 0  # bytes that a failed write left in the file; not counted in `_written`
+        self._timestamp = 0  # the last #TS annotation in the open file, in Unix seconds
         self._durable_offset = 0  # replication offset at `durable`
         # Incremented when a sync fails or the log is closed, which invalidates earlier positions.
         self._generation = 0
-        # False from a failed sync until a new base replaces the pages that the kernel may have
-        # dropped.
+        # False from a failed sync until a rewrite has installed a new base, because the kernel may
+        # have dropped the pages that it could not write.
         self.is_reliable = True
 
     @property
@@ -192,12 +196,12 @@ class AofWriter:
 
     @property
     def pending_syncs(self) -> int:
-        """Syncs that the worker has not finished."""
+        """The number of syncs that the worker has not finished."""
         return sum(position is not None for _, position in self._retired) + (self._syncing_fd >= 0)
 
     @property
     def syncs_each_second(self) -> bool:
-        """Whether the policy is everysec, and no child suspends it."""
+        """Whether the policy is everysec, and ``no-appendfsync-on-rewrite`` is not in effect."""
         is_suspended = self.skip_sync_during_child and self._has_child()
         return self.policy == EVERY_SECOND and not is_suspended
 
@@ -240,9 +244,9 @@ class AofWriter:
         return self.write_error or self.sync_error
 
     def open(self, descriptor: int, offset: int) -> None:
-        """Write to another file from now on, which has ``offset`` bytes.
+        """Switch to another file, which already has ``offset`` bytes.
 
-        The previous file is synced and closed, by the worker if it runs.
+        The previous file is synced and closed, in the background if the worker task is running.
         """
         self._retire()
         self.descriptor = descriptor
@@ -259,7 +263,7 @@ class AofWriter:
         self.offset = self.synced = 0
         self.drop()
         self._postponed_ns = 0
-        # The next log begins with a base of its own, and may belong to another history.
+        # The next AOF begins with its own base, and may belong to another replication history.
         self._generation += 1
         self._durable_offset = 0
 
@@ -269,14 +273,14 @@ class AofWriter:
         self.buffer.clear()
         self._sealed = self._partial = 0
 
-    # Durability.
+    # Tracking which changes are durable.
 
     def mark(self) -> LogPosition:
-        """Return the current position."""
+        """Return the current write position, which can later be confirmed as durable."""
         return LogPosition(self._written, self._position.offset, self._generation)
 
     def confirm_rewrite(self, position: LogPosition) -> None:
-        """Confirm everything up to ``position``: the log now has a base that includes it."""
+        """Mark everything up to ``position`` as durable, because a new base includes it."""
         if position.generation == self._generation:
             self.is_reliable = True
             self._confirm(position)
@@ -306,7 +310,7 @@ class AofWriter:
         self._on_change()
 
     def _retire(self) -> None:
-        """Detach the open file, to be synced and closed by the worker if it runs."""
+        """Sync and close the open file, in the background if the worker task is running."""
         descriptor = self.descriptor
         self.descriptor = -1
         if descriptor < 0:
@@ -405,7 +409,7 @@ class AofWriter:
         self._sync(ended)
 
     def _seal(self) -> None:
-        """Make one batch of the changes since the last call, with annotations and a header."""
+        """Join the changes since the last call into one batch, with annotations and a header."""
         buffer = self.buffer
         sealed = self._sealed
         batch = b"".join(buffer[sealed:] if sealed else buffer)
@@ -465,7 +469,7 @@ class AofWriter:
         self.write_error = text
         self._on_change()
         self._retry_ns = now + SECOND_NS
-        # If the partial write could not be cut off, only the rest is still to be written.
+        # If the partial write could not be truncated, only the remaining bytes must be retried.
         self.offset += written
         self.size += written
         self._partial += written
@@ -518,7 +522,7 @@ class AofWriter:
     def make_durable(self) -> bool:
         """Write and sync all changes now, whatever the policy. Return whether they are durable.
 
-        After a failure, the periodic work tries again, and writes are refused until it succeeds.
+        After a failure, the periodic flush retries, and writes are refused until a retry succeeds.
         """
         if not self.is_open or self.error:
             return False
@@ -551,7 +555,7 @@ class AofWriter:
         self.sync_now()
 
     def _fail_sync(self, error: OSError) -> None:
-        """Record a failed sync. It is repeated within two seconds."""
+        """Record a failed sync. The sync is retried within two seconds."""
         if not self.sync_error:
             self._log.warning(f"Fail to fsync the AOF file: {_describe(error)}")
         self.sync_error = _describe(error)

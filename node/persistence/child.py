@@ -35,9 +35,9 @@ KIND_SNAPSHOT: Final = "rdb"
 KIND_REWRITE: Final = "aof"
 KIND_SLOTS: Final = "slot-migration"
 
-# Shortest time between two reports.
+# The minimum time between two progress reports of the child.
 REPORT_INTERVAL_NS: Final = 1_000_000_000
-# Measuring the copied memory may take at most this fraction (1/100) of the child's time.
+# The child spends at most 1/COW_DUTY_CYCLE of its time on measuring copy-on-write memory.
 COW_DUTY_CYCLE: Final = 100
 # How long the child waits before its work, so that the parent serves clients first.
 HEAD_START_SECONDS: Final = 0.005
@@ -52,9 +52,9 @@ class ChildExit:
     def __init__(self, pid: int, code: int, signal: int, cow: int, seconds: float) -> None:
         self.pid = pid
         self.code = code  # exit code; 0 if it was killed by a signal
-        self.signal = signal  # the signal that killed it; 0: none
+        self.signal = signal  # the signal that killed the child; 0: none
         self.cow = cow  # peak bytes copied on write
-        self.seconds = seconds  # how long it ran
+        self.seconds = seconds  # how long the child ran
 
     @property
     def ok(self) -> bool:
@@ -82,21 +82,22 @@ class ForkChild(Component):
         self.kind = ""
         self.pid = 0  # process ID; 0: there is no child
         self.cow = 0  # bytes copied on write, as last reported
-        self.cow_peak = 0  # the highest value reported
+        self.cow_peak = 0  # the highest `cow` that the child has reported
         self.last_report_ns = 0  # monotonic time of the last report, or of the fork
         self.processed = 0  # keys written, as last reported
         self.total = 0  # keys to write
-        self.forks = 0  # since CONFIG RESETSTAT
+        self.forks = 0  # forks since CONFIG RESETSTAT
         self.fork_ns = 0  # how long the last fork blocked the server
-        # Called in the child before its work, to close what it must not keep open.
+        # Callbacks that run in the child before its work, to close the descriptors that it must not
+        # keep open.
         self.after_fork: list[Callable[[], object]] = [self._hub.abandon]
         self._started_ns = 0
-        self._pipe = -1  # the parent's end for reading; in the child, its end for writing
+        self._pipe = -1  # the report pipe: its read end in the parent, its write end in the child
         self._partial_line = b""  # an incomplete line from the pipe
         self._done: Callable[[ChildExit], None] | None = (
-            None  # gets the running child's exit status
+            None  # called with the exit status of the running child
         )
-        # Used only in the child.
+        # The following fields are used only in the child.
         self._parent = 0
         self._report_ns = 0  # when the next report is due
         # The number of reports so far, and the sum of their copy-on-write sizes in bytes.
@@ -163,10 +164,10 @@ class ForkChild(Component):
         return pid
 
     def kill(self) -> None:
-        """Kill the child and wait for its exit, so that it changes nothing afterwards.
+        """Kill the child and wait for it to exit, so that it cannot change any file afterwards.
 
-        If the child has just exited by itself, its real exit status counts. ``done`` is called
-        before this returns.
+        If the child has just exited by itself, its real exit status is reported. The ``done``
+        callback of :meth:`start` is called before this method returns.
         """
         if not self.pid:
             return
@@ -223,7 +224,7 @@ class ForkChild(Component):
             self.processed = processed
             self.last_report_ns = self._clock.monotonic_ns()
 
-    # In the child.
+    # Methods that run in the child.
 
     def _run_child(self, kind: str, work: Callable[[], None], pipe: int) -> NoReturn:
         """Run ``work`` in the child, then exit."""
@@ -231,13 +232,14 @@ class ForkChild(Component):
         log = self.engine.log
         try:
             gc.disable()
-            avoid_huge_pages()  # Its few buffers would take a whole one.
-            # The descriptor is shared: a signal to the child would wake the parent's event loop.
+            avoid_huge_pages()  # the child's few buffers would take up a whole huge page
+            # The wakeup descriptor is shared with the parent, so a signal to the child would wake
+            # the parent's event loop.
             signal.set_wakeup_fd(-1)
             for number in (signal.SIGINT, signal.SIGTERM):
                 signal.signal(number, signal.SIG_IGN)
-            # Wait before touching much memory, which the kernel must copy: otherwise a busy machine
-            # may let the child continue where the parent was interrupted.
+            # Sleep before touching much memory, which the kernel must copy. On a busy machine, the
+            # child could otherwise take the processor from the parent.
             time.sleep(HEAD_START_SECONDS)
             Scheduling().set_batch_policy(True)
             log.enter_child()
@@ -292,7 +294,8 @@ class ForkChild(Component):
                 f"peak {self.cow_peak // MEGABYTE} MB, "
                 f"average {self._cow_sum // self._reports // MEGABYTE} MB",
             )
-        # The parent may have exited, or be too slow to read: never block or fail because of it.
+        # The parent may have exited, or may be slow to read. The report must neither block nor fail
+        # in these cases.
         with contextlib.suppress(OSError):
             os.set_blocking(self._pipe, False)
             os.write(self._pipe, b"%d %d\n" % (cow, self.processed))

@@ -1,4 +1,4 @@
-"""Tells damaged data files from those that are merely incomplete, or that others have written."""
+"""Distinguishes damaged data files from incomplete files and from files of other programs."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ SELECT: Final = b"*2\r\n$6\r\nSELECT\r\n"
 
 
 class DamagedFile(LoadFailed):
-    """A data file that is missing, or is not what was written. The text is one printable line.
+    """A data file is missing or corrupt. The exception's message is one printable line.
 
-    ``lost_bytes`` counts the logged changes from ``offset`` on, including those in later files.
-    It is None if no data at all can be used.
+    ``lost_bytes`` is the size of the logged changes from ``offset`` on, including the changes in
+    later files. It is None if no data at all can be used.
     """
 
     def __init__(self, path: str, offset: int, reason: str, lost_bytes: int | None = None) -> None:
@@ -48,9 +48,10 @@ def _read_from(files: Files, path: str, offset: int) -> Iterator[bytes]:
 
 
 def is_intact_snapshot(files: Files, path: str) -> bool:
-    """Return whether a file ends with its own checksum, as an RDB file does.
+    """Return whether a file ends with a valid checksum, as an intact RDB file does.
 
-    If such a file cannot be loaded, the cause is a missing module, a setting or the version.
+    If such a file cannot be loaded, the cause is not damage, but a missing module, a setting or the
+    file's version.
     """
     crc = 0
     end = b""
@@ -64,10 +65,10 @@ def is_intact_snapshot(files: Files, path: str) -> bool:
 
 
 def has_zero_tail(files: Files, path: str, offset: int) -> bool:
-    """Return whether only zeros follow the incomplete batch or command at ``offset``, if any.
+    """Return whether a file has only zeros after ``offset`` and at most one incomplete entry.
 
-    A power failure leaves such a tail if the file's length has reached the disk before its content.
-    Raises OSError.
+    The incomplete entry is a batch or a command that begins at ``offset``. A power failure leaves
+    such a tail if the file's length has reached the disk before its content. Raises OSError.
     """
     verifier = AofVerifier(offset)
     zeros = 0
@@ -85,10 +86,11 @@ def has_zero_tail(files: Files, path: str, offset: int) -> bool:
 
 
 def measure_cut_batch(files: Files, path: str, offset: int, total: int) -> int:
-    """Return the length of the header at ``offset`` if another program has cut its batch, else 0.
+    """Return the length of the header at ``offset`` if another program truncated its batch.
 
-    Redis and redis-check-aof cut a file after a command, and Redis may then append more. So only
-    whole commands follow such a header, up to the file's length ``total``. Raises OSError.
+    Otherwise return 0. Redis and redis-check-aof truncate a file after a command, and Redis may
+    then append more commands. So only whole commands follow such a header, up to the file's length
+    ``total``. Raises OSError.
     """
     header = HEADER.match(_peek(files, path, offset))
     if header is None:

@@ -28,7 +28,7 @@ PROGRESS_INTERVAL_KEYS: Final = 32
 
 
 class DatasetError(Exception):
-    """Well-formed records that cannot be inserted into this keyspace; the text says why."""
+    """Well-formed records cannot be inserted into this keyspace. The message says why."""
 
 
 def make_aux_fields(
@@ -50,7 +50,7 @@ def make_aux_fields(
 
 
 def dump_logged_states(keyspace: Keyspace) -> dict[bytes, bytes]:
-    """Return the entry of each logged state that is not empty, by name."""
+    """Return the serialized form of each non-empty ``LoggedState`` of the keyspace, by name."""
     entries = {name: state.dump() for name, state in keyspace.logged_states.items()}
     return {name: entry for name, entry in entries.items() if entry}
 
@@ -58,7 +58,7 @@ def dump_logged_states(keyspace: Keyspace) -> dict[bytes, bytes]:
 def find_version(keyspace: Keyspace, valkey: bool = False) -> int:
     """Return the RDB version that a snapshot of all databases needs.
 
-    ``valkey`` chooses the form that Valkey reads, if fields of hashes expire. Streams with entries
+    With ``valkey``, return Valkey's version if any hash field has an expiry. Streams with entries
     released by XNACK are ignored: finding them would require a scan of all keys, and servers that
     do not support their RDB type reject the file anyway.
     """
@@ -72,7 +72,7 @@ def find_version(keyspace: Keyspace, valkey: bool = False) -> int:
 
 
 def has_expiring_fields(keyspace: Keyspace) -> bool:
-    """Return whether fields of hashes expire, so that Redis and Valkey need different files."""
+    """Return whether any hash field has an expiry. Redis and Valkey then need different files."""
     return any(db.subexpiring > 0 for db in keyspace.databases)
 
 
@@ -125,12 +125,12 @@ def write_dataset(
 
 
 class RecordInserter:
-    """Inserts the records of a file into a keyspace.
+    """Inserts the records of an RDB file into a keyspace.
 
-    ``now`` is in Unix milliseconds. Keys that expired before it are skipped, unless
-    ``keep_expired``: then a later part of the log, or this server's master, deletes them.
-    ``replace`` allows keys that already exist. ``on_skip`` is called with the database and the name
-    of each skipped key.
+    ``now`` is in Unix milliseconds. Keys that expired before ``now`` are skipped. With
+    ``keep_expired`` they are inserted, because a later part of the AOF or this server's master will
+    delete them. With ``replace``, existing keys are overwritten. ``on_skip`` is called with the
+    database and the name of each skipped key.
     """
 
     __slots__ = (
@@ -159,7 +159,7 @@ class RecordInserter:
     ) -> None:
         self.loaded = 0  # keys inserted
         self.expired = 0  # keys skipped because they had expired
-        self.header_read = False  # the header, which precedes the keys, has been read
+        self.header_read = False  # whether the file's header has been processed
         self._on_skip = on_skip
         self._keyspace = keyspace
         self._now = now
@@ -183,7 +183,7 @@ class RecordInserter:
         keyspace = self._keyspace
         target = databases[db]
         if keyspace.lfu or target.blocking_keys or keyspace.notify_flags & EVENT_NEW:
-            return at  # These need per-key work that the table cannot do.
+            return at  # these features need per-key work that the key table cannot do
         clock = keyspace.clock if self._policy.endswith(("lru", "lrm")) else -1
         index = target.key_index
         entries: list[Entry] | None = None if index is None else []
@@ -195,7 +195,7 @@ class RecordInserter:
         return at
 
     def _reserve(self, db: int) -> None:
-        """Enlarge the table of a database before its first key."""
+        """Enlarge a database's table to the expected size before its first key is inserted."""
         if self._sizes and db in self._sizes:
             self._keyspace.databases[db].table.reserve(self._sizes.pop(db))
 

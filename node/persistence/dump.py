@@ -23,9 +23,9 @@ BUSY_KEY: Final = b"BUSYKEY Target key name already exists."
 BAD_PAYLOAD: Final = b"ERR DUMP payload version or checksum are wrong"
 BAD_DATA: Final = b"ERR Bad data format"
 
-COMPRESSION_NS: Final = 4  # for each byte of a string
+COMPRESSION_NS: Final = 4  # the estimated time that DUMP needs for each byte of a string
 # Redis's LRU clock has 24 bits. An idle time that exceeds the clock's current value is replaced by
-# half its range.
+# half of the clock's range.
 CLAMPED_IDLE_SECONDS: Final = 1 << 23
 
 
@@ -160,7 +160,7 @@ def restore(ctx: Session, argv: list[bytes]) -> Reply:
     elif extra:
         ctx.propagate([*argv[:2], b"%d" % deadline, *argv[3:], *extra])
     db.changed(name, None, EVENT_GENERIC, b"restore")
-    _set_clock(ctx, name, options)  # afterwards, since a change resets the LRM clock
+    _set_clock(ctx, name, options)  # after `changed`, which resets the LRM clock
     return OK
 
 

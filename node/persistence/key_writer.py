@@ -35,7 +35,7 @@ class KeyWriter:
         self._buffered = 0
 
     def request(self, wire: bytes) -> None:
-        """Write an encoded request. As in all methods, exceptions from ``write`` propagate."""
+        """Write an encoded request. Exceptions from the ``write`` callback propagate."""
         self._parts.append(wire)
         self._buffered += len(wire)
         if self._buffered >= BUFFER_BYTES:
@@ -55,7 +55,7 @@ class KeyWriter:
             self.request(encode_request([b"PEXPIREAT", key, b"%d" % deadline]))
 
     def slot(self, db: Database, entries: list[Entry]) -> None:
-        """Write keys of one slot of ``db``, for a node of a cluster.
+        """Write the keys of one hash slot of ``db``, to be sent to another cluster node.
 
         Small strings without an expiry are batched into MSETs, because one command per key would
         cost the receiving node several times as much as storing the key.

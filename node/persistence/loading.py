@@ -41,7 +41,7 @@ READ_CHUNK_BYTES: Final = 16 << 10
 """Bytes read at once, which take well under a millisecond to load."""
 
 YIELD_INTERVAL_NS: Final = 1_000_000  # how long to load before other tasks run
-PROGRESS_INTERVAL_NS: Final = 5_000_000_000  # between two log lines about progress
+PROGRESS_INTERVAL_NS: Final = 5_000_000_000  # the time between two progress log lines
 MEGABYTE: Final = 1 << 20
 
 LOADING_ERROR: Final = Error(b"LOADING Redis is loading the dataset in memory")
@@ -49,13 +49,13 @@ BAD_OPTIONS: Final = b"ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOS
 RELOAD_FAILED: Final = b"ERR Error trying to load the RDB dump, check server logs."
 
 
-# Loads the data and returns True, or returns False to leave that to the next source. A source also
-# returns True if it decides that the server starts empty.
+# A source of the data at startup. It loads the data and returns True, or returns False so that the
+# next source is tried. A source also returns True if it decides that the server starts empty.
 Source = Callable[[], Awaitable[bool]]
 
 
 class Loading(Component):
-    """Loads the data, and guards the keyspace meanwhile."""
+    """Loads the data, and meanwhile refuses the commands that need the data."""
 
     def __init__(self, server: Server, snapshots: Snapshots) -> None:
         super().__init__(server.engine)
@@ -65,18 +65,19 @@ class Loading(Component):
         self._config = server.config
         self._log = server.log
         self._clock = server.clock
-        # Tried in order until one returns True.
+        # At startup, the sources are tried in order until one of them returns True.
         self.sources: list[Source] = [self._load_snapshot]
         # Called with the auxiliary fields of the snapshot loaded at start, before any key is
         # inserted.
         self.on_header: list[Callable[[dict[bytes, bytes]], None]] = []
-        # Called with the auxiliary fields of any snapshot. If one returns True, its expired keys
-        # are loaded, too, and expire afterwards.
+        # Callbacks that get the auxiliary fields of every snapshot. If any callback returns True,
+        # the snapshot's expired keys are loaded too, and expire afterwards.
         self.expired_key_checks: list[Callable[[dict[bytes, bytes]], bool]] = []
-        # Called with damage that was found at start. One that returns True has made sure that the
-        # node will not pass for a complete copy, even after another restart.
+        # Callbacks for damage that was found at startup. A callback returns True to let the server
+        # start. It must first ensure that the node will not be mistaken for a complete copy, even
+        # after another restart.
         self.on_damage: list[Callable[[DamagedFile], bool]] = []
-        # Keys of the last snapshot that were skipped as expired, and that were inserted.
+        # How many keys of the last snapshot were skipped as expired, and how many were inserted.
         self.expired = 0
         self.loaded = 0
         self._start_time = 0  # start of loading, Unix seconds
@@ -88,7 +89,7 @@ class Loading(Component):
         self._progress_ns = 0  # monotonic time of the next log line about progress
         server.loaders.append(self.load)
 
-    # At start.
+    # Loading at startup.
 
     async def load(self) -> None:
         """Load the data at start. Raises LoadFailed after logging the reason."""
@@ -96,20 +97,24 @@ class Loading(Component):
         for source in self.sources:
             if await source():
                 break
-        self._config.adopt("accept-damaged-files", False)  # or CONFIG REWRITE would make it last
+        # The directive applies to one start only, so CONFIG REWRITE must not persist it.
+        self._config.adopt("accept-damaged-files", False)
         self.leave()
 
     def enter(self, *, serving: bool = False) -> None:
         """Begin loading: from now on, refuse commands that need the data.
 
-        ``serving``: the old data stays available until the new data replaces it (async loading).
+        With ``serving``, the old data stays available until the new data replaces it (async
+        loading).
         """
         self._server.loading = True
         self._server.async_loading = serving
         if not serving:
             self.engine.keyspace.inhibit_expiry(LOADING_DATA, True)
         self.engine.guards.add(STAGE_LOADING, self.guard)
-        self._server.hub.urgent.add(self)  # keeps the hub from waiting for requests in each turn
+        # While a component is urgent, the hub polls without blocking, so it does not slow down
+        # loading.
+        self._server.hub.urgent.add(self)
         self.begin(0)
 
     def leave(self) -> None:
@@ -123,7 +128,7 @@ class Loading(Component):
         self.engine.keyspace.report_loaded()
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Refuse commands that need the data, or would change them while they are loaded."""
+        """Reply with LOADING to the commands that are not allowed while the data is loading."""
         if self._server.async_loading:
             return LOADING_ERROR if command.flags & NO_ASYNC_LOADING else None
         if not command.flags & LOADING:
@@ -194,7 +199,7 @@ class Loading(Component):
     def diagnose(
         self, path: str, reader: RdbReader, error: RdbError | DatasetError | OSError
     ) -> DamagedFile | None:
-        """Return the damage that has kept a snapshot from loading, or None for another cause."""
+        """Return the damage that caused a snapshot's load error, or None if it is not damage."""
         if isinstance(error, OSError):
             is_unreadable = error.errno == errno.EIO
             return DamagedFile(path, reader.offset, str(error.strerror)) if is_unreadable else None
@@ -202,15 +207,16 @@ class Loading(Component):
             return None
         may_be_setting = isinstance(error, DatasetError) or "module" in error.message.lower()
         if may_be_setting and not self._config.boolean("rdbchecksum"):
-            return None  # no checksum tells which it is, and the mistake is more likely
+            return None  # without a checksum, a configuration mistake is more likely than damage
         if isinstance(error, RdbError):
             return DamagedFile(path, error.offset, error.message)
         return DamagedFile(path, reader.offset, str(error))
 
     def admit_damage(self, damage: DamagedFile) -> bool:
-        """Log damage that was found at start, and return whether the server may start anyway.
+        """Log damage that was found at startup, and return whether the server may start anyway.
 
-        If so, it has the data before the damage, and the caller sets the files aside.
+        If it may, the server keeps the data that precede the damage, and the caller must set the
+        damaged files aside.
         """
         self._log.damage(damage.finding, damage.consequence)
         verdicts = [notify(damage) for notify in self.on_damage]
@@ -299,9 +305,9 @@ class Loading(Component):
         data: bytes,
         on_header: Sequence[Callable[[dict[bytes, bytes]], None]] = (),
     ) -> list[Record]:
-        """Read the next bytes of a file. Return the keys that are left to insert.
+        """Parse the next bytes of a file. Return the records that the caller must insert.
 
-        Once the header has been read, its contents are logged, and passed to ``on_header``.
+        Once the header has been read, its auxiliary fields are logged and passed to ``on_header``.
         """
         records = reader.feed(data)
         if not inserter.header_read and (records or reader.finished):
@@ -382,9 +388,9 @@ class Loading(Component):
             keyspace.report_loaded()
 
     def reload(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """DEBUG RELOAD: save the data, delete them, and load them again.
+        """DEBUG RELOAD: save the dataset, delete it, and load it again.
 
-        If the file cannot be loaded, the data stays as it is.
+        If the file cannot be loaded, the dataset is left unchanged.
         """
         options = {option.lower() for option in argv[2:]}
         if not options <= {b"merge", b"noflush", b"nosave"}:

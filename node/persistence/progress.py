@@ -24,11 +24,12 @@ class SaveProgress:
         self._last_written = 0
 
     def report(self, written: int) -> None:
-        """Report the total of keys written. In a child, raises OSError if the parent has exited."""
+        """Report the number of keys written. In a child, raise OSError if the parent is gone."""
         if self._delay > 0:
             left = self._delay * (written - self._last_written)
             self._last_written = written
-            # In short steps, since a signal just before a sleep takes effect only after it.
+            # Sleep in short steps, because a signal that arrives just before a sleep takes effect
+            # only after the sleep.
             while left > 0:
                 self._sleep(min(left, MAX_SLEEP_SECONDS))
                 left -= MAX_SLEEP_SECONDS

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 GROUP: Final = Group("server")
 
-# Seconds after a failed background save before the server tries again by itself.
+# How long the server waits before it automatically retries a failed background save.
 RETRY_DELAY_SECONDS: Final = 5
 
 IN_PROGRESS: Final = b"ERR Background save already in progress"
@@ -76,17 +76,16 @@ class Snapshots(Component):
         self.last_try = 0  # start of the last background save, Unix seconds; 0: none
         self.last_ok = True  # false from a failed background save until a save succeeds
         self.last_seconds = -1  # duration of the last background save; -1: none yet
-        self.last_cow = 0  # bytes that its child copied on write
+        self.last_cow = 0  # bytes that the last background save's child copied on write
         self.saves = 0  # saves started, for INFO
         # BGSAVE SCHEDULE: a save starts as soon as no child is running.
         self.scheduled = False
         # Callbacks that return the auxiliary fields with the replication ID and offset.
         self.replication_aux_sources: list[Callable[[], dict[bytes, bytes]]] = []
-        # Values of the keyspace's change counter: in the last snapshot, and when the child was
-        # forked.
+        # The keyspace's change counter as of the last snapshot, and as of the child's fork.
         self._saved_dirty = 0
         self._forked_dirty = 0
-        self._save_points: list[tuple[int, int]] = []  # save points: (seconds, changes)
+        self._save_points: list[tuple[int, int]] = []  # pairs of (seconds, changes)
         self._stop_writes_on_error = True  # stop-writes-on-bgsave-error
         self._guarding = False  # whether `guard` is installed in the engine
         self.engine.keyspace.observe(_ErasureObserver(self))
@@ -108,7 +107,7 @@ class Snapshots(Component):
         return self.engine.keyspace.dirty - self._saved_dirty
 
     def reset_changes(self) -> None:
-        """Reset the count of changes: memory and disk match."""
+        """Reset the count of unsaved changes, because memory and disk match."""
         self._saved_dirty = self.engine.keyspace.dirty
 
     # Commands.
@@ -304,9 +303,10 @@ class Snapshots(Component):
         between_commands: bool = True,
         valkey: bool = False,
     ) -> None:
-        """Write a snapshot, optionally without the data or the functions, or for ``valkey``.
+        """Write a snapshot by calling ``write``. Raises what ``write`` raises.
 
-        For ``between_commands`` see :meth:`save`. Raises what ``write`` raises.
+        ``data`` and ``functions`` say whether to include the keys and the function libraries.
+        ``valkey`` selects the format that Valkey reads. For ``between_commands``, see :meth:`save`.
         """
         config = self._config
         keyspace = self.engine.keyspace
@@ -320,7 +320,8 @@ class Snapshots(Component):
         aux = make_aux_fields(
             keyspace, self._clock.wall(), base=False, has_checksum=config.boolean("rdbchecksum")
         )
-        # Keys that are being imported are left out, so the snapshot matches no offset.
+        # Keys that are being imported are left out, so the snapshot then matches no replication
+        # offset.
         between_commands = between_commands and not keyspace.has_hidden_keys
         replication_aux: dict[bytes, bytes] = {}
         if between_commands:
@@ -342,7 +343,7 @@ class Snapshots(Component):
     # Periodic work.
 
     def tick(self, now_ns: int) -> None:
-        """Start a save if a save point or BGSAVE SCHEDULE demands it, or the last has failed."""
+        """Start a save for a save point or BGSAVE SCHEDULE, or retry a failed save."""
         if self._child.running or self._server.loading:
             return
         now = int(self._clock.wall())
@@ -358,7 +359,8 @@ class Snapshots(Component):
         if self.scheduled and self.start():
             self.scheduled = False
         elif self._save_points and not self.last_ok and not self.scheduled:
-            # Redis waits for a save point, which may never come while it refuses writes.
+            # Retry without waiting for a save point as Redis does, because none may ever be reached
+            # while writes are refused.
             self._log.notice("The last save has failed. Saving...")
             self.start()
 
@@ -366,10 +368,11 @@ class Snapshots(Component):
         return MAX_IDLE_SECONDS
 
     def save_after_flushall(self) -> None:
-        """After FLUSHALL: kill a background save, and replace the snapshot with an empty one.
+        """After FLUSHALL, kill any background save, and replace the snapshot with an empty one.
 
-        Otherwise the deleted data would return after a restart. Without save points, the snapshot
-        stays. So it does if the append-only file is being replayed, which may yet fail.
+        Otherwise the deleted data would return after a restart. The snapshot is kept if there are
+        no save points. It is also kept while the append-only file is being replayed, because the
+        replay may still fail.
         """
         if self._server.loading:
             return
@@ -389,13 +392,13 @@ class Snapshots(Component):
         self._guarding = wanted
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Refuse writes. Refuse PING, too, so that monitoring notices."""
+        """Refuse writes with MISCONF. Refuse PING too, so that monitoring notices."""
         return reject_writes(session, command, argv, MISCONF)
 
     # Shutdown.
 
     def stop_child(self, request: ShutdownRequest) -> None:
-        """Kill a background save at shutdown, since a final one may follow."""
+        """Kill a background save at shutdown, because a final save may follow."""
         if self._child.kind == KIND_SNAPSHOT:
             self._log.warning("There is a child saving an .rdb. Killing it!")
             self._child.kill()

@@ -1,12 +1,12 @@
 """The address at which clients reach a server, depending on the network they come from.
 
 Behind NAT, clients on different networks reach the same server at different addresses. A server's
-:class:`ClientAddresses` holds this mapping. Cluster nodes exchange it and store it in nodes.conf,
-as a single word that :func:`parse_addresses` reads.
+:class:`ClientAddresses` holds this mapping. Cluster nodes exchange the mapping and store it in
+nodes.conf, as a single word that :func:`parse_addresses` reads.
 
-An *audience* is a group of clients that are given the same addresses for all servers. It is
-identified by the most specific subnet that contains the client's address, among those that any
-server has a route for (:class:`Audiences`).
+An *audience* is a group of clients that are given the same addresses for all servers. Among all
+subnets for which any server has a route, the most specific subnet that contains a client's address
+identifies that client's audience (:class:`Audiences`).
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from typing import Final
 
 from sentrio.node.protocol.ports import MAX_PORT
 
-MAX_NETWORKS: Final = 32  # of one server
+MAX_NETWORKS: Final = 32  # how many networks one server can have routes for
 MAX_HOST_LENGTH: Final = 255
-SAME: Final = "*"  # in a route: the server's own address or port
+SAME: Final = "*"  # in a route, stands for the server's own address or port
 IPV4_BITS: Final = 32
 IPV6_BITS: Final = 128
 
@@ -33,7 +33,7 @@ _MAX_CACHED_HOSTS: Final = 1000
 
 
 class InvalidAddress(ValueError):
-    """A network, host or port is invalid. The text says which, and what is expected."""
+    """A network, host or port is invalid. The message says which, and what is expected."""
 
 
 class Subnet:
@@ -42,9 +42,9 @@ class Subnet:
     __slots__ = ("bits", "length", "first", "text")
 
     def __init__(self, bits: int, length: int, first: int, text: str) -> None:
-        self.bits = bits  # of an address: IPV4_BITS or IPV6_BITS
-        self.length = length  # of the prefix, in bits
-        self.first = first  # its first address, as a number
+        self.bits = bits  # the width of an address: IPV4_BITS or IPV6_BITS
+        self.length = length  # the prefix length in bits
+        self.first = first  # the subnet's first address, as a number
         self.text = text
 
     def contains(self, other: Subnet) -> bool:
@@ -77,7 +77,7 @@ def parse_network(text: str) -> Subnet:
         ) from None
 
 
-# Made without the module ipaddress, which is loaded only when it is needed.
+# These constants avoid `parse_network`, so that the module ipaddress is loaded only on demand.
 EVERY_IPV4: Final = Subnet(IPV4_BITS, 0, 0, "0.0.0.0/0")
 EVERY_IPV6: Final = Subnet(IPV6_BITS, 0, 0, "::/0")
 _LOOPBACK: Final = Subnet(IPV4_BITS, IPV4_BITS, 0x7F000001, "127.0.0.1/32")
@@ -90,9 +90,9 @@ class Route:
 
     def __init__(self, network: Subnet, host: str, port: int, tls_port: int) -> None:
         self.network = network
-        self.host = host  # an IP address or a host name; "" for the address that servers use
+        self.host = host  # an IP address or a host name; "" for the address that other servers use
         self.port = port  # 0 for the server's own port
-        self.tls_port = tls_port  # the same for clients with TLS
+        self.tls_port = tls_port  # the port for TLS clients; 0 for the server's own TLS port
 
     @property
     def words(self) -> list[str]:
@@ -152,7 +152,7 @@ def parse_port(text: str) -> int:
 
 
 def is_ip(text: str, bits: int) -> bool:
-    """Return whether a text is an IP address of the given width, without a zone ID."""
+    """Return whether ``text`` is an IP address of the given width, without a zone ID."""
     try:
         place = ipaddress.ip_address(text)
     except ValueError:
@@ -161,11 +161,13 @@ def is_ip(text: str, bits: int) -> bool:
 
 
 class ClientAddresses:
-    """What a server announces to clients instead of the address that other servers use.
+    """The addresses that a server announces to clients, if other servers use another address.
 
-    ``ipv4``, ``ipv6``, ``port`` and ``tls_port`` are Valkey's ``cluster-announce-client-...``: the
-    address for all clients that have connected by IPv4 or IPv6, and the ports for all. Empty and 0:
-    as for other servers. ``routes`` come before them, the most specific network first.
+    ``ipv4``, ``ipv6``, ``port`` and ``tls_port`` are Valkey's ``cluster-announce-client-...``
+    directives. ``ipv4`` and ``ipv6`` apply to all clients that have connected by that IP version,
+    and the ports apply to all clients. An empty address or a port of 0 means that clients use the
+    same value as other servers. ``routes`` take priority over these four fields, and are sorted
+    with the most specific network first.
     """
 
     __slots__ = ("ipv4", "ipv6", "port", "tls_port", "routes", "text")
@@ -237,7 +239,7 @@ class Audiences:
         self._known: dict[bytes, Subnet] = {}
 
     def find(self, address: bytes) -> Subnet:
-        """Return the audience of a client at ``ip:port``."""
+        """Return the audience of the client at ``ip:port``: its most specific known subnet."""
         host = address.rpartition(b":")[0]
         found = self._known.get(host)
         if found is None:
@@ -263,7 +265,7 @@ def find_client(host: bytes) -> Subnet:
     with contextlib.suppress(InvalidAddress):
         client = parse_network(host.strip(b"[]").decode("latin-1"))
     if client.bits == IPV6_BITS and client.first >> IPV4_BITS == _MAPPED:
-        # IPv4 on an IPv6 socket
+        # An IPv4 client has connected to an IPv6 socket.
         return Subnet(IPV4_BITS, IPV4_BITS, client.first & 0xFFFFFFFF, "")
     return client
 

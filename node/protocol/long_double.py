@@ -50,10 +50,10 @@ SPLIT_THRESHOLD: Final = 10**4000
 
 
 def parse_long_double(text: bytes) -> LongDouble | None:
-    """Return the rounded number that strtold reads from the whole text, or None (`string2ld`).
+    """Parse all of ``text`` as strtold does. Return None if it is invalid (`string2ld`).
 
-    Infinities are accepted, NaN is not. Neither is a finite number that rounds to infinity, or a
-    number other than zero that rounds to zero.
+    Infinities are accepted. NaN is invalid, and so are finite numbers that round to infinity and
+    nonzero numbers that round to zero.
     """
     negative = text[:1] == b"-"
     whole, _, fraction = (text[1:] if negative else text).partition(b".")
@@ -84,8 +84,8 @@ def _parse_any(text: bytes) -> LongDouble | None:
         magnitude = len(digits) + exponent
         if magnitude < MIN_MAGNITUDE or magnitude > MAX_MAGNITUDE:
             return None
-        # Python limits the digits of one int() call; a text is only a little longer than that
-        # limit.
+        # Convert the digits in chunks, because Python limits the digits of one int() call. The
+        # input can be only slightly longer than that limit.
         number = 0
         for start in range(0, len(digits), 4000):
             part = digits[start : start + 4000]
@@ -215,9 +215,9 @@ def _print(number: int) -> bytes:
 
 
 def add_long_double(a: bytes, b: bytes) -> bytes:
-    """Return the sum of two texts as INCRBYFLOAT prints it.
+    """Add two numbers that are given as strings, and format the sum as INCRBYFLOAT does.
 
-    Raises ValueError if a text is not a number, and OverflowError if the sum is not finite.
+    Raises ValueError if a string is not a number, and OverflowError if the sum is not finite.
     """
     total = add_decimals(a, b)
     if total is not None:
@@ -233,8 +233,8 @@ def _add_nothing(a: bytes, b: bytes) -> bytes | None:
     return None
 
 
-# add_decimals(a, b): return what `add_long_double` would, computed by the processor. Return None if
-# that has another format, or unless both texts are short decimals without an exponent.
+# A fast path for `add_long_double` that uses the processor's `long double`. It returns None if the
+# processor has another format, or if either argument is not a short decimal without an exponent.
 add_decimals: Callable[[bytes, bytes], bytes | None] = _add_nothing
 
 if USE_C:

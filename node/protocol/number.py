@@ -17,7 +17,8 @@ MAX_INTEGER: Final = (1 << 63) - 1
 # The numbers below 1000, without and with leading zeros.
 DIGITS: Final = [b"%d" % number for number in range(1000)]
 PADDED_DIGITS: Final = [b"%03d" % number for number in range(1000)]
-# Three decimals: the first ones, the last ones, and all that there are.
+# Groups of three decimal digits. A first group begins with the point, a last group has no trailing
+# zeros, and a number's only group has both properties.
 _FIRST_DECIMALS: Final = [b"." + digits for digits in PADDED_DIGITS]
 _LAST_DECIMALS: Final = [digits.rstrip(b"0") for digits in PADDED_DIGITS]
 _ONLY_DECIMALS: Final = [b"." + digits for digits in _LAST_DECIMALS]
@@ -25,12 +26,13 @@ _ONLY_DECIMALS: Final = [b"." + digits for digits in _LAST_DECIMALS]
 
 def fits_integer(number: int) -> bool:
     """Return whether a number fits into a signed 64-bit integer."""
-    # Compiled code makes objects of both numbers to compare with one of more than 62 bits.
+    # Test a smaller range first. To compare with a number of more than 62 bits, compiled code must
+    # allocate objects for both operands.
     return -(1 << 61) < number < 1 << 61 or MIN_INTEGER <= number <= MAX_INTEGER
 
 
 def parse_integer(text: bytes) -> int | None:
-    """Return the 64-bit signed integer in a text, or None if it is not one.
+    """Parse a 64-bit signed integer. Return None if ``text`` is not a valid integer.
 
     As strict as `string2ll`: only digits, without a plus sign, spaces, leading zeros or
     underscores. A minus sign may precede a number other than zero.
@@ -42,7 +44,7 @@ def parse_integer(text: bytes) -> int | None:
 
 
 def to_integer(text: bytes) -> int:
-    """Return the integer in a text that `is_integer` accepts."""
+    """Convert ``text`` to an integer. `is_integer` must have accepted it."""
     length: i64 = len(text)
     if length > 18:
         return int(text)
@@ -55,7 +57,7 @@ def to_integer(text: bytes) -> int:
 
 
 def is_integer(text: bytes) -> bool:
-    """Return whether `parse_integer` accepts a text."""
+    """Return whether `parse_integer` accepts ``text``."""
     length: i64 = len(text)
     if length == 0 or length > 20:
         return False
@@ -89,7 +91,7 @@ _MAX_EXACT_INTEGER: Final = 9007199254740992  # 2**53
 
 
 def parse_decimal(text: bytes) -> float:
-    """Return the double in a plain decimal of about 16 digits at most, or NaN for any other text.
+    """Parse a plain decimal of at most about 16 digits. Return NaN for any other input.
 
     The digits and the power of ten that divides them are both exact as doubles, so a single
     division gives the correctly rounded result.
@@ -120,13 +122,13 @@ def parse_decimal(text: bytes) -> float:
 
 
 def is_decimal(text: bytes) -> bool:
-    """Return whether a text is a short number without an exponent, such as ``-1.5``."""
+    """Return whether ``text`` is a short number without an exponent, such as ``-1.5``."""
     number = parse_decimal(text)
     return number == number
 
 
 def to_double(text: bytes) -> float:
-    """Return the double in a text. Raises ValueError for invalid text, as the slower ``float``."""
+    """Parse a double like ``float``, but faster. Raises ValueError for invalid input."""
     number = parse_decimal(text)
     return number if number == number else float(text)
 
@@ -138,11 +140,11 @@ HEX_FLOAT: Final = re.compile(
 
 
 def parse_float(text: bytes) -> float | None:
-    """Return the double that strtod reads from the whole text, or None.
+    """Parse all of ``text`` as strtod does. Return None if it is invalid.
 
     Accepts decimal and hexadecimal notation, and infinities in upper or lower case. Refuses NaN, an
-    empty text, surrounding spaces, finite numbers too large for a double, and numbers other than
-    zero that are too small for one (`getDoubleFromObject`).
+    empty string, surrounding spaces, finite numbers that overflow a double, and nonzero numbers
+    that underflow to zero (`getDoubleFromObject`).
     """
     number = parse_decimal(text)
     if number == number:
@@ -179,11 +181,11 @@ LEADING_SPACE: Final = b" \t\n\v\f\r"
 
 
 def parse_bound(text: bytes) -> tuple[float, bool] | None:
-    """Return one end of a range of scores and whether it is exclusive, or None if it is invalid.
+    """Parse a bound of a score range into (score, is exclusive). Return None if it is invalid.
 
-    The text is a number after an optional "(". Redis leaves its parsing to strtod alone. So leading
-    white space is allowed, an empty text is zero, and a number out of a double's range becomes
-    infinite or zero.
+    A bound is a number after an optional "(". Redis parses the number with strtod and no further
+    checks. So leading white space is allowed, an empty string is zero, and a number out of a
+    double's range becomes infinite or zero.
     """
     exclusive = len(text) > 0 and text[0] == 40  # "("
     if exclusive:
@@ -250,15 +252,15 @@ def format_double(number: float) -> bytes:
         return b"inf" if number > 0 else b"-inf"
     text = repr(number)
     if "e" not in text:
-        # `repr` gives a plain number with a fraction below 1e16. fpconv prints it the same way if
-        # it has at most six decimals, or a magnitude below four.
+        # `repr` has used plain notation, so the number is below 1e16. fpconv prints it the same way
+        # if it has at most six decimals, or a decimal exponent between -3 and 3.
         if len(text) - text.index(".") <= 7 or 1e-3 <= number < 1e4 or 1e-3 <= -number < 1e4:
             return text.encode("ascii")
     return _format_digits(text)
 
 
 def _format_millionths(number: i64) -> bytes:
-    """Return a positive number of millionths, which is not whole, in decimal."""
+    """Format ``number / 1e6`` in decimal. The quotient must be positive and not whole."""
     whole = format_integer(number // 1_000_000)
     first: i64 = number // 1000 % 1000
     last: i64 = number % 1000
@@ -303,7 +305,8 @@ def format_four_decimals(number: float) -> bytes:
     if 0.0 < number < 1e8:
         scaled = number * 1e4
         rounded: i64 = int(scaled + 0.5)
-        # Near a tie, the rounding error of the product could decide.
+        # Near a tie, the rounding error of the multiplication could change the result, so such
+        # numbers take the slow path.
         if abs(scaled - float(rounded)) < 0.49:
             whole = format_integer(rounded // 10_000)
             return b"%b%b%b" % (whole, _FIRST_DECIMALS[rounded // 10 % 1000], DIGITS[rounded % 10])

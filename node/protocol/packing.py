@@ -1,4 +1,4 @@
-"""Several strings in one, each after its length."""
+"""Packs several strings into one string, each with a length prefix."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ LENGTH_BYTES: Final = 4
 
 
 def pack_words(words: Iterable[bytes]) -> bytes:
-    """Return one string from which :func:`unpack_words` gets these back.
+    """Pack ``words`` into one string, which :func:`unpack_words` can split again.
 
     >>> unpack_words(pack_words([b"one", b""]))
     [b'one', b'']
@@ -18,7 +18,7 @@ def pack_words(words: Iterable[bytes]) -> bytes:
 
 
 def unpack_words(data: bytes) -> list[bytes]:
-    """Return the strings that have been packed. Raises ValueError."""
+    """Return the strings that :func:`pack_words` has packed. Raises ValueError."""
     words = []
     end = 0
     while end < len(data):

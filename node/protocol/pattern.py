@@ -41,22 +41,22 @@ cache."""
 
 
 def parse(pattern: bytes, nocase: bool = False) -> list[bytes]:
-    """Return the elements of a pattern (see STAR)."""
+    """Parse a pattern into elements: the allowed bytes for each position, or STAR for `*`."""
     elements: list[bytes] = []
     n = len(pattern)
     i = 0
     while i < n:
         char = pattern[i]
-        if char == 42:  # *
+        if char == 42:  # b"*"
             if not elements or elements[-1] != STAR:
                 elements.append(STAR)
-        elif char == 63:  # ?
+        elif char == 63:  # b"?"
             elements.append(ANY)
-        elif char == 91:  # [
+        elif char == 91:  # b"["
             allowed, i = _parse_class(pattern, i + 1, nocase)
             elements.append(allowed)
         else:
-            if char == 92 and n - i >= 2:  # \
+            if char == 92 and n - i >= 2:  # a backslash
                 i += 1
             elements.append(_fold(pattern[i]) if nocase else pattern[i : i + 1])
         i += 1
@@ -64,7 +64,10 @@ def parse(pattern: bytes, nocase: bool = False) -> list[bytes]:
 
 
 def _parse_class(pattern: bytes, i: int, nocase: bool) -> tuple[bytes, int]:
-    """Return what a class allows and the index of its last byte; `i` is the index after its "["."""
+    """Parse a character class. ``i`` is the index after its opening bracket.
+
+    Return the bytes that the class allows, and the index of the class's last byte in the pattern.
+    """
     n = len(pattern)
     negated = pattern[i : i + 1] == b"^"
     if negated:
@@ -75,12 +78,12 @@ def _parse_class(pattern: bytes, i: int, nocase: bool) -> tuple[bytes, int]:
             i = n - 1
             break
         char = pattern[i]
-        if char == 92 and n - i >= 2:  # \
+        if char == 92 and n - i >= 2:  # a backslash
             i += 1
             members.add(pattern[i])
-        elif char == 93:  # ]
+        elif char == 93:  # b"]"
             break
-        elif n - i >= 3 and pattern[i + 1] == 45:  # -
+        elif n - i >= 3 and pattern[i + 1] == 45:  # b"-"
             members.update(_find_range(char, pattern[i + 2], nocase))
             i += 2
         elif nocase:
@@ -118,7 +121,7 @@ def _allows(allowed: bytes, char: int) -> bool:
 
 
 def match_elements(elements: list[bytes], text: bytes) -> bool:
-    """Match a text against parsed elements, backtracking to the last `*` only."""
+    """Match ``text`` against parsed elements, backtracking to the last `*` only."""
     if not text:
         return not elements
     n = len(elements)
@@ -194,16 +197,17 @@ _build_cached = lru_cache(maxsize=1024)(_build)
 
 
 def compile(pattern: bytes, nocase: bool = False) -> Matcher:  # noqa: A001
-    """Return a function that returns whether a text matches a pattern."""
+    """Return a function that tests whether a string matches ``pattern``."""
     if len(pattern) > MAX_COMPILED:
         return _build(pattern, nocase)
     return _build_cached(pattern, nocase)
 
 
 class Selector:
-    """Picks the texts that match a pattern out of many.
+    """Filters a list of strings by a glob pattern.
 
-    Most fail at its literal ends or its longest literal part between them, which are cheap to test.
+    Most strings are rejected by cheap tests for the pattern's literal prefix, its literal suffix,
+    and its longest literal part in between.
 
     >>> Selector(b"user:*[0-9]:name").select([b"user:1:name", b"user:x:name", b"user:1", b"other"])
     [b'user:1:name']
@@ -224,13 +228,13 @@ class Selector:
         self._inner = max([b"", *literals[1:-1]], key=len)
         self._suffix = literals[-1]
         self._match: Matcher | None = compile(pattern)
-        # For "prefix*" and "*inner*", those tests are the whole answer.
+        # For "prefix*" and "*inner*", the tests for the literal parts are sufficient.
         if elements[-1:] == [STAR] and elements.count(STAR) == len(runs) - 1:
             if (self._prefix and len(runs) == 2) or (not self._prefix and len(runs) == 3):
                 self._match = None
 
     def select(self, texts: list[bytes]) -> list[bytes]:
-        """Return the texts that match, in their order."""
+        """Return the strings that match the pattern, in their original order."""
         prefix, suffix, match = self._prefix, self._suffix, self._match
         if prefix:
             texts = [text for text in texts if text.startswith(prefix)]
@@ -242,7 +246,7 @@ class Selector:
 
 
 def _select_containing(texts: list[bytes], part: bytes) -> list[bytes]:
-    """Return the texts that contain ``part``, with one search for each occurrence."""
+    """Return the strings that contain ``part``. Searching them joined saves a call per string."""
     found: list[bytes] = []
     joined = b"".join(texts)
     at = joined.find(part)
@@ -262,12 +266,12 @@ _make_selector = lru_cache(maxsize=64)(Selector)
 
 
 def compile_selector(pattern: bytes) -> Selector:
-    """Return the selector of a pattern."""
+    """Return a :class:`Selector` for a pattern, from a cache unless the pattern is long."""
     return Selector(pattern) if len(pattern) > MAX_COMPILED else _make_selector(pattern)
 
 
 def matches(pattern: bytes, text: bytes, nocase: bool = False) -> bool:
-    """Return whether a text matches a glob pattern. With `nocase`, letter case is ignored.
+    """Return whether ``text`` matches a glob pattern. With `nocase`, letter case is ignored.
 
     >>> matches(b"user:[0-9]*", b"user:42"), matches(b"*", b"")
     (True, False)

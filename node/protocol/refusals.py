@@ -1,18 +1,18 @@
 """The errors that a client gets from Sentrio where a single Redis would have executed its request.
 
-Applications are not written for these errors, so their client libraries must raise them. ``ERR`` is
-not enough: phpredis turns it into ``false``, and Laravel then reports a job as queued. The first
-word of an error also decides whether a library sends the request again. No library knows the three
-words below, so each raises the error and sends nothing.
+Applications are not written to expect these errors, so their client libraries must raise them as
+exceptions. ``ERR`` is not enough: phpredis turns it into ``false``, and Laravel then reports a job
+as queued. The first word of an error also decides whether a library retries the request. No library
+knows the three error codes below, so every library raises the error and does not retry.
 
-REFUSED      The command has changed nothing. A script or a module keeps its earlier changes.
-UNCONFIRMED  The command may or may not take effect, because a node or a connection has failed.
-NOREPLY      The command has run, perhaps only in part. Its changes stay, but it has no reply.
+    REFUSED      The command has changed nothing. A script or a module keeps its earlier changes.
+    UNCONFIRMED  The command may or may not take effect, because a node or a connection has failed.
+    NOREPLY      The command has run, perhaps only in part. Its changes stay, but it has no reply.
 
-A request that has changed nothing, and that can succeed later or at another node, gets one of
-Redis's own words for that instead, such as CLUSTERDOWN, on which libraries do send it again.
+If a request has changed nothing and can succeed later or on another node, it instead gets one of
+Redis's own error codes, such as CLUSTERDOWN, on which libraries do retry.
 
-Texts with ``%`` are templates. `docs/reference/errors.md` describes the words for users.
+Messages with ``%`` are templates. `docs/reference/errors.md` describes the codes for users.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ UNCONFIRMED: Final[bytes] = b"UNCONFIRMED "
 NOREPLY: Final[bytes] = b"NOREPLY "
 
 
-# Any server.
+# Errors that any server may return.
 
 INTERNAL_ERROR: Final = b"NOREPLY internal error in '%b', see the server's log"
 CREDENTIALS_NOT_SAVED: Final = b"REFUSED %b cannot be written: %b. Make the server's dir writable."
@@ -46,7 +46,7 @@ SLOW_READ_DIED: Final = (
     b"the data in parts, with SCAN or a smaller range."
 )
 
-# Replication.
+# Errors of replication.
 
 NOT_REPLICATED: Final = (
     b"UNCONFIRMED The request was executed, but has not been replicated in time. It may or may not "
@@ -69,7 +69,7 @@ REPLICA_WITHOUT_DATA: Final = (
     b"lose them, use CLUSTER FAILOVER TAKEOVER."
 )
 
-# Modules, including search.
+# Errors of modules, including search.
 
 INTERRUPTED: Final = b"UNCONFIRMED The command was interrupted, and may have taken effect: %b"
 MODULE_KEY_NOT_SERVED: Final = b"REFUSED '%b' uses a key that this node cannot serve now: %b"
@@ -93,7 +93,8 @@ SHARD_LACKS_FORMAT: Final = (
     b"REFUSED A value cannot move to another shard, whose modules cannot read its format %b. "
     b"Nothing was changed. Load the same release of the module on all nodes."
 )
-MODULE_MUST_WAIT: Final = b"REFUSED %b"  # a reason for which a client would get TRYAGAIN
+# Refuses a module's own write, for a reason for which a client would get TRYAGAIN.
+MODULE_MUST_WAIT: Final = b"REFUSED %b"
 SHARD_IS_FOREIGN: Final = (
     b"REFUSED The command needs all shards, but the master %b is no Sentrio node. Fail over to "
     b"one, or move its slots."
@@ -103,7 +104,7 @@ SHARD_DENIES_LOGIN: Final = (
     b"Set masteruser and masterauth to a user with all rights."
 )
 
-# Requests with keys in several slots.
+# Errors of requests with keys in several slots.
 
 RESERVED_KEY: Final = (
     b"REFUSED The key '%b' has a name that is reserved for large values on their way between "
@@ -132,7 +133,7 @@ SCRIPT_KEY_LOCKED: Final = (
     b"has locked. Declare the key, or give all keys the same hash tag."
 )
 
-# The router.
+# Errors of the router.
 
 CONNECTION_LOST: Final = (
     b"UNCONFIRMED Connection to the node was lost before its reply. The command may have been "

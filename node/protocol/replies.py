@@ -10,10 +10,11 @@ from typing import Final
 
 from mypy_extensions import i64
 
-PUSH: Final = 62  # >
-ERROR: Final = 45  # -
-MAX_HEADER_BYTES: Final = 32  # no line with a length or a count is longer
-MAX_JOINED_REPLY_BYTES: Final = 1024 * 1024  # joining more would block a router's other clients
+PUSH: Final = 62  # b">"
+ERROR: Final = 45  # b"-"
+MAX_HEADER_BYTES: Final = 32  # the maximum length of a line that holds a length or a count
+# Joining the chunks of a longer reply would block a router's other clients.
+MAX_JOINED_REPLY_BYTES: Final = 1024 * 1024
 
 
 class MalformedReply(ValueError):
@@ -24,8 +25,8 @@ class ReplySplitter:
     r"""Splits the RESP2 or RESP3 output of one connection into replies.
 
     ``size`` is the number of bytes buffered for an incomplete reply. While ``keeps_chunks`` is set,
-    a long reply is not joined: :meth:`feed` returns only its first chunk, as the first reply, and
-    the caller must remove all of them from ``chunks``.
+    the chunks of a long reply are not joined. :meth:`feed` then returns only the first chunk in
+    place of that reply, and the caller must take the complete list of chunks out of ``chunks``.
 
     >>> splitter = ReplySplitter()
     >>> splitter.feed(b"+OK\r\n*1\r\n"), splitter.feed(b":7\r\n")
@@ -48,8 +49,8 @@ class ReplySplitter:
         self.keeps_chunks = False
         self.chunks: list[bytes] | None = None
         self._parts: list[bytes] = []  # the beginning of an incomplete reply
-        self._substitute = b""  # replaces that reply if it was discarded; otherwise empty
-        self._rest = b""  # an incomplete line, which follows the parts
+        self._substitute = b""  # returned in place of a discarded reply; otherwise empty
+        self._rest = b""  # an incomplete line, which follows `_parts`
         self._missing: i64 = 0  # elements of the incomplete reply that have not begun yet
         self._skip: i64 = 0  # bytes of the last element that are yet to come
 
@@ -101,7 +102,9 @@ class ReplySplitter:
             kind: i64 = data[at]
             start: i64 = at + 1
             if kind == 43 or kind == 45 or kind == 44 or kind == 40:  # + - , (
-                line: i64 = start + 3  # after OK. No shorter line can have a line feed there.
+                # Guess that the line is "+OK". A shorter line cannot have a line feed at this
+                # position.
+                line: i64 = start + 3
                 if line >= end or data[line] != 10:
                     line = data.find(b"\n", start)
                     if line < 0:
@@ -117,7 +120,7 @@ class ReplySplitter:
                 if digit < 0 or digit > 9:
                     if digit == -35:  # carriage return
                         break
-                    negative = True  # or the letter of a boolean
+                    negative = True  # a minus sign, or the letter of a boolean
                 else:
                     number = number * 10 + digit
                 line += 1
@@ -133,7 +136,7 @@ class ReplySplitter:
                     missing += number
             elif kind == 37:  # %
                 missing += 2 * number
-            elif kind == 124:  # |, which precedes the element that it describes
+            elif kind == 124:  # "|" is an attribute, which precedes the element it describes
                 missing += 2 * number + 1
             elif kind != 58 and kind != 95 and kind != 35:  # : _ #
                 raise MalformedReply(f"a reply cannot begin with {data[start - 1 : start]!r}")

@@ -28,13 +28,13 @@ from sentrio.node.system.compilation import USE_C
 if TYPE_CHECKING:
     from sentrio.node.native.scanner import Argument
 
-Reply = Any  # bytes | bytearray | int | float | bool | None | list | the types below
+Reply = Any  # bytes | bytearray | int | float | bool | None | list | a reply class of this module
 
 CRLF: Final = b"\r\n"
 
 
 class Status:
-    """A simple string. It holds its own encoding, because nearly all are constants."""
+    """A RESP simple string. It stores its encoding, because nearly all instances are constants."""
 
     __slots__ = ("text", "wire")
 
@@ -82,7 +82,7 @@ class Push:
 
 
 class Verbatim:
-    """Text with a format of three letters, or a bulk string in RESP2."""
+    """A RESP3 verbatim string with a three-letter format, or a bulk string in RESP2."""
 
     __slots__ = ("format", "text")
 
@@ -166,7 +166,7 @@ class ReplyError(Exception):
 
 
 CACHED_LENGTHS: Final = 2048
-# The first bytes of aggregates.
+# The type bytes of the RESP aggregates.
 ARRAY: Final = 42
 MAP: Final = 37
 SET: Final = 126
@@ -174,7 +174,7 @@ PUSH: Final = 62
 _KINDS: Final = {ARRAY: b"*", MAP: b"%", SET: b"~", PUSH: b">"}
 BULK_HEADS: Final = [b"$%d\r\n" % n for n in range(CACHED_LENGTHS)]
 _INTEGERS: Final = [b":%d\r\n" % n for n in range(CACHED_LENGTHS)]
-# The parts of larger numbers: the leading digits, and the last three digits.
+# Lookup tables for integers below a million: the leading digits, and the last three digits.
 _LEADING_DIGITS: Final = [b":%d" % n for n in range(1000)]
 _LAST_DIGITS: Final = [b"%03d\r\n" % n for n in range(1000)]
 
@@ -209,7 +209,7 @@ def encode(reply: Reply, protocol: int) -> bytes:
 
 
 def encode_integer(number: int) -> bytes:
-    """Encode an integer, without formatting it if it is small."""
+    """Encode an integer reply. Small numbers come from lookup tables."""
     if 0 <= number < CACHED_LENGTHS:
         return _INTEGERS[number]
     if 0 < number < 1_000_000:
@@ -282,7 +282,7 @@ def scan_requests(data: bytes, bulk_limit: int, requests: list[list[bytes]]) -> 
     begin: i64 = 0
     while begin < end:
         at: i64 = begin + 1
-        if data[begin] != 42:  # *
+        if data[begin] != 42:  # b"*"
             break
         count: i64 = 0
         start: i64 = at
@@ -292,13 +292,14 @@ def scan_requests(data: bytes, bulk_limit: int, requests: list[list[bytes]]) -> 
                 break
             count = count * 10 + digit
             at += 1
-        # The slow path handles longer counts.
+        # Leave empty requests, and counts that are incomplete, malformed or very long, to the slow
+        # path.
         if count == 0 or at - start > 7 or at + 1 >= end or data[at] != 13 or data[start] == 48:
             break
         at += 2
         argv: list[bytes] = []
         while count > 0:
-            if at >= end or data[at] != 36:  # $
+            if at >= end or data[at] != 36:  # b"$"
                 return begin
             at += 1
             size: i64 = 0
@@ -365,7 +366,7 @@ class PlainArgument:
 
 
 def choose_version(name: str, plain: object) -> Any:
-    """Return what scanner.c calls ``name``, or its Python fallback."""
+    """Return the attribute ``name`` of scanner.c, or the fallback ``plain`` if C is not used."""
     return getattr(import_module("sentrio.node.native.scanner"), name) if USE_C else plain
 
 
@@ -407,7 +408,8 @@ The last argument is the offset at which the data begins.
 LARGE_ARGUMENT_BYTES: Final = 16 * 1024
 MAX_INLINE_BYTES: Final = 64 * 1024  # PROTO_INLINE_MAX_SIZE
 MAX_ARGUMENTS: Final = 2**31 - 1
-# The limit for arguments in a command log, which were checked when they first arrived.
+# The size limit for arguments in a command log. It is effectively unlimited, because the arguments
+# were checked when they first arrived.
 MAX_LOGGED_BULK_BYTES: Final = 1 << 40
 # Limits for clients that have not authenticated (in Redis since 6.2.6).
 MAX_UNAUTHENTICATED_ARGUMENTS: Final = 10
@@ -417,17 +419,17 @@ MAX_UNAUTHENTICATED_BULK_BYTES: Final = 16384
 class RequestParser:
     """Parses the requests of one connection.
 
-    error             the text of a protocol error, without "ERR ", or None. :meth:`feed` still
-                      returns the requests before the error, and must not be called again.
-    size              about how many bytes are held for an incomplete request
-    argument          an incomplete argument that lacked at least LARGE_ARGUMENT_BYTES, or
-                      None. Instead of calling :meth:`feed`, more of it can be filled in;
-                      then call :meth:`advance`.
-    sends_large       The last request had such an argument, so the next one may, too.
-    bulk_limit        the largest length of an argument (proto-max-bulk-len)
-    unauthenticated   The client has not authenticated. Smaller limits apply, and :meth:`feed`
-                      returns at most one request, because it may be the one that authenticates.
-                      The caller must then feed the bytes from :meth:`take_rest`.
+    - ``error``: the message of a protocol error, without "ERR ", or None. :meth:`feed` still
+      returns the requests before the error, and must not be called again.
+    - ``size``: the approximate number of bytes buffered for an incomplete request.
+    - ``argument``: an incomplete argument that lacked at least LARGE_ARGUMENT_BYTES, or None. The
+      caller may read directly into it and then call :meth:`advance`, instead of calling
+      :meth:`feed`.
+    - ``sends_large``: the last request had a large argument, so the next request may have one too.
+    - ``bulk_limit``: the maximum length of an argument (proto-max-bulk-len).
+    - ``unauthenticated``: the client has not authenticated. Smaller limits apply, and :meth:`feed`
+      returns at most one request, because that request may authenticate the client. The caller must
+      then feed the bytes from :meth:`take_rest`.
     """
 
     __slots__ = (
@@ -463,7 +465,7 @@ class RequestParser:
         self._rest = b""
 
     def take_rest(self) -> bytes:
-        """Return the bytes after an unauthenticated client's request, and forget them."""
+        """Remove and return the bytes that followed an unauthenticated client's request."""
         rest = self._rest
         self._rest = b""
         return rest
@@ -488,7 +490,7 @@ class RequestParser:
         return self._argv
 
     def feed(self, data: bytes) -> list[list[bytes]]:
-        r"""Return the requests that ``data`` completes, in order. None of them is empty.
+        r"""Return the requests that ``data`` completes, in order. Empty requests are skipped.
 
         >>> parser = RequestParser()
         >>> parser.feed(b"PING\r\n*2\r\n$3\r\nGET\r\n"), parser.feed(b"$1\r\nk\r\n")
@@ -532,9 +534,9 @@ class RequestParser:
         return requests
 
     def advance(self, size: int) -> list[list[bytes]]:
-        """Note that ``size`` bytes of ``argument`` were filled in.
+        """Record that the caller has read ``size`` bytes directly into ``argument``.
 
-        Return the request that they complete, if they do.
+        Return a list with the request if it is now complete, and otherwise an empty list.
         """
         requests: list[list[bytes]] = []
         assert self.argument is not None
@@ -558,9 +560,9 @@ class RequestParser:
     def _parse(self, data: bytes, requests: list[list[bytes]], once: bool) -> int:
         """Parse ``data`` exactly as Redis does, and append to ``requests``.
 
-        Stop at the end of ``data`` or, with ``once``, after the first request. Return the offset if
-        it is a boundary between requests. Otherwise return -1: the rest is held, or ``error`` is
-        set.
+        Stop at the end of ``data`` or, with ``once``, after the first request. If parsing stops
+        between two requests, return that offset. Otherwise return -1: either an incomplete request
+        has been buffered, or ``error`` is set.
         """
         at = 0
         end = len(data)
@@ -596,7 +598,7 @@ class RequestParser:
         self._need = 0
         if self._missing:
             return self._parse_bulk(data, at)
-        if data[at] != 42:  # *
+        if data[at] != 42:  # b"*"
             return self._parse_inline(data, at)
         line_end = _find_cr(data, at)
         if line_end < 0 or line_end + 1 >= len(data):
@@ -619,7 +621,7 @@ class RequestParser:
             if len(data) - at > MAX_INLINE_BYTES:
                 self.error = b"Protocol error: too big bulk count string"
             return -1
-        if data[at] != 36:  # $
+        if data[at] != 36:  # b"$"
             self.error = b"Protocol error: expected '$', got '%c'" % data[at]
             return -1
         size = _parse_length(data, at + 1, line_end)
@@ -655,7 +657,7 @@ class RequestParser:
         return line_end + 1
 
 
-MAX_FAST_DIGITS: Final = 10  # digits
+MAX_FAST_DIGITS: Final = 10  # lengths with up to this many digits are parsed in a simple loop
 _BULK_SIZES: Final = [n + len(b"%d" % n) + 5 for n in range(CACHED_LENGTHS)]
 
 
@@ -672,7 +674,7 @@ def wire_size(requests: list[list[bytes]]) -> int:
 
 
 def _find_cr(data: bytes, start: i64) -> int:
-    """Return the position of the next CR, or -1. A loop is faster than a call if it is near."""
+    """Return the position of the next CR, or -1. For a nearby CR, a loop is faster than `find`."""
     at = start
     while at < len(data) and at <= start + MAX_FAST_DIGITS:
         if data[at] == 13:

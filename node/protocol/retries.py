@@ -1,7 +1,7 @@
-"""Classifies errors by whether, where and when their request may be sent again.
+"""Classifies errors by whether, where and when their request may be retried.
 
-This is the only module that decides that. Most constants are tuples of beginnings of encoded
-errors, for ``wire.startswith(...)``. Programs that decode their replies use :func:`list_codes`.
+No other module makes this decision. Most constants are tuples of prefixes of encoded errors, for
+``wire.startswith(...)``. Programs that decode their replies use :func:`list_codes`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ CLUSTER_DOWN: Final = b"-CLUSTERDOWN "
 READ_ONLY: Final = b"-READONLY "
 BUSY: Final = b"-BUSY "  # the node is running a long script
 UNBLOCKED: Final = b"-UNBLOCKED "  # a master has become a replica while the client was blocked
-# The request was executed, but may be rolled back. Reads get it if they share a batch with a write.
+# The request was executed, but may be rolled back. A read gets this error if it shares a batch with
+# a write.
 UNCONFIRMED: Final = b"-" + UNCONFIRMED_WORD
 
 # Another node has the request's keys.
@@ -33,11 +34,11 @@ DEMOTIONS: Final = (
     *(READ_ONLY + b"You can't write against", READ_ONLY + b"Can not run script with write flag"),
     *(b"-ERR WAIT cannot be used with replica", b"-ERR WAITAOF cannot be used with replica"),
 )
-# The request was not executed, but can be: elsewhere, or later.
+# The request was not executed, but can be retried on another node or later.
 NOT_EXECUTED: Final = (*REDIRECTS, TRY_AGAIN, *OUTAGES, *DEMOTIONS)
 # The request was not executed, and the same node may execute it in a moment.
 TRANSIENT: Final = (TRY_AGAIN, BUSY, *OUTAGES)
-# The errors of a fault in the cluster, which a single server would not have given.
+# Errors that are caused by a fault in the cluster, and that a single server would not return.
 CLUSTER_FAULTS: Final = (
     *(*NOT_EXECUTED, UNCONFIRMED),
     *(b"-" + NODE_IS_FULL, b"-" + CONNECTION_KEEPS_CLOSING),
@@ -55,7 +56,9 @@ _NODE_TEXTS: Final = re.compile(
 
 
 def has_node_wording(wire: bytes) -> bool:
-    """Return whether an error is worded like a node's refusal. A script may return any code.
+    """Return whether an error has the wording of a node's own refusal.
+
+    The error code alone does not show that, because a script may return any code.
 
     >>> has_node_wording(b"-CLUSTERDOWN The cluster is down"), has_node_wording(b"-LOADING trucks")
     (True, False)
@@ -64,7 +67,7 @@ def has_node_wording(wire: bytes) -> bool:
 
 
 def list_codes(*beginnings: bytes) -> frozenset[str]:
-    """Return the first words of errors, as ``ErrorReply.code`` has them.
+    """Return the error codes of encoded error prefixes, in the form of ``ErrorReply.code``.
 
     >>> sorted(list_codes(*REDIRECTS))
     ['ASK', 'MOVED']

@@ -58,7 +58,7 @@ def format_slots(slots: int) -> str:
 
 
 def parse_slots(text: str) -> int:
-    """Return the set of slots that :func:`format_slots` has described. Raises ValueError."""
+    """Parse the output of :func:`format_slots` into a set of slots. Raises ValueError."""
     slots = 0
     for part in text.split(",") if text else ():
         first, last = parse_range(part)
@@ -74,7 +74,7 @@ def find_ranges(slots: int) -> list[tuple[int, int]]:
     """
     if not slots:
         return []
-    # A search in text takes linear time, however many ranges there are.
+    # Searching the bits as a string takes linear time, however many ranges there are.
     start = (slots & -slots).bit_length() - 1
     text = f"{slots >> start:b}"[::-1]
     return [(start + run.start(), start + run.end() - 1) for run in _ONES.finditer(text)]

@@ -124,7 +124,7 @@ def quote(word: bytes) -> bytes:
     """Return the word in double quotes, as printable ASCII that `split_words` can parse."""
     if not word.translate(None, _UNESCAPED):
         return b'"' + word + b'"'
-    if not word.translate(None, _UNESCAPED + b'"\\'):  # such as JSON, which may be long
+    if not word.translate(None, _UNESCAPED + b'"\\'):  # a fast path, mainly for long JSON documents
         return b'"' + word.replace(b"\\", b"\\\\").replace(b'"', b'\\"') + b'"'
     return b'"' + b"".join([_QUOTED[byte] for byte in word]) + b'"'
 

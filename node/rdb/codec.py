@@ -23,7 +23,7 @@ in size.
 
 
 class ValueReader:
-    """Reads the elements of one value as they arrive, a step for each (see `RdbInput`)."""
+    """Reads the elements of one value as they arrive. Each element is one `RdbInput` step."""
 
     __slots__ = ()
 
@@ -78,7 +78,8 @@ class Codecs:
     __slots__ = ("on_unknown_module", "_by_class", "_by_rdb_type", "_by_module")
 
     def __init__(self) -> None:
-        # Called with the name of a module type that has no codec, which they may add.
+        # Callbacks that get the name of a module type without a codec. A callback may add the
+        # codec.
         self.on_unknown_module: list[Callable[[str], None]] = []
         self._by_class: dict[type, Codec] = {}
         self._by_rdb_type: dict[int, Codec] = {}
@@ -101,7 +102,7 @@ class Codecs:
         raise TypeError(f"no RDB type for {type(value).__name__}")
 
     def load(self, source: RdbInput, rdb_type: int, limits: Limits) -> Value | ValueReader:
-        """Begin to read a value, see `Codec.load`. Raises ValueError for an unknown type, too."""
+        """Begin to read a value as `Codec.load` does. Raises ValueError for an unknown type."""
         codec = self._find_module(source) if rdb_type == MODULE else self._by_rdb_type.get(rdb_type)
         if codec is None:
             raise ValueError(f"Unknown RDB encoding type {rdb_type}")
@@ -117,5 +118,5 @@ class Codecs:
             raise ValueError(
                 f"The RDB file contains module data I can't load: no matching module type '{name}'"
             )
-        source.at = start  # The codec needs the version in the same number.
+        source.at = start  # rewind, because the codec reads the version from the type ID
         return self._by_module[name]

@@ -71,7 +71,7 @@ HASH_LISTPACK_EX: Final = 25
 STREAM_4: Final = 26  # Redis 8.6
 STREAM_5: Final = 27  # Redis 8.8
 MAX_TYPE: Final = 27
-FIRST_OPCODE: Final = 64  # no type is this high, and no other record this low
+FIRST_OPCODE: Final = 64  # value types are below this number, and opcodes are not
 VALKEY_HASH: Final = 22
 """Valkey's type for a hash with field TTLs. Redis uses the same number for another type."""
 HASH_DEADLINES: Final = 64
@@ -132,7 +132,7 @@ def module_id(name: str, version: int) -> int:
 
 
 def module_name(number: int) -> str:
-    """Return the name of a module, or of its type, that is encoded as a number."""
+    """Return the name of a module or module type, given its 64-bit ID."""
     return "".join([_MODULE_LETTERS[number >> shift & 63] for shift in range(58, 9, -6)])
 
 

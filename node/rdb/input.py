@@ -13,19 +13,20 @@ _DOUBLE: Final = struct.Struct("<d")
 
 
 class IncompleteInput(Exception):
-    """Bytes of the current step have not arrived yet; `RdbInput.needed` says how many it needs."""
+    """More input is needed. `RdbInput.needed` is the length that the data must reach."""
 
 
 class RdbInput:
     """A position in encoded data. Methods raise IncompleteInput, or ValueError for invalid data.
 
-    Data are read in *steps*: an opcode with its arguments, the head of a value, one element. After
-    IncompleteInput the current step is repeated, so it must change nothing before its last read.
+    Data are read in *steps*. A step is an opcode with its arguments, the head of a value, or one
+    element. After IncompleteInput the current step is repeated, so a step must have no side effects
+    before its last read.
 
-    data     the bytes that have arrived
-    at       the index of the next byte
-    mark     the index at which the current step began
-    wanted   after IncompleteInput, the length that `data` must at least have
+        data     the bytes that have arrived
+        at       the index of the next byte
+        mark     the index at which the current step began
+        needed   after IncompleteInput, the minimum length that `data` must have
     """
 
     __slots__ = ("data", "at", "mark", "needed")

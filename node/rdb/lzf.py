@@ -51,7 +51,8 @@ class _MatchTable:
         self.table: vec[i64] = vec[i64]([-1] * _SLOTS)
 
 
-# A pool of tables. It has only one, unless several threads compress concurrently.
+# A pool of unused match tables. It holds a single table unless several threads compress
+# concurrently.
 _FREE_TABLES: Final[list[_MatchTable]] = []
 
 

@@ -40,8 +40,8 @@ Load = Callable[[bytes, int, Limits], ModuleValue]
 def module_codec(name: str, version: int, save: Save, load: Load) -> Codec:
     """Return the codec of a module's type. Raises ValueError for an invalid name or version.
 
-    ``load`` gets what ``save`` has returned, and the version of that time. It raises ValueError for
-    invalid data.
+    ``load`` is called with the bytes that ``save`` returned, and with the version under which they
+    were saved. It raises ValueError for invalid data.
     """
     encoding = _ModuleEncoding(name, version, save, load)
     return Codec((), encoding.load, encoding.choose_type, encoding.save, name)
@@ -57,7 +57,7 @@ def name_format(type_name: str, version: int) -> str:
 
 
 def peek_module_format(payload: bytes) -> str:
-    """Return the :func:`name_format` of a DUMP payload, or "" unless it has a module's value."""
+    """Return the :func:`name_format` of a DUMP payload, or "" if it is not a module's value."""
     if len(payload) < MODULE_HEADER_BYTES or payload[0] != MODULE:
         return ""
     try:
@@ -68,7 +68,10 @@ def peek_module_format(payload: bytes) -> str:
 
 
 def read_module_value(source: RdbInput) -> tuple[int, bytes]:
-    """Return the ID of a value's type, and its string. Raises ValueError for any other fields."""
+    """Read a module's value, and return its type ID and its string.
+
+    Raises ValueError unless the value consists of exactly one string field.
+    """
     type_id = source.read_length()
     if source.read_length() == STRING:
         data = source.read_string()

@@ -15,7 +15,7 @@ MIN_COMPRESSED_BYTES: Final = 21
 """Shorter strings are never compressed."""
 
 _MAX_INT32: Final = (1 << 31) - 1
-_MAX_INT32_CHARACTERS: Final = 11  # characters
+_MAX_INT32_CHARACTERS: Final = 11  # the length of "-2147483648"
 
 
 def write_string(out: BytesWriter, text: bytes, compress: bool) -> None:

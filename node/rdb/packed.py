@@ -110,7 +110,7 @@ def decode_listpack(data: bytes) -> list[bytes]:
         else:
             back = encode_backward_length(length)
             if not back[0] and data[stop]:
-                back = b"\x7f" + back[2:]  # the form of newer servers
+                back = b"\x7f" + back[2:]  # newer servers use one byte less for this length
             at = stop + len(back)
             if at > last or data[stop:at] != back:
                 raise ValueError("listpack entry with a wrong backward length")
@@ -197,7 +197,7 @@ def decode_ziplist(data: bytes) -> list[bytes]:
 
 
 def _ziplist_number_size(head: int) -> int:
-    """Return the size of the number after this byte, or 0 if the byte itself contains it."""
+    """Return the size of the integer after the byte ``head``, or 0 if ``head`` contains it."""
     if head == 0xC0:
         return 2
     if head == 0xD0:

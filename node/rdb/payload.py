@@ -41,11 +41,11 @@ class DumpError(Exception):
 
 
 def dump(codecs: Codecs, value: Value, compress: bool, valkey: bool = False) -> bytes:
-    """Return the payload of a value, as Redis 7.0 encodes it.
+    """Return the DUMP payload of a value, as Redis 7.0 encodes it.
 
-    A hash with fields that expire is encoded for Redis 7.4 and later, or for Valkey 9 and later if
-    ``valkey``. A stream is encoded for Redis 8.8 and later if it has idempotent producers, or
-    entries that XNACK has taken from consumers.
+    A hash with fields that expire is encoded for Redis 7.4 and later or, with ``valkey``, for
+    Valkey 9 and later. A stream is encoded for Redis 8.8 and later if it has idempotent producers,
+    or entries that XNACK has taken from consumers.
     """
     if isinstance(value, bytes):
         signed = _STRING_TYPE + encode_string(value, compress) + _VERSION
@@ -116,12 +116,12 @@ def load_libraries(payload: bytes, *, verify_checksum: bool = True) -> list[byte
 
 
 def is_portable(payload: bytes) -> bool:
-    """Return whether Redis 7.0, all later versions and Valkey read payloads of this version."""
+    """Return whether the payload's version is readable by Valkey, and by Redis 7.0 and later."""
     return _read_version(payload) <= DEFAULT_VERSION
 
 
 def _read_version(payload: bytes) -> int:
-    # Compiled, this takes a tenth of the time of int.from_bytes.
+    # In compiled code, these shifts take a tenth of the time of int.from_bytes.
     start = len(payload) - FOOTER_BYTES
     return payload[start] | payload[start + 1] << 8
 

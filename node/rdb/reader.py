@@ -147,7 +147,7 @@ class RdbReader:
         self._crc = 0
         self._codecs = codecs
         self._input = RdbInput()
-        self._base = 0  # offset of the input's data in the file
+        self._base = 0  # the file offset at which `_input.data` begins
         self._chunks: list[bytes] = []
         self._chunk_bytes = 0  # bytes in `_chunks`
         self._db = 0
@@ -166,7 +166,7 @@ class RdbReader:
 
     @property
     def buffered(self) -> int:
-        """The number of bytes that have arrived but belong to an incomplete step."""
+        """The number of bytes that have arrived but cannot be parsed until more data arrives."""
         return len(self._input.data) - self._input.at + self._chunk_bytes
 
     def feed(self, data: bytes) -> list[Record]:
@@ -220,13 +220,14 @@ class RdbReader:
                 self._value_reader = None
             if self.bulk_load is not None and self._is_at_record():
                 source.at = self.bulk_load(self._db, source.data, source.at)
-                self._in_value = False  # It was true if the record was incomplete before.
+                self._in_value = False  # an earlier attempt at an incomplete record may have set it
             source.begin_step()
             code = source.read_byte()
             if code == STRING:
                 key = source.read_string()
                 self._add(key, source.read_string())
-            elif code < FIRST_OPCODE:  # even of an unknown type, so that the error names the key
+            elif code < FIRST_OPCODE:
+                # Unknown value types take this branch too, so that the error names the key.
                 code = translate_type(self.version, code)
                 self._key = source.read_string()
                 self._in_value = True
@@ -243,7 +244,8 @@ class RdbReader:
                 self._read_opcode(code)
 
     def _has_checksum(self) -> bool:
-        # Auxiliary fields are newer than checksums, so they reveal a damaged version number.
+        # Auxiliary fields were introduced after checksums. A file that has them therefore has a
+        # checksum, even if a damaged version number says otherwise.
         return self.version >= MIN_CHECKSUM_VERSION or bool(self.aux)
 
     def _is_at_record(self) -> bool:

@@ -62,15 +62,15 @@ class RdbWriter:
         self._checksum = checksum
         self._crc = 0
         self._out = BytesWriter()
-        self._valkey = False  # the file has Valkey's form
+        self._valkey = False  # whether the file is in Valkey's RDB format
 
     @property
     def size(self) -> int:
-        """The number of bytes so far, including those that are still buffered."""
+        """The size of the file so far in bytes, including the bytes that are still buffered."""
         return self._written + len(self._out)
 
     def begin(self, aux: dict[bytes, bytes], version: int = DEFAULT_VERSION) -> None:
-        """Write the header with its auxiliary fields, which describe its origin."""
+        """Write the header, and the auxiliary fields that describe the file's origin."""
         self._valkey = version == VALKEY_VERSION
         head = VALKEY_MAGIC + b"%03d" if self._valkey else MAGIC + b"%04d"
         self._out.write(head % version)

@@ -1,7 +1,8 @@
-"""A replica's acknowledgements to its master: once a second, and on request.
+"""A replica's acknowledgements to its master, which are sent once a second and on request.
 
-Most requests (REPLCONF GETACK) are answered by the code that read them (:mod:`.master_reader`),
-since a client of the master is blocked in WAIT. What cannot be sent at once is left to a task.
+Most requests (REPLCONF GETACK) are answered directly by the code that read them
+(:mod:`.master_reader`), because a client of the master is blocked in WAIT. A background task sends
+any acknowledgement that cannot be sent at once.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ ACK_INTERVAL_NS: Final = 950_000_000
 
 
 class AckSender:
-    """Sends the acknowledgements of one link."""
+    """Sends a replica's REPLCONF ACKs over the link to its master."""
 
     __slots__ = (
         "is_pre_psync",
@@ -55,17 +56,20 @@ class AckSender:
         self._aof = aof
         self._membership = membership
         self._due_ns = 0
-        self._due = False  # an acknowledgement is due that is not a reply
+        self._due = False  # whether the once-a-second acknowledgement is due
         self._wanted = trio.Event()  # set when the task should send an acknowledgement
-        # The task is in the middle of a write: send_now() must not write to the socket.
+        # True while the task is in the middle of a write, so that send_now() must not write to the
+        # socket.
         self._sending = False
-        # The rest of an acknowledgement that send_now() has sent in part. The task sends it first.
+        # The unsent part of an acknowledgement that send_now() could not send completely. The task
+        # sends these bytes first.
         self._unsent = b""
 
     def encode_ack(self, is_complete: bool = True) -> bytes:
-        """Return REPLCONF ACK: the offset, and the one that is synced to the append-only file.
+        """Return a REPLCONF ACK request with the replica's offset.
 
-        Unless it ``is_complete``, it has the latter only if each write is synced anyway.
+        The request also has the offset that is synced to the append-only file (FACK). If
+        ``is_complete`` is false, FACK is included only with ``appendfsync always``.
         """
         argv = [b"REPLCONF", b"ACK", b"%d" % (-1 if self.is_pre_psync else self._link.position)]
         aof = self._aof
@@ -97,7 +101,8 @@ class AckSender:
     def send_first_ack(self) -> None:
         """Send the first acknowledgement after a full resync.
 
-        A master that has streamed the snapshot begins its stream only then.
+        A master that has streamed the snapshot starts the replication stream only after this
+        acknowledgement.
         """
         self._first_ack_due = True
         self._wanted.set()
@@ -121,7 +126,7 @@ class AckSender:
             self._wanted.set()
 
     async def run(self, stream: trio.abc.Stream) -> None:
-        """Run the task of one connection; return when it cannot be written to."""
+        """Send acknowledgements over one connection, until a write to it fails."""
         link = self._link
         self._unsent = b""
         while True:
@@ -133,12 +138,13 @@ class AckSender:
             self._unsent = b""
             if link.session is not None:
                 if due:
-                    link.restart_aof()  # in case that failed before
+                    link.restart_aof()  # retries if an earlier restart has failed
                 if self._first_ack_due or not self.is_pre_psync:
                     self._first_ack_due = False
                     data += self.encode_ack()
             elif due and link.loading:
-                # While the data is loaded, the link reads nothing: the master has not timed out.
+                # The link reads nothing while the snapshot is loading, so the master's silence must
+                # not count as a timeout.
                 link.restart_timeout()
                 data += KEEPALIVE
             if data:
@@ -146,6 +152,6 @@ class AckSender:
                 try:
                     await stream.send_all(data)
                 except (trio.BrokenResourceError, trio.ClosedResourceError):
-                    return  # the link notices it when it reads
+                    return  # the link detects the broken connection when it reads
                 finally:
                     self._sending = False

@@ -54,11 +54,11 @@ class WaitCondition:
     def __init__(self, replicas: int, position: int) -> None:
         self.replicas = replicas  # how many replicas must have acknowledged `position`
         self.position = position  # offset after the last write before the command
-        # WAITAOF: synced to the replicas' append-only files.
+        # For WAITAOF: the replicas must have synced `position` to their append-only files.
         self.needs_fsync = False
-        # WAITAOF: this server's own file must be synced, too.
+        # For WAITAOF: this server's own append-only file must be synced too.
         self.local = False
-        self.logged = 0  # then: how many bytes of it (see AofWriter.logged)
+        self.logged = 0  # with `local`, how many bytes must be synced (see AofWriter.logged)
 
 
 class Acknowledgements(Component):
@@ -77,7 +77,8 @@ class Acknowledgements(Component):
         self._conditions: dict[Wait, WaitCondition] = {}
         # Called after each acknowledgement of a replica.
         self.ack_listeners: list[Callable[[], None]] = []
-        # Offset right after the last GETACK. While it has not changed, there is nothing to ask for.
+        # The offset right after the last GETACK. No further GETACK is needed until the offset
+        # changes.
         self._getack_offset = -1
         self._min_replicas = 0  # min-replicas-to-write
         self._max_lag_ms = 0  # min-replicas-max-lag, in milliseconds
@@ -104,7 +105,7 @@ class Acknowledgements(Component):
 
     def count_good(self) -> int:
         """Return how many replicas have not diverged, and lag at most ``min-replicas-max-lag``."""
-        # In whole seconds, like the lag that INFO reports.
+        # Compare whole seconds, like the lag that INFO reports.
         since = (self.engine.keyspace.now - self._max_lag_ms) // 1000
         return sum(
             replica.streaming
@@ -123,10 +124,10 @@ class Acknowledgements(Component):
             return NO_REPLICAS
         return None
 
-    # WAIT.
+    # WAIT and WAITAOF.
 
     def on_ack(self, replica: Replica, offset: int, logged: int) -> None:
-        """Record the offset that a replica has, and the one synced to its append-only file."""
+        """Record a replica's acknowledged offset, and the offset that it has synced to its AOF."""
         if offset > replica.offset or logged > replica.logged:
             replica.offset = max(replica.offset, offset)
             replica.logged = max(replica.logged, logged)
@@ -149,7 +150,7 @@ class Acknowledgements(Component):
                 blocking.finish_counted(wait, wait.timeout_reply)
 
     def _count(self, condition: WaitCondition) -> int:
-        """Return how many replicas have acknowledged the position, and applied all up to it."""
+        """Return how many replicas have acknowledged the position and have not diverged."""
         return sum(
             replica.streaming
             and not replica.has_diverged
@@ -204,7 +205,7 @@ class Acknowledgements(Component):
         tips=("request_policy:all_shards", "response_policy:agg_min"),
     )
     def waitaof(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return whether this server's file is synced (1 or 0), and how many replicas' are."""
+        """Return whether the local AOF is synced (1 or 0), and how many replicas have synced."""
         local = bounded_integer(argv[1], 0, 1)
         wanted = positive_integer(argv[2])
         timeout = _parse_timeout(argv[3], ctx.now)
@@ -235,10 +236,10 @@ class Acknowledgements(Component):
         return replica.streaming and replica.offset >= self._feed.written
 
     def request_acks(self) -> None:
-        """Request acknowledgements from the replicas, unless nothing has changed since.
+        """Send GETACK to the replicas, unless the offset is unchanged since the last GETACK.
 
-        During a pause nothing may be added to the history. Replicas acknowledge every second
-        anyway.
+        Nothing is sent while clients are paused, because the offset must not change then. Replicas
+        acknowledge every second anyway.
         """
         history = self._history
         if self.engine.keyspace.expiry_inhibitors & CLIENTS_PAUSED or not self._feed.replicas:

@@ -2,8 +2,8 @@
 
 A position is the number of bytes of the stream before it. So ``end`` is Redis's
 ``master_repl_offset``, and a replica that has everything up to ``end`` sends PSYNC with the offset
-``end + 1``. All replicas are fed from these same bytes, and each only has a position of its own
-(the shared replication buffer of Redis 7).
+``end + 1``. All replicas are fed from the same backlog, and each replica has only its own position
+(like the shared replication buffer of Redis 7).
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import Final
 
-# Bytes that are collected before they become an immutable block.
+# Appended data are joined into an immutable block once they reach this size.
 BLOCK_BYTES: Final = 16 * 1024
 
 
@@ -57,7 +57,7 @@ class Backlog:
         return self.start <= position <= self.end
 
     def read(self, position: int, limit: int) -> bytes:
-        """Return bytes from ``position`` on, about ``limit`` at most; none at the end.
+        """Return at most about ``limit`` bytes from ``position`` on, or b"" at the end.
 
         Raises ValueError if the position is outside the backlog.
         """

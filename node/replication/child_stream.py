@@ -1,6 +1,6 @@
-"""The output of a forked child, on its way through a pipe to one or more clients of the hub.
+"""Relays the output of a forked child through a pipe to one or more clients.
 
-The parent relays it at the pace of the slowest of them.
+The parent relays the output at the pace of the slowest client.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import trio
 from sentrio.node.replication.replica import WAIT_BGSAVE_END, Replica
 from sentrio.node.system.files import PIPE_SIZE, Files
 
-# Bytes that may be queued for one client before all others have to wait.
+# When this many bytes are queued for one client, the relay pauses for all clients.
 WINDOW_BYTES: Final = 1 << 20
 
 
@@ -22,7 +22,7 @@ class ChildStream:
     __slots__ = ("replicas", "_files", "_read_fd", "_write_fd", "_drained")
 
     def __init__(self, files: Files) -> None:
-        # All in state WAIT_BGSAVE_END.
+        # The receiving clients, which are all in the state WAIT_BGSAVE_END.
         self.replicas: list[Replica] = []
         self._files = files
         # The pipe's ends; -1: closed, or never opened.
@@ -51,7 +51,7 @@ class ChildStream:
             self._files.close(self._read_fd)
             self._read_fd = -1
 
-    # In the child.
+    # Methods that run in the child.
 
     def begin_writing(self) -> None:
         """Close the end of the pipe that only the parent needs."""
@@ -61,7 +61,7 @@ class ChildStream:
         """Write to the pipe. Raises OSError."""
         self._files.write_all(self._write_fd, data)
 
-    # In the parent.
+    # Methods that run in the parent.
 
     def remove(self, replica: Replica) -> None:
         """Detach a client."""

@@ -21,17 +21,20 @@ _FORMAT: Final = re.compile(rb"([0-9a-f]{40}):([0-9]{1,19}):([01])")
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """A replica's data: all changes up to ``position``.
+    """A replica's statement to its master that it has all changes up to ``position``.
 
-    ``is_recent``: the replica received its master's stream until a short time ago, so it cannot
-    have missed a whole history.
+    ``is_recent`` means that the replica received its master's stream until a short time ago, so it
+    cannot have missed a whole replication history.
     """
 
     position: Position
     is_recent: bool
 
     def encode(self) -> bytes:
-        """Return the option's value: ``<replication ID>:<offset>:<1 if recent, else 0>``."""
+        """Return the value for REPLCONF HISTORY: ``<replication ID>:<offset>:<is_recent>``.
+
+        The last field is 1 or 0.
+        """
         return b"%b:%d:%d" % (self.position.id, self.position.offset, self.is_recent)
 
     def exceeds(self, loaded: Position | None) -> bool:
@@ -50,6 +53,6 @@ class Claim:
 
 
 def parse_claim(value: bytes) -> Claim | None:
-    """Parse the option's value; return None if it is malformed."""
+    """Parse the value of REPLCONF HISTORY. Return None if it is malformed."""
     found = _FORMAT.fullmatch(value)
     return None if found is None else Claim(Position(found[1], int(found[2])), found[3] == b"1")

@@ -16,13 +16,13 @@ class ReplicationControl(Protocol):
         """Become a replica of the master at this address."""
 
     def promote(self) -> None:
-        """Become a master. With synchronous replication, only once that has been recorded."""
+        """Become a master. With synchronous replication, the sentinels must record it first."""
 
     def begin_history(self, *, is_forked: bool) -> None:
-        """On a master: have the replicas resync, in a new history with a backlog."""
+        """On a master, start a new history with a backlog, and make the replicas resync."""
 
     def drop_master(self) -> None:
-        """Close the connection to the master, if there is one. It is opened again when allowed."""
+        """Close the connection to the master, if any. The link reconnects when it is allowed to."""
 
     def acknowledge(self) -> None:
         """Tell the master this replica's offset."""

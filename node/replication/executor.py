@@ -1,12 +1,12 @@
-"""Executes a master's stream, and determines by how much the history grows.
+"""Executes a master's stream, and determines how far the replication offset advances.
 
-Requests go to their handlers, and are counted like those of clients. But the master's requests pass
-no guards, get no replies, and never block. Two cases need a decision, which directives make: the
-disk fails, or a command that succeeded on the master fails here. In the latter case
+Requests go to their handlers, and are counted like the requests of clients. But the master's
+requests pass no guards, get no replies, and never block. Directives decide what happens if the disk
+fails, or if a command that succeeded on the master fails here. In the second case,
 ``propagation-error-behavior`` may demand that no further request is executed.
 
-Each chunk of the stream is executed without a pause, so that no other code sees data that is
-ahead of the offset. Behaviour follows ``processCommandAndResetClient`` and
+Each chunk of the stream is executed without a pause, so that no other code sees data that is ahead
+of the offset. Behaviour follows ``processCommandAndResetClient`` and
 ``replicationFeedStreamFromMasterStream`` in Redis 7.2.
 """
 
@@ -30,7 +30,7 @@ from sentrio.node.replication.stream import StreamParser
 from sentrio.node.replication.sync.frames import FRAME, SCRUB
 
 MULTI: Final = b"multi"
-# Values of `propagation-error-behavior`. All others make the process exit.
+# Values of `propagation-error-behavior`. Any other value makes the process exit.
 IGNORE: Final = "ignore"
 RESYNC: Final = "resync"
 DISK_WARNING_INTERVAL_NS: Final = 10_000_000_000
@@ -48,11 +48,12 @@ def propagation_error_behavior(config: Config) -> str:
 
 
 class StreamExecutor:
-    """The stream of one connection, which ``session`` executes.
+    """Executes the replication stream of one connection, in ``session``.
 
     ``end`` exits the process at once with an exit code, but may return in tests. ``on_failure`` is
-    called for each command that fails. ``compare`` is called with each frame of the scrub, at its
-    place in the stream, and returns whether the data differ from the master's.
+    called for each command that fails. ``compare`` is called with each SCRUB frame (the master's
+    checksums of some data) at its place in the stream, and returns whether the local data differ
+    from the master's.
     """
 
     __slots__ = (
@@ -79,36 +80,40 @@ class StreamExecutor:
         compare: Callable[[list[bytes]], bool],
     ) -> None:
         self.session = session
-        # A command has failed or the data differ, and nothing more may be executed.
+        # Set when a command has failed or the data differ from the master's, so that nothing more
+        # may be executed.
         self.halted = False
-        # Frames of synchronous replication that have arrived. They are not part of the history.
+        # The SYNCFRAME requests that have arrived. These frames do not count towards the
+        # replication offset.
         self.frames: list[list[bytes]] = []
         self._engine = engine
         self._end = end
         self._on_failure = on_failure
         self._compare = compare
-        self._disk_fails = False  # a guard refuses writes (MISCONF), checked once per chunk
-        self._next_warning_ns = 0  # monotonic time of the next log line about it
+        self._disk_fails = False  # whether writes are refused with MISCONF; checked once per chunk
+        self._next_warning_ns = 0  # monotonic time of the next warning about the failing disk
         self._parser = StreamParser()
-        # Bytes of a transaction without its EXEC. They join the history when it has been executed.
+        # The bytes of a transaction whose EXEC has not arrived. They count towards the offset once
+        # the transaction has been executed.
         self._open: list[bytes] = []
         self._open_size = 0
 
     @property
     def unfinished(self) -> int:
-        """Bytes received of an incomplete request or transaction."""
+        """The number of bytes received for an incomplete request or transaction."""
         return self._open_size + self._parser.buffered
 
     @property
     def buffered(self) -> int:
-        """Bytes received of an incomplete request."""
+        """The number of bytes received for an incomplete request."""
         return self._parser.buffered
 
     def apply(self, data: bytes) -> bytes:
-        """Execute the requests that are complete, and return the bytes by which the history grows.
+        """Execute the complete requests, and return the bytes to append to the backlog.
 
-        These end with a complete request, and before a transaction without its EXEC. If a command
-        fails and `halted` is set, they end with it. Raises StreamError.
+        The returned bytes end with a complete request, and exclude a transaction whose EXEC has not
+        arrived. If a command fails and sets `halted`, they end with that command. Raises
+        StreamError.
         """
         requests = self._parser.feed(data)
         if not requests:
@@ -133,7 +138,7 @@ class StreamExecutor:
         return self._advance(requests, self._parser.used)
 
     def take_frames(self) -> list[list[bytes]]:
-        """Remove and return the frames."""
+        """Remove and return the SYNCFRAME requests that have arrived."""
         frames, self.frames = self.frames, []
         return frames
 
@@ -205,9 +210,9 @@ class StreamExecutor:
             self._end(1)
 
     def _advance(self, requests: list[list[bytes]], used: int) -> bytes:
-        """Return the bytes that join the history, and keep those of an open transaction.
+        """Return the bytes to append to the backlog, and hold back an open transaction.
 
-        ``used`` is the length of the requests, all of which have been executed.
+        ``used`` is the total length of ``requests``, all of which have been executed.
         """
         parser = self._parser
         data = parser.data

@@ -78,7 +78,7 @@ class FailoverOptions:
 
 
 class Failover(Component):
-    """The failover in progress, if any."""
+    """Executes FAILOVER, and tracks the failover in progress."""
 
     def __init__(
         self,
@@ -100,7 +100,8 @@ class Failover(Component):
         self._sync = sync
         self._control = control
         self._log = server.log
-        # The replica's address. None: the first that is in sync, which is then set here.
+        # The address of the target replica. If FAILOVER names no target, it is None until the first
+        # replica has caught up.
         self._target: tuple[str, int] | None = None
         self._force = False  # hand over after the timeout even if the target lacks data
         self._end = 0  # end of the timeout, Unix milliseconds; 0: none
@@ -111,7 +112,7 @@ class Failover(Component):
 
     @property
     def in_progress(self) -> bool:
-        """Return whether the server that the link connects to is to become the master."""
+        """Whether this server has stepped down, and waits for the target to take over."""
         return self.state == IN_PROGRESS
 
     @GROUP.command(
@@ -126,8 +127,9 @@ class Failover(Component):
     def failover(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK at once; ``master_failover_state`` in INFO shows the progress.
 
-        ACCEPT-LOSS is Sentrio's. It makes this node the master of a shard with synchronous
-        replication, even if it is not in the in-sync set, and returns OK when that is recorded.
+        ACCEPT-LOSS is a Sentrio extension. It makes this node the master of a shard with
+        synchronous replication, even if the node is not in the in-sync set. It returns OK once the
+        sentinels have recorded the promotion.
         """
         if len(argv) == 2 and argv[1].lower() == b"accept-loss":
             return self._sync.accept_loss(ctx, argv)
@@ -147,7 +149,8 @@ class Failover(Component):
         self._end = ctx.now + request.timeout if request.timeout else 0
         self.state = WAITING
         self._log.notice(f"FAILOVER requested to {self._describe_target()}.")
-        # Otherwise writes would stay paused for up to a second, until the next periodic ACK.
+        # Request ACKs now, or writes would stay paused for up to a second, until the next periodic
+        # ACK.
         self._master_side.acknowledgements.request_acks()
         self._pause.begin(PAUSE_WRITE, FOREVER, BY_FAILOVER)
         return OK
@@ -180,7 +183,7 @@ class Failover(Component):
     def _describe_target(self) -> str:
         return "any replica" if self._target is None else f"{self._target[0]}:{self._target[1]}"
 
-    # Progress.
+    # Advancing and ending the failover.
 
     def tick(self, now_ns: int) -> None:
         self._check()
@@ -189,7 +192,7 @@ class Failover(Component):
         return MAX_IDLE_SECONDS if self.state == NONE else 0.0
 
     def _check(self) -> None:
-        """Hand over if the target is in sync. After the timeout, abort or hand over regardless."""
+        """Hand over once the target has caught up. On timeout, abort or force the failover."""
         if self.state != WAITING:
             return
         if self._end and self.engine.keyspace.now >= self._end:

@@ -1,12 +1,12 @@
 """The feed: distributes the replication stream to the replicas.
 
 Each logged request is appended to the backlog at once. Before a batch's replies are sent, a barrier
-of the hub joins what the batch has added, and queues this one bytes object for all replicas that
+of the hub joins what the batch has added, and queues the same bytes object for all replicas that
 are ONLINE.
 
-A replica that lags, after a resync, is sent the backlog in chunks, the next one whenever its
-output buffer is empty. So what several lagging replicas need is in memory only once. An
-archiver is always served like that, a few times per second, so it adds no work to a batch.
+A replica that lags after a resync is sent the backlog in chunks, and gets the next chunk whenever
+its output buffer is empty. So the data that several lagging replicas need are in memory only once.
+An archiver is always served in this way, a few times per second, so it adds no work to a batch.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ class Feed:
     def __init__(self, engine: Engine, role: Role, history: History) -> None:
         # Clients whose PSYNC or SYNC was accepted, by session ID, in the order of these requests.
         self.replicas: dict[int, Replica] = {}
-        # Those in state ONLINE. After flush(), the position of each is the end of the history.
+        # The replicas in the state ONLINE. After flush(), their positions equal the replication
+        # offset.
         self.online: list[Replica] = []
         # Bytes that may be queued for one replica: the hard limit of client-output-buffer-limit.
         self.limit = UNLIMITED
@@ -43,13 +44,14 @@ class Feed:
         self._history = history
         # Whether append() is attached to the command log, as on a master that has a backlog.
         self._reading_log = False
-        # Data that the batch has appended to the backlog, but that are not queued for `online` yet,
-        # and the position at which they begin. Always empty while `online` is.
+        # Data that the current batch has appended to the backlog, but that are not yet queued for
+        # the online replicas, and the position at which these data begin. `_pending` is always
+        # empty while no replica is online.
         self._pending: list[bytes] = []
         self._pending_start = 0
         self._trim_threshold = 0  # the length at which the backlog is trimmed next
-        # The last run of requests that change no data, as positions. They are at the end of the
-        # history if `_control_end` is its offset.
+        # The start and end offsets of the last run of requests that change no data (PING, GETACK).
+        # If `_control_end` equals the replication offset, the stream ends with this run.
         self._control_start = 0
         self._control_end = -1
         engine.command_log.backlogs.append(self.measure)
@@ -74,7 +76,7 @@ class Feed:
                 self._pending_start = backlog.end
                 session = self.online[0].session
                 if session.wake is not None:
-                    session.wake()  # make the hub run its barriers, and so flush()
+                    session.wake()  # make the hub run its barriers, which call flush()
             self._pending.append(wire)
         backlog.append(wire)
         if backlog.end - backlog.start > self._trim_threshold:
@@ -95,7 +97,7 @@ class Feed:
         return self._control_start if offset == self._control_end else offset
 
     def flush(self) -> None:
-        """Queue new data for the replicas that are ONLINE. A barrier of the hub."""
+        """Queue new data for the ONLINE replicas. The hub calls this before it sends replies."""
         pending = self._pending
         if not pending:
             return
@@ -108,7 +110,8 @@ class Feed:
                 self.output_bytes += len(data)
                 replica.push(data)
             elif replica.position < end:
-                # It came online during the batch, and already has the first part.
+                # The replica came online during the batch, and already has the first part of the
+                # data.
                 self.send(replica, data[replica.position - start :])
             replica.position = end
 
@@ -121,7 +124,7 @@ class Feed:
             self._trim_threshold = max(len(backlog), backlog.size) + TRIM_SLACK_BYTES
 
     def measure(self) -> tuple[int, int]:
-        """Return the memory of the backlog in bytes: within its size, and beyond it."""
+        """Return the backlog's memory in bytes: up to ``repl-backlog-size``, and the excess."""
         backlog = self._history.backlog
         if backlog is None:
             return 0, 0
@@ -147,7 +150,7 @@ class Feed:
 
     def serve_archiver(self, replica: Replica) -> None:
         """Send an archiver the stream up to the current offset."""
-        self.trim()  # Otherwise the backlog would keep a burst of writes until the next one.
+        self.trim()  # otherwise the backlog would keep a burst of writes until the next burst
         replica.requested = self._history.offset
         if not replica.unsent:
             self._catch_up(replica)

@@ -1,10 +1,10 @@
 """One snapshot, made by a forked child for the replicas that need a full resync.
 
-Either the child writes it to a pipe, and the parent relays it to all these replicas at the pace of
-the slowest (*streamed*). Or the child writes a file, which is then sent to each replica at its own
-pace. Changes since the fork are sent from the backlog, beginning at ``position``.
+A *streamed* snapshot is written to a pipe, and the parent relays it to all replicas at the pace of
+the slowest replica. Otherwise the child writes a file, which is then sent to each replica at that
+replica's own pace. Changes since the fork are sent from the backlog, beginning at ``position``.
 
-This module never disconnects a replica. It forgets one when the connection is closed.
+This module never disconnects a replica. It only removes a replica whose connection has been closed.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 
 
 class FullSync(ChildStream):
-    """A snapshot in progress, and the replicas that get it.
+    """A snapshot in progress, and the replicas that receive it.
 
-    It is over when it is both `ended` and `relayed`.
+    The snapshot is finished when both `ended` and `relayed` are true.
     """
 
     __slots__ = (
@@ -55,11 +55,12 @@ class FullSync(ChildStream):
         mark: bytes,
     ) -> None:
         super().__init__(files)
-        self.streamed = bool(mark)  # through a pipe, not by a file
-        self.snapshot_options = snapshot_options  # what it contains; the same for all replicas
-        self.has_deadlines = has_deadlines  # fields of its hashes expire
-        self.position = position  # offset of the history at the fork
-        self.path = f"temp-repl-{os.getpid()}-{position}.rdb"  # the file, unless it is streamed
+        self.streamed = bool(mark)  # whether the snapshot goes through a pipe instead of a file
+        # What the snapshot contains. The options are the same for all of its replicas.
+        self.snapshot_options = snapshot_options
+        self.has_deadlines = has_deadlines  # whether any hash field has an expiry
+        self.position = position  # the replication offset at the fork
+        self.path = f"temp-repl-{os.getpid()}-{position}.rdb"  # unused if `streamed`
         self.ended = False  # the child has exited
         self.succeeded = False  # the child wrote everything; valid once `ended`
         self.relayed = not self.streamed  # nothing is left in the pipe; always true for a file
@@ -71,7 +72,7 @@ class FullSync(ChildStream):
         if self.streamed:
             super().open()
 
-    # In the child.
+    # Methods that run in the child.
 
     def work(self) -> None:
         """Write the snapshot. Raises OSError."""
@@ -98,14 +99,14 @@ class FullSync(ChildStream):
             valkey=self.snapshot_options.valkey,
         )
 
-    # In the parent.
+    # Methods that run in the parent.
 
     def suits(self, replica: Replica) -> bool:
         """Return whether a replica can use this snapshot."""
         return self.snapshot_options.is_compatible(replica.snapshot_options, self.has_deadlines)
 
     def remove_file(self) -> None:
-        """Remove the file. Replicas that are being sent it keep it open."""
+        """Remove the snapshot's file. Transfers in progress keep their open descriptors."""
         with contextlib.suppress(OSError):
             self._files.remove(self.path)
 

@@ -3,25 +3,26 @@
 Theory of operation:
 
 1. The replica sends PING. A reply shows that the master is running and not blocked.
-2. It sends AUTH and several REPLCONF at once, and reads the replies in order. Only a failed AUTH is
-   fatal, since an old master may not support every option of REPLCONF. In a cluster it also asks
-   for the server's node ID, since another node may have the master's address by now.
-3. With synchronous replication it introduces itself (:mod:`.sync.introduction`). Unless the master
-   takes part in that, it may send a claim before an automatic resync (:mod:`.claim`), and stops if
-   the reply is BEHIND.
-4. It sends PSYNC with its replication ID and offset, or ``PSYNC ... FAILOVER`` if the other server
-   is to become the master.
+2. The replica sends AUTH and several REPLCONF at once, and reads the replies in order. Only a
+   failed AUTH is fatal, since an old master may not support every option of REPLCONF. In a cluster
+   the replica also asks for the server's node ID, since another node may have the master's address
+   by now.
+3. With synchronous replication, the replica introduces itself (:mod:`.sync.introduction`). If the
+   master does not replicate synchronously, the replica may report its position before an automatic
+   resync (:mod:`.claim`), and stops if the reply is BEHIND.
+4. The replica sends PSYNC with its replication ID and offset, or ``PSYNC ... FAILOVER`` if the
+   other server is to become the master.
 
 The reply to PSYNC is one of these:
 
 - ``+CONTINUE [id]``: the stream follows at once, from the replica's offset on.
-- ``+FULLRESYNC <id> <offset>``: all data follow (:mod:`.payload`), then the stream.
+- ``+FULLRESYNC <id> <offset>``: a snapshot follows (:mod:`.payload`), then the stream.
 - A temporary error, if the master is loading or has lost its own master: try again later.
-- Any other error: the master is old and supports only SYNC. All data follow, without ID and offset.
-  During a failover, this error means that the other server refuses to become the master.
+- Any other error: the master is old and supports only SYNC. A snapshot follows, without ID and
+  offset. During a failover, this error means that the other server refuses to become the master.
 
 The caller passes each line that it receives to :meth:`ReplicaHandshake.receive`, without the line
-ending, and sends what that returns, until ``outcome`` is set. The master sends empty lines to keep
+ending, and sends the returned bytes, until ``outcome`` is set. The master sends empty lines to keep
 the connection alive. Behaviour follows ``syncWithMaster`` and ``slaveTryPartialResynchronization``
 in replication.c of Redis.
 """
@@ -38,11 +39,11 @@ from sentrio.node.replication.sync.introduction import ASYNC, OPTION
 from sentrio.node.replication.sync.machine.codec import decode
 from sentrio.node.replication.sync.machine.record import Record
 
-# Errors in reply to PING that are expected, since AUTH has not been sent yet, or since the master
-# waits for its replicas.
+# Errors in reply to PING that do not abort the handshake. They are expected because AUTH has not
+# been sent yet, or because a restarted master is waiting for its replicas.
 _HARMLESS: Final = (
     *(b"-NOAUTH", b"-NOPERM", b"-ERR operation not permitted", b"-BEHIND"),
-    b"-MISCONF",  # a master whose disk fails may soon be replaced, and can still send its data
+    b"-MISCONF",  # a master with a failing disk may soon be replaced, but can still send its data
 )
 # Transient errors in reply to PSYNC. They must not cause a fallback to SYNC, which has no offsets.
 _TRANSIENT: Final = (b"-BUSY", b"-LOADING", b"-NOMASTERLINK")
@@ -67,7 +68,7 @@ class ReplicaInfo:
     own_id: bytes = b""
     claim: Claim | None = None
     introduction: bytes = b""
-    compares: bool = False  # it wants the frames of the scrub
+    compares: bool = False  # whether to request SCRUB frames, which carry checksums of the data
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,9 +83,9 @@ class Continue:
 
 @dataclass(frozen=True, slots=True)
 class FullResync:
-    """A full resync: all data follow, the first ``offset`` bytes of the history ``id``.
+    """A full resync: a snapshot follows, taken at ``offset`` in the history ``id``.
 
-    After SYNC both are unknown: ``id`` is empty and ``offset`` -1.
+    After SYNC, the ID and the offset are unknown: ``id`` is empty and ``offset`` is -1.
     """
 
     id: bytes
@@ -93,14 +94,14 @@ class FullResync:
 
 @dataclass(frozen=True, slots=True)
 class HandshakeFailure:
-    """The connection is useless; ``text`` is the log line that says why."""
+    """The handshake has failed. ``text`` is the log line that says why."""
 
     text: str
 
 
 @dataclass(frozen=True, slots=True)
 class Behind:
-    """The master has restarted without data that the replica has claimed."""
+    """The master has restarted, and lacks data that the replica has reported."""
 
 
 Outcome = Continue | FullResync | HandshakeFailure | Behind
@@ -132,13 +133,15 @@ class ReplicaHandshake:
     ) -> None:
         # None until the handshake is over.
         self.outcome: Outcome | None = None
-        # PSYNC has been sent, or an introduction, which asks for a failover in its place.
+        # True once PSYNC or the in-sync introduction has been sent. Either request can ask the
+        # other server to take over in a failover.
         self.psync_sent = False
-        self.record: Record | None = None  # set if the master replicates synchronously
-        # The master has accepted the claim: it has all of the replica's data.
+        # The shard's record, if the master replicates synchronously.
+        self.record: Record | None = None
+        # True if the master has confirmed that it has all of the replica's data.
         self.is_approved = False
         self.is_denied = False  # the password is missing or wrong
-        self.log_lines: list[str] = []  # lines for the log; the caller takes them out
+        self.log_lines: list[str] = []  # lines for the caller to log and remove
         self._info = info
         self._id = id
         self._position = position
@@ -185,7 +188,8 @@ class ReplicaHandshake:
         claim = self._info.claim
         if claim is None or self.is_approved or request == _CLAIM:
             return self._send_psync()
-        # Sent after the identity check, since a claim can make the wrong node withhold its data.
+        # Send the claim only after the node ID has been checked, because a claim could make the
+        # wrong node withhold its data.
         self._outstanding.append(_CLAIM)
         return encode_request([b"REPLCONF", b"history", claim.encode()])
 
@@ -196,7 +200,7 @@ class ReplicaHandshake:
             self.outcome = HandshakeFailure(f"Master replied with a malformed record: {error}")
         else:
             self.is_approved = True
-            self._failover = False  # it has taken over already
+            self._failover = False  # the other server has already taken over
 
     def _handle_error(self, request: str, line: bytes) -> None:
         if request == "AUTH":

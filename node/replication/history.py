@@ -19,7 +19,8 @@ from sentrio.node.replication.backlog import Backlog
 NO_ID: Final = b"0" * 40
 ID_LENGTH: Final = 40
 MAX_FORMER_IDS: Final = 16
-# The auxiliary field of a snapshot whose data probably differ from those of its history.
+# The auxiliary field of a snapshot that counts the master's commands that failed on the replica. If
+# it is present, the snapshot probably differs from the master's data.
 FAILURES: Final = b"repl-failed-commands"
 
 
@@ -72,27 +73,29 @@ class History:
 
     def __init__(self, generate_id: Callable[[], bytes]) -> None:
         self._generate_id = generate_id
-        # The history that the data belongs to (``master_replid``). While there is a backlog, the
-        # data is exactly its first `offset` bytes; without one, changes are not counted.
+        # The replication ID of the data (``master_replid``). While there is a backlog, the data is
+        # exactly the result of the first `offset` bytes of that history. Without a backlog, changes
+        # do not advance the offset.
         self.id = generate_id()
-        # The previous history (``master_replid2``), and the offset up to which it equals the
-        # current one. NO_ID and -1: there is none.
+        # The previous replication ID (``master_replid2``), and the offset up to which that history
+        # equals the current history. They are NO_ID and -1 if there is no previous history.
         self.second_id = NO_ID
         self.second_offset = -1
-        # None while no replica may need it, as on a master that never had one. Nothing is streamed
-        # then, so that the offset does not change.
+        # The backlog is None while no replica may need it, as on a master that has never had a
+        # replica. Nothing is streamed then, so the offset does not change.
         self.backlog: Backlog | None = None
-        # The position of the data that were loaded at start; None: no file has named one.
+        # The position of the data that were loaded at startup; None if the files recorded none.
         self.loaded: Position | None = None
         # This replica's data are still those of `loaded`, and no other server knows `id`.
         self.is_provisional = False
-        # This replica has none of its master's data: it has yet to get them, or has deleted them
-        # for a full resync. Its promotion would lose everything.
+        # True if this replica has none of its master's data, because it has not received them yet
+        # or has deleted them for a full resync. Promoting the replica would lose everything.
         self.lacks_data = False
-        # Commands of the master that have failed since the last full resync, here or on the replica
-        # that the data were copied from. If there are any, the data probably differ.
+        # How many commands of the master have failed since the last full resync, here or on the
+        # replica that the data were copied from. If any have, the data probably differ from the
+        # master's.
         self.failures = 0
-        self._former: list[bytes] = []  # the last IDs that `id` has had before, the latest first
+        self._former: list[bytes] = []  # recent previous values of `id`, the latest first
         # The offset while there is no backlog. With one, the backlog's end is the offset.
         self._offset = 0
 
@@ -111,13 +114,13 @@ class History:
 
     @property
     def is_blank(self) -> bool:
-        """Whether the data belong to no history that another server has ever shared."""
+        """Whether this server has never shared a replication history with another server."""
         return self.backlog is None and self.loaded is None and not self._offset
 
     def serve(self, size: int) -> None:
-        """Start a backlog on a master, since a replica has asked for the history (``syncCommand``).
+        """Create a backlog on a master, because a replica has asked to sync (``syncCommand``).
 
-        Without a backlog changes have not been counted, so a new history begins.
+        Without a backlog, changes have not advanced the offset, so a new history begins.
         """
         if self.backlog is None:
             self.start_new_history()
@@ -132,8 +135,8 @@ class History:
     def drop_backlog(self) -> None:
         """Free the backlog (``repl-backlog-ttl``).
 
-        Changes are not counted from now on. So a new history begins, and no replica can continue
-        the old one.
+        Changes no longer advance the offset. So a new history begins, and no replica can resume the
+        old history.
         """
         if self.backlog is not None:
             self._offset = self.backlog.end
@@ -157,7 +160,7 @@ class History:
         self._change_id(self._generate_id())
 
     def join(self, id: bytes, offset: int) -> None:
-        """Adopt a master's history after a full resync: the data is its first ``offset`` bytes."""
+        """Adopt a master's replication ID and offset after a full resync."""
         self._change_id(id)
         self.forget_second()
         self._offset = offset
@@ -177,7 +180,7 @@ class History:
         self.is_provisional = False
 
     def has_had(self, id: bytes) -> bool:
-        """Return whether this server's data belong to that history, or recently did."""
+        """Return whether ``id`` is the current, a recent, or the loaded replication ID."""
         if self.loaded is not None and id == self.loaded.id:
             return True
         return id == self.id or id in self._former

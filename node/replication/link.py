@@ -3,21 +3,21 @@
 A link has one of these states, which ROLE reports:
 
 - ``none``: there is no master.
-- ``connect``: disconnected. After a link that worked has broken, the next attempt starts at once.
-  Otherwise it starts 0.1 seconds after the last one began. Each failure doubles this delay, up to a
-  second.
+- ``connect``: disconnected. After a working link has broken, the next attempt starts at once.
+  Otherwise it starts 0.1 seconds after the previous attempt began. Each failure doubles this delay,
+  up to a second.
 - ``connecting``, ``handshake``: an attempt is in progress (:mod:`.handshake`).
 - ``sync``: a full resync is in progress (:mod:`.transfer`).
-- ``connected``: the hub reads the stream (:mod:`.master_reader`), and a session of its own executes
-  it. Its bytes are passed on unchanged to this server's backlog and replicas.
+- ``connected``: the hub reads the stream (:mod:`.master_reader`), and a dedicated session executes
+  it. The stream is passed on unchanged to this server's backlog and replicas.
 
-The offset is always that of the last request that was executed completely; a transaction counts
-once all of it has been executed. So the link may break at any byte, and a partial resync continues
-there. While clients are paused (CLIENT PAUSE), so is the stream.
+The offset is always the end of the last request that was executed completely. A transaction counts
+only once all of it has been executed. So the link may break at any byte, and a partial resync
+continues from the offset. While clients are paused (CLIENT PAUSE), the stream is paused too.
 
 If a command of the master fails here, the data probably differ. With ``propagation-error-behavior
-resync`` the connection is then closed, and a full resync requested after a pause. The pause doubles
-each time, since a command that this server does not know may soon arrive again.
+resync``, the connection is then closed, and a full resync is requested after a backoff. The backoff
+doubles each time, since a command that this server does not know may soon arrive again.
 
 A resync is refused if the master has restarted without this replica's data (:mod:`.safeguard`).
 
@@ -82,8 +82,9 @@ if TYPE_CHECKING:
     from sentrio.node.replication.sync.replica_side import SyncReplicaSide
     from sentrio.node.server.server import Server
 
-# A master of Valkey writes its snapshot for a replica of this version. For an older one, it refuses
-# to write hashes whose fields expire. Redis does not look at the version.
+# The version that this replica announces to its master. A Valkey master chooses its snapshot format
+# by this version, and refuses to send hashes with expiring fields to an older replica. Redis
+# ignores the version.
 READABLE_VERSION: Final = b"9.0.0"
 NONE: Final = "none"
 CONNECT: Final = "connect"
@@ -92,23 +93,23 @@ HANDSHAKE: Final = "handshake"
 SYNC: Final = "sync"
 CONNECTED: Final = "connected"
 
-# From the start of one attempt to the start of the next: initially, and at most. Redis always uses
-# the latter.
+# The initial and the maximum time between the starts of two connection attempts. Redis always uses
+# the maximum.
 MIN_RETRY_DELAY_SECONDS: Final = 0.1
 MAX_RETRY_DELAY_SECONDS: Final = 1.0
-# From a failed command to the full resync that it demands: initially, and at most. After as long as
-# RESYNC_DELAY_RESET_SECONDS without such a failure, the pause is short again.
+# The initial and the maximum delay between a failed command and the full resync that follows. The
+# delay is reset after RESYNC_DELAY_RESET_SECONDS without such a failure.
 MIN_RESYNC_DELAY_SECONDS: Final = 1.0
 MAX_RESYNC_DELAY_SECONDS: Final = 300.0
 RESYNC_DELAY_RESET_SECONDS: Final = 3600.0
-PAUSE_POLL_SECONDS: Final = 0.01  # between two checks whether a pause is over
+PAUSE_POLL_SECONDS: Final = 0.01  # how often to check whether a client pause has ended
 # Precision to which the master's timeout is measured.
 TIMEOUT_RESOLUTION_NS: Final = 100_000_000
-MAX_LINE_BYTES: Final = 64 * 1024  # bytes of a reply during the handshake
+MAX_LINE_BYTES: Final = 64 * 1024  # the maximum length of a reply during the handshake
 
 
 class LinkLost(Exception):
-    """The connection has failed; the text says why."""
+    """The connection to the master has failed. The message says why."""
 
 
 class WriteFailed(LinkLost):
@@ -116,7 +117,7 @@ class WriteFailed(LinkLost):
 
 
 class Diverged(LinkLost):
-    """The connection has been closed since a command of the master has failed."""
+    """The connection was closed because the replica's data probably differ from the master's."""
 
 
 class ResyncRefused(Exception):
@@ -143,17 +144,18 @@ class MasterLink:
         self.port = 0
         self.node_id = ""  # the master's ID in the cluster; empty outside of one
         self.safeguard = safeguard
-        # NONE if and only if `host` is empty.
+        # The link's state. It is NONE if and only if `host` is empty.
         self.state = NONE
-        # Executes the stream. Set if and only if the state is CONNECTED.
+        # The session that executes the stream. It is set if and only if the state is CONNECTED.
         self.session: Session | None = None
-        # When the link broke, Unix seconds; 0: it is up, or has not been up yet.
+        # When the link broke, in Unix seconds; 0 if the link is up or has never been up.
         self.down_since = 0
-        # The data matches the ID and offset of the history, so that a partial resync may be
+        # True if the data matches the history's ID and offset, so that a partial resync may be
         # requested.
         self.resumable = False
         self.input_bytes = 0  # bytes received from masters since CONFIG RESETSTAT
-        # Returns whether a frame of the scrub shows that the data differ from the master's.
+        # A callback that gets each SCRUB frame (the master's checksums of some data), and returns
+        # whether the local data differ.
         self.compare: Callable[[list[bytes]], bool] = lambda _: False
         self._server = server
         self._engine = server.engine
@@ -172,29 +174,29 @@ class MasterLink:
         self._dirty = 0  # the keyspace's count of changes after the last chunk of the stream
         # The full resync that the current connection began with, if any.
         self._transfer: Transfer | None = None
-        # Set and reset together with `session`.
+        # The executor and the reader are set and reset together with `session`.
         self._executor: StreamExecutor | None = None
         self._reader: MasterReader | None = None
         self._scheduling = Scheduling()
         self._ack_sender = AckSender(self, history, aof, membership)
-        # Set when the task should check whether an attempt is due.
+        # Set when the link's task should check whether a connection attempt is due.
         self._wake = trio.Event()
         self._scope = trio.CancelScope()  # covers the whole current connection
-        self._timeout_scope = trio.CancelScope()  # its deadline is the master's timeout
+        self._timeout_scope = trio.CancelScope()  # cancelled when `repl-timeout` expires
         self._retry_at = -inf  # earliest start of the next attempt, in trio's time
-        # Delay between the next attempt and the one after it.
+        # The backoff between the next connection attempt and the attempt after it.
         self._retry_after = MIN_RETRY_DELAY_SECONDS
-        # Delay between the next failed command that demands a full resync and the resync, and when
-        # the last one failed, in trio's time.
+        # How long to wait before the full resync when the next command fails, and when the last
+        # command failed, in trio's time.
         self._resync_delay = MIN_RESYNC_DELAY_SECONDS
         self._failed_at = -inf
         self._last_read_ns = 0  # monotonic time at which data last arrived
-        # Data extends the deadline of `_timeout_scope` only after this time: every 100 ms, because
-        # doing so for each chunk would cost too much.
+        # Incoming data extends the deadline of `_timeout_scope` only after this time. That happens
+        # every 100 ms, because extending the deadline for each chunk would cost too much.
         self._next_timeout_reset_ns = 0
         self._reader_halted = trio.Event()  # set when the reader stops on a pause or a failure
 
-    # Queries.
+    # Querying the link's state.
 
     @property
     def position(self) -> int:
@@ -267,10 +269,10 @@ class MasterLink:
             ("replica_announced", int(config.boolean("replica-announced"))),
         ]
 
-    # Control.
+    # Controlling the link.
 
     def follow(self, host: str, port: int, node_id: str) -> None:
-        """Connect to the master at this address, instead of the previous one if there was one.
+        """Connect to the master at this address, and disconnect from any previous master.
 
         A partial resync is requested first if the data belongs to a history.
         """
@@ -294,7 +296,7 @@ class MasterLink:
             self._selected = selected
 
     def leave(self) -> None:
-        """Disconnect from the master, and have none from now on."""
+        """Disconnect from the master, and stop following any master."""
         self._end()
         self.abandon_data()
         self._history.lacks_data = False
@@ -307,7 +309,7 @@ class MasterLink:
         self.restart_aof()
 
     def reconnect(self) -> None:
-        """Close the connection, if there is one, and open another as soon as that is allowed."""
+        """Close the connection, if there is one, and reconnect as soon as that is allowed."""
         if self.state not in (NONE, CONNECT):
             self._end()
             self.state = CONNECT
@@ -321,7 +323,7 @@ class MasterLink:
             self._ack_sender.send_soon()
 
     def tick(self, now_ns: int) -> None:
-        """Make tasks check whether the next attempt or acknowledgement is due."""
+        """Wake the task that reconnects, or send the periodic acknowledgement if it is due."""
         if self.state == CONNECT:
             self._wake.set()
         elif self.state != NONE:
@@ -359,7 +361,7 @@ class MasterLink:
             self._log.notice("Caching the disconnected master state.")
         self._membership.link_down()
 
-    # The task.
+    # The link's task, which connects and reads the stream.
 
     async def run(self) -> None:
         """Connect, and reconnect, until the server ends."""
@@ -376,7 +378,7 @@ class MasterLink:
         return trio.current_time() >= self._retry_at
 
     async def _connect(self, host: str, port: int) -> None:
-        """Make one attempt; if it succeeds, serve the connection until it breaks."""
+        """Try once to connect to the master. On success, serve the connection until it breaks."""
         config = self._config
         log = self._log
         scope = self._scope
@@ -410,7 +412,7 @@ class MasterLink:
         except LinkLost as error:
             log.warning(str(error))
         except TransferError:
-            pass  # has been logged
+            pass  # the transfer has already logged the error
         except ResyncRefused:
             # This replica has the newest data, so it must not count as too stale for promotion.
             self.down_since = int(self._clock.wall())
@@ -424,7 +426,7 @@ class MasterLink:
             self._fail(scope, delay)
 
     def _next_resync_delay(self) -> float:
-        """Return how many seconds to wait after a failed command, and double them for the next."""
+        """Return the backoff in seconds after a failed command, and double it for next time."""
         now = trio.current_time()
         delay = (
             self._resync_delay
@@ -436,9 +438,9 @@ class MasterLink:
         return delay
 
     def _fail(self, scope: trio.CancelScope, delay: float = 0.0) -> None:
-        """Prepare the next attempt, unless the connection was closed on purpose.
+        """Schedule the next connection attempt, unless the connection was closed on purpose.
 
-        After a failed command it starts in ``delay`` seconds.
+        After a failed command, the attempt starts in ``delay`` seconds.
         """
         if scope is not self._scope or scope.cancel_called:
             return
@@ -456,7 +458,7 @@ class MasterLink:
 
     @property
     def loading(self) -> bool:
-        """Return whether the master's data is being loaded, so that nothing is read from it."""
+        """Whether the master's snapshot is loading. Nothing is read from the master meanwhile."""
         return self._transfer is not None and self._transfer.loading
 
     def restart_timeout(self) -> None:
@@ -524,10 +526,10 @@ class MasterLink:
             raise failure
 
     async def _handshake(self, stream: trio.abc.Stream) -> tuple[Outcome, bytes]:
-        """Perform the handshake; return its outcome, and the data received after it.
+        """Perform the handshake. Return its outcome, and the data that arrived after it.
 
-        Raises LinkLost and ResyncRefused. During a failover the master was asked to take over, and
-        the outcome completes or aborts the failover.
+        During a failover, the handshake asks the other server to take over, and the outcome
+        completes or aborts the failover. Raises LinkLost and ResyncRefused.
         """
         history = self._history
         failover = self._failover
@@ -562,7 +564,7 @@ class MasterLink:
     async def _exchange(self, stream: trio.abc.Stream, handshake: ReplicaHandshake) -> bytes:
         """Exchange requests and replies until the handshake has an outcome.
 
-        Returns the data received after it. Raises LinkLost.
+        Return the data that arrived after the last reply. Raises LinkLost.
         """
         await self._send(stream, handshake.begin())
         reader = LineReader(MAX_LINE_BYTES)
@@ -659,7 +661,7 @@ class MasterLink:
             while True:
                 while reader.must_wait:
                     self._timeout_scope.deadline = (
-                        inf  # nothing is read, so the master is not silent
+                        inf  # the master must not time out while nothing is read
                     )
                     await wait_for_script(self._engine)
                     if reader.must_wait:
@@ -679,7 +681,7 @@ class MasterLink:
                     if reader.failure is not None:
                         raise reader.failure
         except Halted:
-            if not self.resumable:  # as after a finding of the scrub
+            if not self.resumable:  # a SCRUB frame, for example, has revealed a difference
                 raise Diverged("The data differ from the master's.") from None
             raise Diverged("A command of the master has failed.") from None
         except StreamError as error:
@@ -690,7 +692,7 @@ class MasterLink:
             raise LinkLost(self._describe_loss(error.strerror or str(error))) from None
         finally:
             reader.end()
-            reader.failure = None  # its traceback refers back to the reader
+            reader.failure = None  # break the cycle between the reader and the traceback
             if sock is not None:
                 # A forked child may have a copy of the descriptor, so close() is not enough.
                 with contextlib.suppress(OSError):
@@ -698,7 +700,7 @@ class MasterLink:
                 sock.close()
 
     def _feed_replicas(self, wire: bytes) -> None:
-        """Append executed bytes of the stream to the history."""
+        """Append executed bytes of the stream to the backlog, for this server's own replicas."""
         self._master_side.feed(wire)
         dirty = self._engine.keyspace.dirty
         if dirty != self._dirty:
@@ -767,10 +769,11 @@ class MasterLink:
         self.resumable = False
 
     def _continue(self, id: bytes) -> None:
-        """Continue at the current offset after a partial resync, under a new ID if there is one."""
+        """Resume the stream after a partial resync. Adopt ``id`` if the master's ID has changed."""
         history = self._history
         self._ack_sender.is_pre_psync = False
-        # A former master does not know where its last change was.
+        # A former master has not tracked the offset of its last change, so it uses its current
+        # offset.
         safeguard = self.safeguard
         safeguard.protect(Position(id, safeguard.offset if safeguard.id else history.offset))
         if id != history.id:

@@ -1,9 +1,9 @@
 """Bounds what a power cut can lose with ``appendfsync everysec``, even if fsync stalls.
 
-A master accepts no write while one that is ``MAX_AGE_NS`` old is durable neither in its own
-append-only file nor in that of an in-sync replica. Further writes wait, and reads go on. A router
-sends the requests of many clients over one connection, so after ``MAX_POSTPONEMENT_MS`` its writes
-are refused instead.
+A master accepts no new write while an earlier write is at least ``MAX_AGE_NS`` old and is not
+durable in the append-only file of either the master or an in-sync replica. New writes wait, and
+reads continue. A router sends the requests of many clients over one connection, so after
+``MAX_POSTPONEMENT_MS`` a router's writes are refused instead.
 
 There is no bound while ``no-appendfsync-on-rewrite`` suspends the syncs, which is that directive's
 purpose, or before the first rewrite of a log that has just been enabled.
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from sentrio.node.replication.sync.component import SyncReplication
 
 MAX_AGE_NS: Final = 2 * SECOND_NS
-MAX_SPANS: Final = 64  # beyond that, the last one grows
+MAX_SPANS: Final = 64  # when there are this many spans, new changes extend the last span
 STALLED: Final = (
     b"MISCONF Errors writing to the AOF file: fsync has stalled, here and on all in-sync replicas. "
     b"Writes are refused until one of these disks works again."
@@ -44,7 +44,7 @@ STALLED: Final = (
 
 @dataclass(slots=True)
 class _Span:
-    """The changes between two ticks: when they began, and where they end in file and history."""
+    """The changes between two ticks: their start time, and their end in the AOF and the stream."""
 
     began_ns: int
     logged: int
@@ -52,7 +52,7 @@ class _Span:
 
 
 class LossBound(Component):
-    """Tracks the age of the changes that are not durable, and holds up writes."""
+    """Tracks the age of changes that are not durable, and delays writes if they are too old."""
 
     def __init__(self, role: Role, feed: Feed, aof: AppendOnlyFile, sync: SyncReplication) -> None:
         super().__init__(sync.engine)
@@ -63,7 +63,7 @@ class LossBound(Component):
         self._sync = sync
         self._spans: deque[_Span] = deque()  # the oldest first
         self._is_guarding = False
-        self._held_since_ns = 0  # when the first write was held up; 0: none is
+        self._held_since_ns = 0  # when the first write was delayed; 0: no write is delayed
         self._is_refusing = False
         self._stalls = 0
         aof.writer.on_progress.append(self.review)
@@ -71,10 +71,10 @@ class LossBound(Component):
     def review(self) -> None:
         """Forget the changes that have become durable, and resume writes if the bound permits."""
         if self.engine.suspension.is_active:
-            return  # the next tick does it
+            return  # a script is suspended; the next tick repeats the review
         self._drop_durable()
         now = self.engine.clock.monotonic_ns()
-        # The guard must be in place before the bound is reached, which may be between two ticks.
+        # Install the guard early, because the bound may be reached between two ticks.
         is_near = self._measure_margin(now) <= self._measure_notice()
         if is_near and not self._is_guarding:
             self.engine.guards.add(STAGE_LOSS_BOUND, self.guard)
@@ -106,8 +106,8 @@ class LossBound(Component):
         return max(offsets, default=-1)
 
     def _measure_margin(self, now_ns: int) -> int:
-        """Return the nanoseconds until the oldest change reaches the bound."""
-        # After an error, another guard refuses writes.
+        """Return the nanoseconds until the oldest unsynced change is MAX_AGE_NS old."""
+        # After an AOF error, the AOF's own guard refuses writes.
         if not self._spans or self._role.is_replica or self._writer.error:
             return 2 * MAX_AGE_NS
         return self._spans[0].began_ns + MAX_AGE_NS - now_ns
@@ -116,7 +116,7 @@ class LossBound(Component):
         return 2 * SECOND_NS // self.engine.config.integer("hz")
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Postpone or refuse writes while the bound is exceeded."""
+        """Postpone or refuse writes while an unsynced change is older than MAX_AGE_NS."""
         now = self.engine.clock.monotonic_ns()
         if self._measure_margin(now) > 0 or command.name == b"ping":
             return None
@@ -128,7 +128,7 @@ class LossBound(Component):
             return None
         reply = self.engine.blocking.postpone_if(session, command, argv, _may_write)
         if session.blocked is not None:
-            session.blocked.is_paused = True  # it is dropped if the client gives up
+            session.blocked.is_paused = True  # the request is dropped if the client gives up
             self._note_held(now)
         return reply
 

@@ -28,7 +28,7 @@ from sentrio.node.system.scheduling import Scheduling
 
 READ_BYTES: Final = 16 * 1024
 LARGE_READ_BYTES: Final = 1024 * 1024
-# Chunks that are at most this far apart follow each other closely.
+# Chunks that arrive at most this far apart count as a burst, during which reads are delayed.
 MAX_BURST_GAP_NS: Final = 500_000
 # Reads are not delayed for this long after the master has requested an acknowledgement.
 GETACK_WINDOW_NS: Final = 100_000_000
@@ -87,11 +87,13 @@ class MasterReader:
         on_getack: Callable[[socket.socket | None, bool], None],
         on_frame: Callable[[list[bytes]], None],
     ) -> None:
-        # A chunk is being executed.
+        # True while a chunk is being executed.
         self.is_executing = False
-        # The chunk being executed requests an acknowledgement: call `on_getack` after it.
+        # True if the current chunk requests an acknowledgement, so that `on_getack` must be called
+        # after the chunk.
         self.ack_requested = False
-        self.acknowledges_all = False  # each chunk does, because the master's replies wait for it
+        # True if every chunk is acknowledged, because the master's replies wait for this replica.
+        self.acknowledges_all = False
         # Why the hub stopped reading: OSError, EOFError, StreamError, Halted, or any other
         # exception if there is a bug. None: no failure.
         self.failure: Exception | None = None
@@ -100,7 +102,7 @@ class MasterReader:
         self._executor = executor
         self._scheduling = scheduling
         self._sock = sock
-        # Looked up once, since it is called for each chunk.
+        # The bound method is cached, because it is called for each chunk.
         self._receive: Callable[[int], bytes] = _receive_nothing if sock is None else sock.recv
         self._on_receive = on_receive
         self._feed = feed
@@ -132,7 +134,7 @@ class MasterReader:
         )
 
     def begin(self) -> None:
-        """Let the hub read the socket, until `on_halt` is called or :meth:`end`."""
+        """Let the hub read the socket, until reading halts or :meth:`end` is called."""
         assert self._sock is not None
         assert not self._listening
         assert not self._ended
@@ -140,7 +142,7 @@ class MasterReader:
         self._hub.read_handlers.add(self._sock.fileno(), self.on_readable)
 
     def end(self) -> None:
-        """Stop reading and executing, even what has been received."""
+        """Stop reading, and execute nothing more, not even data that has already arrived."""
         self._ended = True
         self._stop()
 
@@ -203,7 +205,7 @@ class MasterReader:
         return False
 
     def take(self, data: bytes) -> None:
-        """Execute a chunk, and pass on the bytes by which the history has grown.
+        """Execute a chunk of the stream, and pass the executed bytes to the ``feed`` callback.
 
         Raises StreamError and Halted.
         """

@@ -1,9 +1,9 @@
 """The master's side of replication: accepts replicas, and synchronizes them.
 
-A replica that can resync partially is fed from the backlog at once (:mod:`.feed`). Any other one
-gets a snapshot first (:mod:`.synchronizer`). The output limit bounds all data queued for a replica,
-including what the backlog keeps for it alone. A replica that is silent for ``repl-timeout`` seconds
-is disconnected.
+A replica that can resync partially is fed from the backlog at once (:mod:`.feed`). Any other
+replica gets a snapshot first (:mod:`.synchronizer`). The output limit bounds all data queued for a
+replica, including the data that the backlog keeps only for that replica. A replica that is silent
+for ``repl-timeout`` seconds is disconnected.
 
 A replica that has replicas of its own uses this code, too. Behaviour and log lines follow
 replication.c of Redis 7.2 (``syncCommand``, ``masterTryPartialResync``, ``replconfCommand``,
@@ -68,10 +68,10 @@ if TYPE_CHECKING:
 GROUP: Final = Group("server")
 
 SECOND_NS: Final = 1_000_000_000
-MAX_ADDRESS_BYTES: Final = 255  # bytes
+MAX_ADDRESS_BYTES: Final = 255  # the limit for REPLCONF ip-address
 NODE_ID_LENGTH: Final = 40
 MAX_ARCHIVE_AGE_MS: Final = 1 << 42
-FIRST_VALKEY: Final = 9  # the first version of Valkey in which fields of hashes expire
+FIRST_VALKEY: Final = 9  # the first major version of Valkey with hash field expiry
 
 PING: Final = encode_request([b"PING"])
 
@@ -110,26 +110,26 @@ class MasterSide(Component):
         self._sync = sync
         self.members = SyncMasterSide(sync, role)
         self._synchronizer = Synchronizer(server, role, history, self._feed, child, snapshots)
-        # A component of its own, to be installed beside this one.
+        # A separate component, which must be installed in the server along with this component.
         self.acknowledgements = Acknowledgements(server, role, history, self._feed, aof)
         # Counters since CONFIG RESETSTAT.
         self.full_syncs = 0
         self.partial_syncs = 0
         self.failed_partial_syncs = 0
-        # An archiver has reported to this node, and the monotonic time of the archive's newest
-        # instant according to that report; None: the archive has none yet.
+        # Whether an archiver has reported to this node, and the monotonic time up to which the
+        # archive is complete according to the last report (None if the archive is still empty).
         self.is_archived = False
         self._archived_ns: int | None = None
-        # By session ID: all clients that have sent REPLCONF, PSYNC or SYNC. Those whose PSYNC or
-        # SYNC was accepted are in the feed as well.
+        # All clients that have sent REPLCONF, PSYNC or SYNC, by session ID. The clients whose PSYNC
+        # or SYNC was accepted are also in the feed.
         self._known: dict[int, Replica] = {}
         self._second_ns = 0  # monotonic time at which the once-a-second work last ran
         # The soft output limit in bytes (0: none), and how long a replica may exceed it.
         self._soft_limit = 0
         self._soft_ms = 0
-        self._seconds = 0  # runs of the once-a-second work; decides when to send PING
-        # Monotonic time since which there has been no replica, for repl-backlog-ttl. Meaningless
-        # while there is one.
+        self._seconds = 0  # how often `_run_cron` has run; decides when to send PING
+        # The monotonic time since which there has been no replica, for repl-backlog-ttl. It is
+        # meaningless while a replica is connected.
         self._no_replicas_since_ns = self.engine.clock.monotonic_ns()
         self._hub.barriers.add(BARRIER_REPLICAS, self._feed.flush)
         self._config.on_change(("repl-backlog-size", "client-output-buffer-limit"), self.configure)
@@ -178,11 +178,11 @@ class MasterSide(Component):
         self._feed.append(wire)
 
     def flush(self) -> None:
-        """Queue the whole history for the replicas that are online, so that a frame can follow."""
+        """Queue all pending data for the online replicas, so that a SYNCFRAME can follow it."""
         self._feed.flush()
 
     def request_takeover(self, replica: Replica) -> None:
-        """Ask a replica in a cluster to start an election at once. Other replicas ignore it."""
+        """Ask a cluster replica to start an election now. The other replicas ignore the request."""
         words = [b"CLUSTER", b"FAILOVER", b"FORCE", b"REPLICAID", replica.node_id]
         self._feed.append_control(encode_request(words))
         self._feed.flush()  # the server may end before the hub's next batch
@@ -208,7 +208,7 @@ class MasterSide(Component):
         doc_flags=("syscmd",),
     )
     def replconf(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return OK, or no reply to ACK and GETACK."""
+        """Apply the options and return OK. ACK and GETACK get no reply."""
         if len(argv) % 2 == 0:
             raise ReplyError(SYNTAX_ERROR)
         args = ArgumentCursor(argv, 1)
@@ -258,8 +258,9 @@ class MasterSide(Component):
         elif option == b"rdb-filter-only":
             self._set_rdb_filter(self._replica_of(ctx), value)
         elif option == b"version":
-            # Valkey announces its version, and reads its own form of RDB files since 9. Redis
-            # announces none. Sentrio reads both forms, and announces a version for Valkey's sake.
+            # Valkey announces its version, and has read its own RDB format since version 9. Redis
+            # announces no version. Sentrio reads both formats, and announces a version only because
+            # Valkey masters need it.
             major = parse_integer(value.partition(b".")[0])
             self._replica_of(ctx).snapshot_options.valkey = (
                 major is not None and major >= FIRST_VALKEY
@@ -321,7 +322,7 @@ class MasterSide(Component):
         syntax="replicationid offset:integer",
     )
     def psync(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Send ``+CONTINUE`` or, maybe later, ``+FULLRESYNC``; then the data and the stream."""
+        """Send ``+CONTINUE``, or later ``+FULLRESYNC`` and a snapshot, and then the stream."""
         if ctx.client_class == CLASS_REPLICA:
             return NO_REPLY
         if len(argv) > 3 and argv[3].lower() == b"failover":
@@ -445,8 +446,8 @@ class MasterSide(Component):
     def _tune_for_outages(self, replica: Replica) -> None:
         """Make the connection recover quickly after a network outage.
 
-        Called only once the replica has loaded its data: until then it may read nothing for a long
-        time, which is no outage.
+        Call this only once the replica has loaded its data. Until then, the replica may read
+        nothing for a long time, which must not be treated as an outage.
         """
         connection = self._hub.connections.get(replica.session.socket.fd)
         if connection is not None:
@@ -555,7 +556,7 @@ class MasterSide(Component):
         feed = self._feed
         self._seconds += 1
         pause = self._pause
-        # The offset must not change while replicas catch up with it.
+        # The offset must not change while replicas catch up for a failover or a shutdown.
         is_frozen = pause.holds(BY_FAILOVER) or pause.holds(BY_SHUTDOWN)
         if feed.replicas and not self._role.is_replica and not is_frozen:
             if self._seconds % config.integer("repl-ping-replica-period") == 0:

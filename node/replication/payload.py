@@ -11,12 +11,12 @@ from __future__ import annotations
 from typing import Final
 
 MARK_LENGTH: Final = 40
-# Bytes; no valid header is that long.
+# Every valid header is shorter than this.
 MAX_HEADER_BYTES: Final = 128
 
 
 class PayloadError(Exception):
-    """Data that is not a snapshot; the text is for the log."""
+    """The master has sent something other than a snapshot. The message is for the log."""
 
 
 class Payload:
@@ -25,12 +25,12 @@ class Payload:
     __slots__ = ("length", "received", "complete", "rest", "_mark", "_held")
 
     def __init__(self) -> None:
-        self.length = -1  # bytes of the snapshot; -1: unknown
+        self.length = -1  # the snapshot's size in bytes; -1: unknown
         self.received = 0  # bytes of the snapshot returned by feed()
         self.complete = False  # the snapshot has ended: do not call feed() again
-        self.rest = b""  # what has been received of the stream, once `complete`
-        self._mark = b""  # empty unless the header announces one
-        self._held = b""  # an incomplete header, or what may be the mark's beginning
+        self.rest = b""  # once `complete`, the bytes of the stream that followed the snapshot
+        self._mark = b""  # the mark that ends a streamed snapshot; otherwise empty
+        self._held = b""  # an incomplete header, or bytes that may be the start of the mark
 
     @property
     def begun(self) -> bool:

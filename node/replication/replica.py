@@ -11,13 +11,13 @@ if TYPE_CHECKING:
     from sentrio.node.replication.sync.machine.commit import Progress
 
 # States of a replica, in order. A partial resync goes straight to CATCHING_UP.
-UNKNOWN: Final = 0  # has not sent PSYNC or SYNC: an ordinary client so far
-WAIT_BGSAVE_START: Final = 1  # for a snapshot to be started
-WAIT_BGSAVE_END: Final = 2  # its snapshot is being written to a file, or streamed to it
-SEND_BULK: Final = 3  # is sent the snapshot's file
-WAIT_FIRST_ACK: Final = 4  # has a streamed snapshot; its first REPLCONF ACK starts the stream
-CATCHING_UP: Final = 5  # is sent the backlog
-ONLINE: Final = 6  # is sent new data with each batch
+UNKNOWN: Final = 0  # the client has not sent PSYNC or SYNC yet
+WAIT_BGSAVE_START: Final = 1  # the replica waits for a snapshot to be started
+WAIT_BGSAVE_END: Final = 2  # the snapshot is being written to a file, or streamed to the replica
+SEND_BULK: Final = 3  # the snapshot's file is being sent to the replica
+WAIT_FIRST_ACK: Final = 4  # the snapshot was streamed; the first REPLCONF ACK starts the stream
+CATCHING_UP: Final = 5  # the replica is being sent the backlog
+ONLINE: Final = 6  # the replica is sent new data with each batch
 STATE_NAMES: Final = (
     *("unknown", "wait_bgsave", "wait_bgsave", "send_bulk"),
     *("online", "online", "online"),
@@ -25,10 +25,10 @@ STATE_NAMES: Final = (
 
 
 class SnapshotOptions:
-    """What a replica wants a snapshot to contain (``REPLCONF rdb-filter-only``), and its form.
+    """What a replica wants a snapshot to contain (``REPLCONF rdb-filter-only``), and its format.
 
-    ``valkey`` is the form of hashes with fields that expire. Redis and Valkey read only their own;
-    Sentrio reads both.
+    ``valkey`` selects Valkey's encoding of hashes with expiring fields. Redis and Valkey each read
+    only their own encoding, and Sentrio reads both.
     """
 
     __slots__ = ("data", "functions", "valkey")
@@ -39,14 +39,17 @@ class SnapshotOptions:
         self.valkey = False
 
     def is_compatible(self, other: SnapshotOptions, has_deadlines: bool) -> bool:
-        """Return whether one snapshot suits both. ``has_deadlines``: it has expiring fields."""
+        """Return whether one snapshot can satisfy both these options and ``other``.
+
+        ``has_deadlines`` says whether the snapshot has hash fields that expire.
+        """
         if has_deadlines and self.valkey != other.valkey:
             return False
         return self.data == other.data and self.functions == other.functions
 
     @property
     def filtered(self) -> bool:
-        """Return whether anything is to be left out."""
+        """Whether the snapshot must leave out the keys or the functions."""
         return not (self.data and self.functions)
 
 
@@ -82,46 +85,48 @@ class Replica:
 
     def __init__(self, session: Session) -> None:
         self.session = session  # the client's session; its ID identifies the replica
-        # One of the above. It only advances, until the replica is disconnected.
+        # The state, from UNKNOWN to ONLINE. It only advances, until the replica is disconnected.
         self.state = UNKNOWN
-        # Position in the history up to which data has been queued for it; never beyond the end.
-        # Valid from WAIT_BGSAVE_END on: the backlog keeps everything after the lowest position.
+        # The offset up to which data has been queued for the replica, which never exceeds the
+        # master's offset. It is valid from WAIT_BGSAVE_END on. The backlog keeps everything after
+        # the lowest position of any replica.
         self.position = 0
-        # Offset that it last acknowledged, or resumed from; -1: none. Never decreases.
+        # The offset that the replica last acknowledged or resumed from, or -1. It never decreases.
         self.offset = -1
-        # Offset up to which its append-only file is synced, by its own account; -1: unknown.
+        # The offset up to which the replica reports its append-only file as synced; -1 if unknown.
         self.logged = -1
-        self.has_diverged = False  # commands have failed on it, so its data probably differ
-        self.progress: Progress | None = None  # set if it takes part in synchronous replication
-        # As announced by REPLCONF; 0 and empty: not announced.
+        # True if commands have failed on the replica, so that its data probably differ.
+        self.has_diverged = False
+        self.progress: Progress | None = None  # set if the replica uses synchronous replication
+        # The port and the address that REPLCONF has announced; 0 and empty if not announced.
         self.port = 0
         self.address = ""
-        self.node_id = b""  # in a cluster
+        self.node_id = b""  # the replica's node ID, in a cluster
         self.capa_eof = False  # capa eof: accepts a snapshot that ends with a mark
         self.capa_psync2 = False  # capa psync2: accepts a new replication ID in +CONTINUE
-        self.capa_scrub = False  # capa scrub2: compares its data with the frames of the scrub
-        self.is_pre_psync = False  # has sent SYNC: neither receives nor acknowledges offsets
-        self.snapshot_only = False  # rdb-only: is disconnected after the snapshot
+        self.capa_scrub = False  # capa scrub2: checks its data against the master's checksums
+        self.is_pre_psync = False  # the replica sent SYNC, so it does not use offsets
+        self.snapshot_only = False  # rdb-only: the client is disconnected after the snapshot
         # An archiver copies the stream, but cannot take over, so it never counts as a replica. It
         # stays in CATCHING_UP, and each ACK requests the stream up to the current offset.
         self.is_archiver = False
         self.requested = 0
         self.snapshot_options = SnapshotOptions()
-        self.since = 0  # when it asked for a full resync, Unix milliseconds
-        self.sync: FullSync | None = None  # the snapshot that it gets; set only in WAIT_BGSAVE_END
-        # In WAIT_BGSAVE_END: it has sent an ACK, and so has loaded the snapshot that is still being
-        # streamed.
+        self.since = 0  # when the replica asked for a full resync, in Unix milliseconds
+        self.sync: FullSync | None = None  # the replica's snapshot; set only in WAIT_BGSAVE_END
+        # True if the replica has sent an ACK while still in WAIT_BGSAVE_END. It has then already
+        # loaded the streamed snapshot.
         self.loaded = False
-        # In SEND_BULK: the snapshot's file, and how many of its bytes are still to be read.
+        # In SEND_BULK: the descriptor of the snapshot's file, and the number of bytes left to read.
         self.file = -1
         self.file_left = 0
-        # Since when the backlog has kept more for it than the soft output limit, in Unix
-        # milliseconds; 0: it does not.
+        # When the replica's unsent part of the backlog reached the soft output limit, in Unix
+        # milliseconds; 0 while it is below the limit.
         self.lagging_since = 0
 
     @property
     def needs_backlog(self) -> bool:
-        """Whether the backlog must keep everything after ``position`` for it."""
+        """Whether the backlog must keep everything after ``position`` for this replica."""
         return WAIT_BGSAVE_END <= self.state <= CATCHING_UP and not self.snapshot_only
 
     @property
@@ -135,47 +140,47 @@ class Replica:
 
     @property
     def host(self) -> str:
-        """The address that it has announced, or else that of its connection."""
+        """The host that the replica has announced, or else the IP address of its connection."""
         if self.address:
             return self.address
         return self.session.socket.address.rpartition(b":")[0].decode(errors="replace").strip("[]")
 
     def is_at(self, host: str, port: int) -> bool:
-        """Return whether this is the replica's address."""
+        """Return whether the replica has this host and port."""
         return self.port == port and self.host.lower() == host.lower()
 
     @property
     def streaming(self) -> bool:
-        """Return whether it has all data, and receives the stream or is about to."""
+        """Whether the replica has its initial data, and receives the stream or is about to."""
         return self.state >= WAIT_FIRST_ACK
 
     @property
     def unsent(self) -> int:
-        """Bytes in its output buffer."""
+        """The number of bytes in the replica's output buffer."""
         return self.session.out_size + sum(map(len, self.session.out))
 
     def push(self, data: bytes) -> None:
-        """Queue bytes for it."""
+        """Queue bytes in the replica's output buffer."""
         session = self.session
         session.out.append(data)
         if session.wake is not None:
             session.wake()
 
     def kill(self) -> None:
-        """Disconnect it in the next batch. For use while the hub is serving its connection."""
+        """Disconnect the replica in the next batch. Use this while the hub is serving it."""
         session = self.session
         session.killed = True
         if session.wake is not None:
             session.wake()
 
     def disconnect(self) -> None:
-        """Disconnect it at once."""
+        """Disconnect the replica at once."""
         session = self.session
         if session.close is not None:
             session.close()
 
     def close_after_flush(self) -> None:
-        """Disconnect it once its output buffer is empty."""
+        """Disconnect the replica once its output buffer is empty."""
         session = self.session
         session.closing = True
         if session.wake is not None:

@@ -1,15 +1,15 @@
 """Restrictions while the server is a replica.
 
-- Keys neither expire nor are evicted, since the master sends the deletions. Until then, expired
-  keys are hidden from clients, but not from the master's commands.
+- Keys neither expire nor are evicted, since the master sends the deletions. Until a deletion
+  arrives, an expired key is hidden from clients, but not from the master's commands.
 - Writes are refused (``replica-read-only``).
-- Clients that have sent Valkey's ``CLIENT CAPA redirect`` are sent to the master for writes, and
-  unless they have sent READONLY also for reads.
+- Clients that have sent Valkey's ``CLIENT CAPA redirect`` are redirected to the master for writes.
+  They are also redirected for reads, unless they have sent READONLY.
 - Without a link to the master, most commands are refused (``replica-serve-stale-data no``).
 
-On a writable replica, keys that clients have given an expiry do expire, since the master does not
-know of them. Behaviour follows ``processCommand``, ``expireIfNeeded`` and ``expireSlaveKeys`` in
-Redis 7.2.
+On a writable replica, keys to which clients have given an expiry do expire, since the master does
+not know these keys. Behaviour follows ``processCommand``, ``expireIfNeeded`` and
+``expireSlaveKeys`` in Redis 7.2.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class ReplicaRestrictions(Component):
         self._read_only = True  # replica-read-only
         self._serves_stale = True  # replica-serve-stale-data
         self._guarding = False  # whether `guard` is installed in the engine
-        self._observing = False  # whether `observe` is, as on a writable replica
+        self._observing = False  # whether `observe` is installed; only on a writable replica
         # Volatile keys that clients of a writable replica have changed: (database, key), in the
         # order in which they are checked for expiry.
         self._local_expires: OrderedDict[tuple[int, bytes], None] = OrderedDict()
@@ -101,7 +101,8 @@ class ReplicaRestrictions(Component):
         if session.modes.follows_redirects and not self._role.clustered:
             wanted = flags | session.queued_flags if command.name == b"exec" else flags
             if self._failover.state == IN_PROGRESS:
-                return None  # The target is no master yet. Writes are paused until it is.
+                # The failover's target is not a master yet. Writes are paused until then.
+                return None
             if wanted & WRITE or (wanted & READONLY and not session.modes.read_only):
                 return self._redirect(session, command)
         if self._read_only and not session.from_master:
@@ -123,9 +124,10 @@ class ReplicaRestrictions(Component):
         session.discard_transaction()
         command.rejected += 1
         self.engine.statistics.count_error(error.text)
-        return Encoded(encode_error(error.text))  # EXEC would wrap an error in EXECABORT
+        # The error is pre-encoded, because EXEC would wrap a plain error in EXECABORT.
+        return Encoded(encode_error(error.text))
 
-    # Writable replicas.
+    # Expiring the keys that clients write on a writable replica.
 
     def observe(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Remember the volatile keys that a client has changed."""

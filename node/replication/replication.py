@@ -76,7 +76,7 @@ class Replication(Component):
         self._log = server.log
         self._aof = aof
         self.role = role
-        self.history = history  # shared by all parts below
+        self.history = history  # shared by all parts of replication
         supervision = Supervision(server, role, pubsub)
         # Withholds a restarted master's data while a replica has more.
         self.restart = restart = Restart(server, role, history, supervision, self)
@@ -86,15 +86,15 @@ class Replication(Component):
         self.master_side = master_side = MasterSide(
             server, role, history, feed, aof, child, snapshots, pause, restart, sync, self
         )
-        # FAILOVER on a master.
+        # Executes FAILOVER on a master.
         self.failover = failover = Failover(server, role, history, master_side, pause, sync, self)
         safeguard = Safeguard(supervision, server.clock, server.log)
         membership = SyncReplicaSide(sync, role, history, aof, self)
-        # Idle on a master.
+        # The link to the master. It is idle while this server is a master.
         self.link = MasterLink(
             server, history, master_side, failover, aof, loading, child, safeguard, membership
         )
-        # Components that are to be installed beside this one.
+        # Further components, which must be installed in the server along with this component.
         self.parts: Sequence[Component] = (
             master_side,
             master_side.acknowledgements,
@@ -116,7 +116,7 @@ class Replication(Component):
         aof.writer.on_progress.append(self._on_aof_progress)
 
     def _on_aof_progress(self) -> None:
-        """React to progress of the append-only file's syncs, or to its end."""
+        """Check WAITAOF conditions after the append-only file has been synced or disabled."""
         self.master_side.acknowledgements.check()
         if self._aof.writer.policy == EVERY_SECOND:
             self.link.acknowledge()  # a client of the master may be blocked in WAITAOF
@@ -142,7 +142,7 @@ class Replication(Component):
         """Return the bytes received from masters and sent to replicas, since CONFIG RESETSTAT."""
         return self.link.input_bytes, self.master_side.output_bytes
 
-    # The role.
+    # Setting and changing the role.
 
     def begin(self) -> None:
         """At start, before the data is loaded: become a replica if so configured."""
@@ -154,16 +154,17 @@ class Replication(Component):
             self.history.lacks_data = True
 
     def _snapshot_aux_fields(self) -> dict[bytes, bytes]:
-        """Return the auxiliary fields that name the history and offset of a snapshot's data.
+        """Return the auxiliary fields with the replication ID and offset of a snapshot.
 
-        Without a backlog, changes are not counted, and no replica can continue from the snapshot.
-        Its offset still shows that it is newer than the data of a replica that left long ago.
+        Without a backlog, changes do not advance the offset, and no replica can resume from the
+        snapshot. The offset is still recorded, because it shows that the snapshot is newer than the
+        data of a replica that left long ago.
         """
         if self.history.lacks_data:
             return {}  # otherwise a restart would mistake this data for the master's
         if self.history.backlog is None:
             return {b"repl-offset": b"%d" % self.history.offset} if self.history.offset else {}
-        # 0 on a master, whose stream begins with SELECT.
+        # A master records database 0, because its stream begins with SELECT.
         selected = self.link.stream_db if self.is_replica else 0
         aux = {
             b"repl-stream-db": b"%d" % selected,
@@ -175,10 +176,10 @@ class Replication(Component):
         return aux
 
     def _restore_from_aux(self, aux: dict[bytes, bytes]) -> None:
-        """Adopt the history that the snapshot loaded at start belongs to, if it names one.
+        """Adopt the replication ID and offset of the snapshot loaded at startup, if it has any.
 
-        A replica requests a partial resync from there. A master begins a new history that continues
-        it (``loadDataFromDisk``).
+        A replica requests a partial resync from that position. A master begins a new history that
+        continues the snapshot's history (``loadDataFromDisk``).
         """
         known = aux.get(b"repl-id", b"")
         offset = aux.get(b"repl-offset", b"")
@@ -211,7 +212,7 @@ class Replication(Component):
             self.history.failures = failures
 
     def _note_damage(self, damage: DamagedFile) -> bool:
-        """Return whether this node may start with incomplete data, which others will replace."""
+        """Return whether this node may start with damaged files, relying on other nodes' data."""
         history = self.history
         if damage.loses_all or not self.sync.is_enabled:
             history.loaded = None
@@ -251,9 +252,10 @@ class Replication(Component):
         self._note_unreplicated_writes()
 
     def _note_unreplicated_writes(self) -> None:
-        """Rule out a partial resync if the transaction that has changed the role also writes.
+        """Rule out a partial resync if the transaction that demotes this server also writes.
 
-        Its writes are logged at its end, when they no longer become a part of the history.
+        A transaction's writes are logged at its end. The server is a replica by then, so the writes
+        never enter the replication stream.
         """
         engine = self.engine
         has_written = engine.propagation.unit_size > 0
@@ -266,7 +268,7 @@ class Replication(Component):
         engine.propagation.call_after_unit(check)
 
     def promote(self) -> None:
-        """Become a master. With synchronous replication, only once that has been recorded."""
+        """Become a master. With synchronous replication, the sentinels must record it first."""
         if self.sync.request_promotion():
             self.become_master()
 
@@ -292,9 +294,10 @@ class Replication(Component):
         self.role.set(is_replica=False)
 
     def begin_history(self, *, is_forked: bool) -> None:
-        """On a master: have the replicas resync, in a new history with a backlog.
+        """On a master, start a new history with a backlog, and make the replicas resync.
 
-        ``is_forked``: the node has just been a replica, and so has begun the history already.
+        ``is_forked`` means that the node has just been promoted, which has already started a new
+        history.
         """
         history = self.history
         if history.backlog is None:
@@ -305,7 +308,7 @@ class Replication(Component):
         self.master_side.disconnect_all()
 
     def drop_master(self) -> None:
-        """Close the connection to the master, if there is one. It is opened again when allowed."""
+        """Close the connection to the master, if any. The link reconnects when it is allowed to."""
         self.link.reconnect()
 
     def change_id(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -338,8 +341,8 @@ class Replication(Component):
     def role_command(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the role and its details.
 
-        A master: ``master``, offset, replicas. A replica: ``slave``, the master's host and port,
-        the link's state, offset.
+        A master returns ``master``, its offset and its replicas. A replica returns ``slave``, the
+        master's host and port, the link's state and the offset.
         """
         link = self.link
         if self.is_replica:
@@ -419,7 +422,7 @@ class Replication(Component):
         doc_flags=("deprecated",),
     )
     def slaveof(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Same as REPLICAOF, under its old name."""
+        """Execute REPLICAOF under its old name."""
         return self.replicaof(ctx, argv)
 
     # Periodic work, and the link's task.

@@ -1,13 +1,13 @@
-"""A master that has restarted withholds its data while a replica has more.
+"""A master that has restarted withholds its data while a replica has newer data.
 
 After a restart without files, or from outdated files, a replica may have the only copy of
 acknowledged writes. The replica reports its position before it resyncs (:mod:`.claim`), and is then
-promoted. Until then, this master refuses all commands that need data: its replies would be wrong,
-and its writes would be lost. It answers PING with an error that makes sentinels consider it down.
-After its demotion, it keeps refusing until it has the new master's data.
+promoted. Until the promotion, this master refuses all commands that need data, because its replies
+would be wrong and its writes would be lost. It answers PING with an error that makes sentinels
+consider it down. After its demotion, it keeps refusing until it has the new master's data.
 
 Replicas need a moment to reconnect. So a master under sentinels also withholds its data for the
-first seconds, as a master in a cluster does by its own rule.
+first few seconds. A master in a cluster has a separate rule with the same effect.
 """
 
 from __future__ import annotations
@@ -42,14 +42,14 @@ ESTABLISHED_NS: Final = 60 * SECOND_NS
 have more data.
 """
 
-# Of all errors, most client libraries retry after this one.
+# The error code is LOADING, because client libraries retry that error more often than any other.
 WITHHELD: Final = Error(
     b"LOADING This master has restarted, and its replicas may have newer data. Try again later."
 )
 
 
 class Restart(Component):
-    """Judges the claims of replicas, and refuses commands while the data is withheld."""
+    """Checks the positions that replicas report, and refuses commands if a replica is ahead."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class Restart(Component):
     ) -> None:
         super().__init__(server.engine)
         self.is_withholding = False  # true if and only if `guard` is installed in the engine
-        self.on_change: list[Callable[[], None]] = []  # called when that has changed
+        self.on_change: list[Callable[[], None]] = []  # called when `is_withholding` changes
         self._server = server
         self._role = role
         self._history = history
@@ -69,12 +69,12 @@ class Restart(Component):
         self._control = control
         # The server has been a master ever since it started.
         self._is_restarted = True
-        # When the data had been loaded, monotonic, and the keyspace's count of changes then.
+        # The monotonic time at which loading ended, and the keyspace's change counter at that time.
         self._loaded_ns = 0
         self._loaded_dirty = 0
-        self._waits = False  # replicas are given time to reconnect
+        self._waits = False  # true shortly after startup, while replicas get time to reconnect
         self._awaits_resync = False  # demoted for lack of data, and not yet resynced
-        # Replicas with more data, by name, with the monotonic time of each one's last claim.
+        # The replicas that have newer data, by name, with the monotonic time of their last claim.
         self._claims: dict[str, int] = {}
         server.loaded_hooks.append(self._begin)
         role.on_change.append(self._end)
@@ -92,22 +92,22 @@ class Restart(Component):
         self._update()
 
     def dismiss(self) -> None:
-        """Withhold nothing from now on, because the in-sync set decides which data count."""
+        """Stop withholding the data for good, because the in-sync protocol now decides."""
         if self._is_restarted or self._awaits_resync:
             self._claims.clear()
             self._end()
 
-    # Claims.
+    # Checking the positions that replicas claim to have.
 
     def check_claim(self, replica: str, claim: Claim) -> None:
-        """Raise ReplyError unless this server's data may replace those of the named replica."""
+        """Raise ReplyError if a resync from this server would lose the named replica's data."""
         if self._server.loading:
             raise ReplyError(WITHHELD.text)
         now_ns = self._server.clock.monotonic_ns()
         if not self._lacks(claim, now_ns):
             is_foreign = claim.is_recent and not self._history.has_had(claim.position.id)
             if is_foreign and not self._role.is_replica:
-                raise ReplyError(FOREIGN)  # this server's own data are fine
+                raise ReplyError(FOREIGN)  # no need to withhold this server's own data
             return
         if replica not in self._claims:
             loaded = self._history.loaded
@@ -187,5 +187,5 @@ class Restart(Component):
 
 
 def _needs_data(command: Command) -> bool:
-    """Return whether a command depends on the data. Scripts do: function libraries are data."""
+    """Return whether a command depends on the data. Scripts count, because functions are data."""
     return not command.flags & (LOADING | STALE) or bool(command.flags & NO_MANDATORY_KEYS)

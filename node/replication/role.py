@@ -12,9 +12,9 @@ class Role:
 
     def __init__(self) -> None:
         self.is_replica = False  # the server has a master, connected or not
-        # Cluster mode controls the role: REPLICAOF and FAILOVER are refused.
+        # True in cluster mode, which controls the role, so that REPLICAOF and FAILOVER are refused.
         self.clustered = False
-        # Called after each change, in order.
+        # Callbacks that are called in order after each change of the role.
         self.on_change: list[Callable[[], None]] = []
 
     def set(self, is_replica: bool) -> None:

@@ -1,9 +1,9 @@
-"""A replica keeps its data if its master has restarted without them.
+"""Keeps a replica from discarding its data when its master has restarted without that data.
 
 A Redis replica resyncs from any server at its master's address. Under sentinels or in a cluster, a
-Sentrio replica refuses an automatic resync that would lose changes, so that it can be promoted
-instead. A resync is not automatic if an operator, a sentinel or the cluster has chosen the master
-since the link was last up.
+Sentrio replica refuses an automatic resync that would lose changes, so that the replica can be
+promoted instead. A resync is not automatic if an operator, a sentinel or the cluster has chosen the
+master since the link was last up.
 
 A Sentrio master checks the replica's claim itself (:mod:`.restart`). Any other master is assumed to
 have restarted if it offers a different history that is shorter than the replica's.
@@ -32,32 +32,35 @@ class Safeguard:
     """Decides whether a replica's data may be replaced."""
 
     def __init__(self, supervision: Supervision, clock: Clock, log: Log) -> None:
-        # The history of the data, and the offset after their last change. Pings and published
-        # messages may follow it, which no file records. The ID is empty if there is no history.
+        # The replication ID of the data (empty if there is none), and the offset after the last
+        # change. The replication offset may be higher because of pings and published messages,
+        # which no file records.
         self.id = b""
         self.offset = 0
-        self.is_refusing = False  # the master lacked the data in the last handshake
+        self.is_refusing = False  # whether the last handshake showed that the master lacks data
         self._supervision = supervision
         self._clock = clock
         self._log = log
         self._is_automatic = True
-        self._lost_ns: int | None = None  # when the link last broke; None: it has never been up
-        self._refused_id = b""  # the history that was last refused, which may have grown since
+        self._lost_ns: int | None = None  # When the link last broke; None if it has never been up.
+        # The replication ID that was last refused. It stays refused even if its offset has grown
+        # since.
+        self._refused_id = b""
 
     def protect(self, position: Position) -> None:
-        """Note the data's position after they were loaded, or when the link has come up."""
+        """Record the position of the data to protect, after loading or when the link comes up."""
         self.id = position.id
         self.offset = position.offset
         self.is_refusing = False
         self._is_automatic = True
 
     def release(self) -> None:
-        """Note that the data is about to be deleted, or is no longer that of a replica."""
+        """Stop protecting the data, because it will be deleted or the server is now a master."""
         self.id = b""
         self.is_refusing = False
 
     def allow_resync(self) -> None:
-        """Accept the next resync, whatever it replaces."""
+        """Accept the next resync, even if it loses data."""
         self._is_automatic = False
         self.is_refusing = False
 
@@ -72,13 +75,13 @@ class Safeguard:
         return self.is_refusing or self._clock.monotonic_ns() - self._lost_ns < RECENT_NS
 
     def make_claim(self) -> Claim | None:
-        """Return what the handshake tells the master, or None if any resync is accepted."""
+        """Return the position to report to the master, or None if any resync is accepted."""
         if self.id and self._is_automatic and self._supervision.is_active:
             return Claim(Position(self.id, self.offset), self._is_recent)
         return None
 
     def accepts(self, handshake: ReplicaHandshake) -> bool:
-        """Return whether to go on after a handshake that has succeeded or ended in `Behind`."""
+        """Return whether to resync after a handshake that has succeeded or ended in `Behind`."""
         outcome = handshake.outcome
         lacks = isinstance(outcome, Behind) or (
             isinstance(outcome, FullResync) and not handshake.is_approved and self._is_loss(outcome)
@@ -106,10 +109,11 @@ class Safeguard:
         return False
 
     def _is_loss(self, offer: FullResync) -> bool:
-        """Return whether the snapshot of a master that has not judged the claim lacks changes.
+        """Return whether the offered full resync would lose changes of this replica.
 
-        A replica that has been away for long cannot tell: a master that has restarted meanwhile
-        counts from 0 again, and has newer data.
+        This check is for masters that have not checked the replica's claim themselves. A replica
+        that has been disconnected for a long time cannot tell: a master that has restarted
+        meanwhile counts its offset from 0 again, but has newer data.
         """
         if not self.id or not offer.id or offer.id == self.id:
             return False

@@ -1,11 +1,12 @@
 """Delays a shutdown until the replicas have all data.
 
-On SHUTDOWN without NOW, or a signal, some replicas may not have acknowledged all data yet. Then
+On SHUTDOWN without NOW, or on a signal, some replicas may not have acknowledged all data yet. Then
 clients' writes are paused, and the server waits for these replicas for up to ``shutdown-timeout``
 seconds. SHUTDOWN ABORT cancels the shutdown.
 
-With FAILOVER, a master in a cluster then asks a replica that has all data to take over, as in
-Valkey 9. Unlike Valkey it stays until that has happened, so that paused writes are redirected.
+With SHUTDOWN FAILOVER, a master in a cluster then asks a replica that has all data to take over, as
+in Valkey 9. Unlike Valkey, the master keeps running until the replica has taken over, so that
+paused writes are redirected.
 
 Behaviour follows ``prepareForShutdown``, ``isReadyToShutdown`` and ``finishShutdown`` in server.c
 of Redis 7.2.
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 SECOND_NS: Final = 1_000_000_000
-ELECTION_NS: Final = 5 * SECOND_NS  # the replica's election times out after this
+ELECTION_NS: Final = 5 * SECOND_NS  # the timeout of a replica's election
 
 
 class Shutdown(Component):
@@ -59,7 +60,7 @@ class Shutdown(Component):
         self._role = role
         self._pause = pause
         self._request: ShutdownRequest | None = None  # the postponed shutdown; None: there is none
-        self._end_ns = 0  # when it takes place at the latest, monotonic
+        self._end_ns = 0  # the monotonic deadline of the postponed shutdown
         self._failover_requested = False  # a replica has been asked to take over
         self._server.shutdown_delays.append(self)
         self._server.shutdown_hooks.insert(0, self.report)
@@ -88,7 +89,7 @@ class Shutdown(Component):
         return True
 
     def abort(self) -> bool:
-        """SHUTDOWN ABORT: return False if no shutdown is postponed."""
+        """Cancel the postponed shutdown (SHUTDOWN ABORT). Return False if there is none."""
         if self._request is None:
             return False
         self._cancel()
@@ -103,7 +104,8 @@ class Shutdown(Component):
             if wait.command.name == b"shutdown":
                 blocking.end(wait, Error(SHUTDOWN_FAILED))
         if self._failover_requested and not self._role.is_replica:
-            # The replica may still win, and would lack further writes.
+            # Keep writes paused, because the replica may still win its election and would lack any
+            # further writes.
             until = self.engine.keyspace.now + ELECTION_NS // 1_000_000
             self._pause.begin(PAUSE_WRITE, until, BY_FAILOVER)
         self._pause.end(BY_SHUTDOWN)
@@ -138,7 +140,8 @@ class Shutdown(Component):
     def _find_candidates(self, request: ShutdownRequest) -> list[Replica]:
         """Return the replicas that could take over once they have all data.
 
-        There are none if any replica has not sent its node ID: it would not understand the request.
+        The list is empty if any replica has not sent its node ID, because such a replica would not
+        understand the takeover request.
         """
         replicas = self._master_side.replicas
         if not request.failover or self._role.is_replica:
@@ -148,7 +151,7 @@ class Shutdown(Component):
         return self._master_side.list_successors()
 
     def _request_failover(self, request: ShutdownRequest) -> None:
-        """Ask a replica that has all data to take over, unless one has been asked."""
+        """Ask a caught-up replica to take over, unless a replica has already been asked."""
         if self._failover_requested:
             return
         is_caught_up = self._master_side.acknowledgements.is_caught_up

@@ -1,11 +1,11 @@
-"""Splits a master's stream into requests, and tracks where each ends.
+"""Splits a master's stream into requests, and tracks where each request ends.
 
-The end of a request is an offset of the history. When everything up to there has been executed, and
-nothing after it, the data matches that offset even if the link breaks.
+The end of a request is a replication offset. When everything up to that offset has been executed,
+and nothing after it, the data matches the offset even if the link breaks.
 
-Most chunks contain many small requests in canonical form. These are parsed in one pass, and their
-ends are computed from their lengths. If there is anything else (an inline command, an empty line),
-all requests of the chunk are parsed one by one, as Redis does.
+Most chunks contain many small requests in canonical form. These requests are parsed in one pass,
+and their ends are computed from their lengths. If a chunk contains anything else (an inline
+command, an empty line), all of its requests are parsed one by one, as Redis does.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _MAX_LINE_BYTES: Final = 64 * 1024
 
 
 class StreamError(Exception):
-    """Data that is not a stream of requests; the text is for the log."""
+    """The master's stream violates the protocol. The message is for the log."""
 
 
 class StreamParser:
@@ -32,19 +32,21 @@ class StreamParser:
     __slots__ = ("data", "used", "_rest", "_rest_size", "_wanted", "_ends")
 
     def __init__(self) -> None:
-        # After feed(): the bytes parsed, of which the returned requests are the first `used` bytes.
+        # The bytes that the last call of feed() has parsed. The returned requests occupy the first
+        # `used` bytes.
         self.data = b""
         self.used = 0
-        # The incomplete request after these, and its length so far.
+        # The chunks of the incomplete request at the end of the data, and their total length.
         self._rest: list[bytes] = []
         self._rest_size = 0
-        self._wanted = 0  # its minimum total length; parsing waits for that many bytes
-        # Where the returned requests end in `data`; None: their lengths tell.
+        self._wanted = 0  # the incomplete request's minimum length; parsing waits for that much
+        # Where the returned requests end in `data`; None if the ends can be computed from the
+        # requests' lengths.
         self._ends: list[int] | None = None
 
     @property
     def buffered(self) -> int:
-        """Bytes held of an incomplete request."""
+        """The number of bytes buffered for an incomplete request."""
         return self._rest_size
 
     def feed(self, data: bytes) -> list[list[bytes]]:
@@ -79,7 +81,7 @@ class StreamParser:
         return requests
 
     def end_of(self, count: int, requests: list[list[bytes]]) -> int:
-        """Return how many bytes of ``data`` the first ``count`` of its requests take."""
+        """Return the offset in ``data`` after the first ``count`` of the parsed ``requests``."""
         if count == 0:
             return 0
         if self._ends is not None:
@@ -106,11 +108,11 @@ class StreamParser:
 
 
 def _take_request(data: bytes, at: int) -> tuple[list[bytes], int]:
-    """Return the request at ``data[at:]``, and its end; -1 if it is incomplete.
+    """Return the request at ``data[at:]`` and its end. The end is -1 if it is incomplete.
 
     Raises StreamError.
     """
-    if data[at] != 42:  # *
+    if data[at] != 42:  # b"*"
         end = data.find(b"\n", at)
         if end < 0:
             if len(data) - at > _MAX_LINE_BYTES:
@@ -154,7 +156,7 @@ def _take_number(data: bytes, at: int, kind: bytes) -> tuple[int, int]:
 
 
 def _min_request_size(data: bytes) -> int:
-    """Return the least length of an incomplete request, according to the headers received."""
+    """Return the minimum length of an incomplete request, according to the headers received."""
     if data[:1] != b"*":
         return 0
     count, at = _take_number(data, 0, b"*")

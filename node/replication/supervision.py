@@ -31,7 +31,7 @@ class Supervision(Component):
         self._pubsub = pubsub
         self._files = server.files
         self._log = server.log
-        # Servers that share a folder have different ports.
+        # The file's name includes the port, because several servers may share a directory.
         port = server.config.integer("port") or server.config.integer("tls-port")
         self._path = f"monitored-{port}"
         self._seen_ns = server.clock.monotonic_ns()  # when a sentinel was last connected
@@ -72,7 +72,7 @@ class Supervision(Component):
         try:
             if monitored:
                 self._files.close(self._files.create(self._path))
-                self._files.sync_folder(".")  # it matters most after a power cut
+                self._files.sync_folder(".")  # the file matters most after a power cut
             else:
                 self._files.remove(self._path)
         except OSError as error:

@@ -2,8 +2,9 @@
 
 Behaviour and log lines follow ``startBgsaveForReplication``, ``sendBulkToSlave``,
 ``updateSlavesWaitingBgsave`` and ``shouldStartChildReplication`` in replication.c of Redis 7.2.
-Unlike there, `repl-diskless-sync-delay` does not apply to a client that wants only the snapshot: a
-backup keeps writes paused until every master has forked. Nor does it apply to an archiver.
+Unlike in Redis, `repl-diskless-sync-delay` does not apply to a client that wants only the snapshot,
+because a backup keeps writes paused until every master has forked. Nor does the delay apply to an
+archiver.
 """
 
 from __future__ import annotations
@@ -204,7 +205,8 @@ class Synchronizer:
             assert sync is not None
             try:
                 sent = await sync.relay(self._feed.limit)
-                self._feed.output_bytes += sent  # added after the await, during which it changes
+                # Add in a separate statement, because the counter changes during the await.
+                self._feed.output_bytes += sent
             except OSError as error:
                 self._log.warning(
                     f"Diskless rdb transfer, read error sending DB to replicas: {error.strerror}"
@@ -255,7 +257,8 @@ class Synchronizer:
             elif replica.snapshot_only:
                 self._dismiss(replica)
             elif replica.loaded:
-                # Its ACK arrived before the child exited, and the next one is a second away.
+                # The replica's ACK arrived before the child exited. Do not wait a second for the
+                # next ACK.
                 self._succeed(replica)
             else:
                 self._log.notice(
@@ -288,7 +291,7 @@ class Synchronizer:
         self._feed.begin(replica)
 
     def remove(self, replica: Replica) -> None:
-        """Release what a disconnected replica holds."""
+        """Release the snapshot and the file that a disconnected replica was using."""
         sync = replica.sync
         if sync is not None:
             sync.remove(replica)
@@ -296,7 +299,7 @@ class Synchronizer:
                 self._child.kill()  # no replica is left to send the file to
         self._close_file(replica)
 
-    # Sending the file.
+    # Sending a snapshot from a file on disk.
 
     def _begin_file(self, replica: Replica, path: str) -> None:
         """Start to send the snapshot's file to a replica."""

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 FSYNC_INTERVAL_BYTES: Final = 8 << 20
 """Bytes between two syncs of the file (REPL_MAX_WRITTEN_BEFORE_FSYNC)."""
 
-DRAIN_BUDGET: Final = 1000  # values freed between two checkpoints
+DRAIN_BUDGET: Final = 1000  # the number of values freed between two trio checkpoints
 
 
 class TransferError(Exception):
@@ -96,9 +96,10 @@ class Transfer:
         # Data is being loaded or deleted, and nothing is read from the connection. The link must
         # then send keepalives, and must not time out.
         self.loading = False
-        self.stream_db = 0  # the database that the stream has selected at its beginning
-        self.failures = 0  # commands missing from the snapshot, if its writer is a diverged replica
-        self.rest = b""  # what has been received of the stream, after run()
+        self.stream_db = 0  # the database that is selected when the replication stream begins
+        # The number of commands missing from the snapshot, if a diverged replica has written it.
+        self.failures = 0
+        self.rest = b""  # after run(): the bytes of the replication stream already received
         self._server = server
         self._config = server.config
         self._log = server.log
@@ -112,14 +113,14 @@ class Transfer:
         self._outcome = outcome
         self._receive = receive
         self._leave = leave
-        # The old data has been deleted, and the new data is incomplete.
+        # Set while the old data has been deleted, and the new data is incomplete.
         self._is_incomplete = False
 
     async def run(self, data: bytes) -> None:
         """Fetch and load the snapshot; ``data`` is what has already been received.
 
-        Raises TransferError. In any case the server is not loading afterwards, and has the new
-        data, the old data, or none.
+        Raises TransferError. Whatever the outcome, the server is not loading afterwards, and has
+        the new data, the old data, or no data.
         """
         payload = self.payload
         log = self._log
@@ -161,7 +162,7 @@ class Transfer:
             return not any(db.count for db in self._keyspace.databases)
         return how == "swapdb"
 
-    # By a file.
+    # Loading the snapshot through a file.
 
     async def _load_by_file(self, chunk: bytes) -> None:
         log = self._log
@@ -255,7 +256,7 @@ class Transfer:
         config = self._config
         return bool(config.save_points()) or config.boolean("appendonly")
 
-    # From the socket.
+    # Loading the snapshot directly from the socket.
 
     async def _load_in_place(self, chunk: bytes) -> None:
         loader = self._loader
@@ -313,7 +314,7 @@ class Transfer:
                 await loader.report_progress(payload.received)
                 if payload.complete:
                     break
-                # While this waits for data, the master's silence does count as a timeout.
+                # While waiting for more data, the master's silence counts towards the timeout.
                 self.loading = False
                 chunk = payload.feed(await self._receive())
                 self.loading = True
@@ -333,14 +334,14 @@ class Transfer:
         finally:
             self.loading = False
 
-    # Common to all ways.
+    # Steps that all ways of loading share.
 
     def _stop_aof(self) -> None:
         if self._aof.state != OFF:
             self._aof.stop()
 
     async def _flush_old_data(self) -> None:
-        """Delete the old data, and disconnect the replicas that were fed from them."""
+        """Delete the old data, and disconnect this server's own replicas."""
         keyspace = self._keyspace
         await wait_for_script(self._server.engine)
         self._leave()

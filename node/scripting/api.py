@@ -34,7 +34,7 @@ TARGETS: Final = {
 
 
 class Api:
-    """The functions of one interpreter."""
+    """The ``redis.*`` functions of one Lua interpreter."""
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
@@ -47,9 +47,9 @@ class Api:
         constants: dict[bytes, object],
         library: Sequence[bytes] = (),
     ) -> Interpreter:
-        """Return an interpreter that also has these functions and constants.
+        """Return an interpreter with the common API, plus ``functions`` and ``constants``.
 
-        Function libraries see only the names in ``library`` while they are loaded.
+        While a function library is being loaded, it sees only the names in ``library``.
         """
         runner = self._runner
         own: dict[bytes, tuple[Function, int]] = {
@@ -61,7 +61,7 @@ class Api:
             b"log": (self.log, RAISING | SILENT),
         }
         levels = {name: number for number, name in enumerate(LEVELS)}
-        # Lua takes time and memory, so it is loaded with the first script.
+        # Lua takes time and memory to load, so it is imported when the first script needs it.
         from sentrio.node.lua.interpreter import Interpreter
 
         return Interpreter(
@@ -74,7 +74,7 @@ class Api:
 
     @property
     def script_functions(self) -> dict[bytes, tuple[Function, int]]:
-        """What only running scripts can use, not libraries that are being loaded."""
+        """The functions that running scripts can use, but libraries being loaded cannot."""
         return {
             b"setresp": (self.setresp, RAISING | SILENT),
             b"set_repl": (self.set_repl, RAISING | SILENT),
@@ -83,7 +83,7 @@ class Api:
 
     @property
     def eval_functions(self) -> dict[bytes, tuple[Function, int]]:
-        """What only the scripts of EVAL can use."""
+        """The functions that only EVAL scripts can use."""
         return {
             b"replicate_commands": (self.replicate_commands, PLAIN),
             b"breakpoint": (self.breakpoint, PLAIN),
@@ -103,13 +103,13 @@ class Api:
         return {b"ok": arguments[0]}
 
     def sha1hex(self, arguments: list[Any]) -> Value:
-        """Return the SHA1 digest of a text."""
+        """Return the SHA1 digest of a string, in hexadecimal."""
         if len(arguments) != 1:
             return {b"err": b"ERR wrong number of arguments"}
         return hashlib.sha1(as_text(arguments[0]) or b"").hexdigest().encode()
 
     def log(self, arguments: list[Any]) -> Value:
-        """Write to the server's log: a level, and texts that are joined by spaces."""
+        """Write to the server's log. The arguments are a level, then strings to join by spaces."""
         if len(arguments) < 2:
             return {b"err": b"ERR redis.log() requires two arguments or more."}
         level = as_number(arguments[0])
@@ -123,7 +123,7 @@ class Api:
         return None
 
     def setresp(self, arguments: list[Any]) -> Value:
-        """Choose the protocol that decides how replies are converted."""
+        """Set the RESP version that determines how command replies are converted to Lua."""
         if len(arguments) != 1:
             return {b"err": b"ERR redis.setresp() requires one argument."}
         version = as_number(arguments[0])
@@ -137,7 +137,7 @@ class Api:
         return None
 
     def set_repl(self, arguments: list[Any]) -> Value:
-        """Choose where further changes are logged."""
+        """Choose whether the script's further changes go to the AOF, to replicas, or both."""
         if len(arguments) != 1:
             return {b"err": b"ERR redis.set_repl() requires two arguments."}
         targets = as_number(arguments[0]) or 0
@@ -153,7 +153,7 @@ class Api:
         return None
 
     def replicate_commands(self, arguments: list[Any]) -> Value:
-        """Return true: a script's changes are always replicated, never the script."""
+        """Return true, because Sentrio always replicates a script's effects, never its source."""
         return True
 
     def acl_check_cmd(self, arguments: list[Any]) -> Value:
@@ -184,13 +184,16 @@ def _refuse(name: bytes) -> Value:
 
 
 def make_error_text(text: bytes) -> bytes:
-    """Return the text of an error reply. If it has several words, the first is the error code."""
+    """Return the text of an error reply, with the error code ERR if it has only one word.
+
+    If ``text`` has several words, the first is taken as the error code.
+    """
     text = text.removeprefix(b"-").rstrip(b"\r\n")
     return text if b" " in text else b"ERR " + text
 
 
 def as_text(argument: Any) -> bytes | None:
-    """Return an argument as Lua converts it to text, or None if it is neither text nor a number."""
+    """Convert a Lua string or number to a string as Lua does. Return None for other types."""
     if type(argument) is bytes:
         return argument
     if type(argument) is float:
@@ -199,7 +202,7 @@ def as_text(argument: Any) -> bytes | None:
 
 
 def as_number(argument: Any) -> int | None:
-    """Return an argument as Lua converts it to an integer, or None if it is no number."""
+    """Convert an argument to an integer as Lua does. Return None if it is not a number."""
     if type(argument) is bytes and b"_" not in argument:
         try:
             argument = float(int(argument, 16) if b"x" in argument.lower() else argument)
@@ -207,4 +210,5 @@ def as_number(argument: Any) -> int | None:
             return None
     if type(argument) is not float:
         return None
-    return int(argument) if abs(argument) < 2.0**63 else -(1 << 63)  # NaN, too, as on x86
+    # NaN and values out of range become the minimum integer, as on x86.
+    return int(argument) if abs(argument) < 2.0**63 else -(1 << 63)

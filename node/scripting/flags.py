@@ -12,10 +12,10 @@ from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.protocol.words import split_words
 
 NO_WRITES: Final = 1 << 0  # the script makes no changes
-ALLOW_OOM: Final = 1 << 1  # it may run when memory is exhausted
-ALLOW_STALE: Final = 1 << 2  # it may run on a replica that has lost its master
-NO_CLUSTER: Final = 1 << 3  # it does not run in a cluster
-ALLOW_CROSS_SLOT: Final = 1 << 4  # it may access keys of several slots
+ALLOW_OOM: Final = 1 << 1  # the script may run when memory is exhausted
+ALLOW_STALE: Final = 1 << 2  # the script may run on a replica that has lost its master
+NO_CLUSTER: Final = 1 << 3  # the script must not run in a cluster
+ALLOW_CROSS_SLOT: Final = 1 << 4  # the script may access keys of several slots
 
 FLAGS: Final = {
     b"no-writes": NO_WRITES,

@@ -67,8 +67,9 @@ class Functions(Component):
         self._log = server.log
         self._compiler = LibraryCompiler(scripts.runner)
         self.libraries: dict[bytes, Library] = {}
-        self.functions: dict[bytes, Script] = {}  # of all libraries, by name in lower case
-        self._compiled: list[bytes] = []  # the texts that `libraries` has been made of
+        # The functions of all libraries, by lower-case name.
+        self.functions: dict[bytes, Script] = {}
+        self._compiled: list[bytes] = []  # the source texts that `libraries` was compiled from
         for name in (b"eval", b"eval_ro", b"evalsha", b"evalsha_ro", b"fcall", b"fcall_ro"):
             self.engine.table.flag_readers[name] = self._read_flags
 
@@ -76,7 +77,7 @@ class Functions(Component):
         return (GROUP,)
 
     def measure(self) -> ScriptUsage:
-        """Measure libraries and scripts, for INFO."""
+        """Return the number and memory usage of libraries and scripts, for INFO."""
         if not self.engine.suspension.is_active:
             self._synchronize()
         usage = ScriptUsage()
@@ -93,7 +94,7 @@ class Functions(Component):
         return usage
 
     def _read_flags(self, command: Command, argv: list[bytes]) -> int:
-        """Return a command's flags, adapted to those of the script that it names."""
+        """Return a command's flags, adjusted for the flags of the script that it runs."""
         flags: int | None = None
         if command.name.startswith(b"fcall"):
             if not self.engine.suspension.is_active:
@@ -117,7 +118,7 @@ class Functions(Component):
                 return library.text
         raise ReplyError(NO_FUNCTION)
 
-    # Compiling.
+    # Compiling and registering libraries.
 
     def _synchronize(self) -> None:
         """Recompile the libraries if loading a file or a full resync has replaced their texts."""
@@ -280,7 +281,7 @@ class Functions(Component):
         summary="Dumps all libraries into a serialized binary payload.",
     )
     def dump_all(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the libraries as a payload."""
+        """Return all libraries as a payload for FUNCTION RESTORE."""
         compress = self.engine.config.boolean("rdbcompression")
         return dump_libraries(self.engine.keyspace.libraries, compress)
 
@@ -295,7 +296,7 @@ class Functions(Component):
         tips=ALL_SHARDS,
     )
     def restore_all(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Load the libraries of a payload: all or none."""
+        """Load the libraries of a FUNCTION DUMP payload. If one fails, none is loaded."""
         if len(argv) > 4:
             raise subcommand_error(argv)
         policy = argv[3].lower() if len(argv) == 4 else b"append"
@@ -350,7 +351,7 @@ class Functions(Component):
         tips=("nondeterministic_output", "request_policy:all_shards", "response_policy:special"),
     )
     def stats(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Describe the running function, and count all."""
+        """Describe the running function, and count the libraries and functions."""
         engine = self.engine
         run = self._runner.run
         running: Reply = None
@@ -420,7 +421,7 @@ class Functions(Component):
 
 
 def _by_lower_name(library: Library | None) -> dict[bytes, Script]:
-    """Return a library's functions by name in lower case: calls ignore the case."""
+    """Return a library's functions by lower-case name, because calls are case-insensitive."""
     if library is None:
         return {}
     return {name.lower(): function for name, function in library.functions.items()}

@@ -22,9 +22,9 @@ NAME: Final = re.compile(rb"[A-Za-z0-9_]+\Z")
 NAME_RULE: Final = (
     b"can only contain letters, numbers, or underscores(_) and must be at least one character long"
 )
-# What is left of `redis` while a library is loaded.
+# The only names in the `redis` table that are available while a library is being loaded.
 LOADING_NAMES: Final = (b"register_function", b"log", *LEVELS, *VERSION)
-# How long the text of a library may run, in nanoseconds (FUNCTION LOAD).
+# How long a library's code may run during FUNCTION LOAD, in nanoseconds.
 LOAD_TIMEOUT_NS: Final = 500_000_000
 
 
@@ -46,15 +46,16 @@ class LibraryCompiler:
     def __init__(self, runner: Runner) -> None:
         self.interpreter: Interpreter | None = None  # created with the first library
         self._runner = runner
-        self._loading: Library | None = None  # the library whose text is running
-        # The interpreter's handles for that library: of its text, and of every function passed to
-        # `register_function`, successfully or not.
+        self._loading: Library | None = None  # the library that is being loaded
+        # The interpreter's handles for the library being loaded: one for its code, and one for
+        # every function passed to `register_function`, successfully or not.
         self._handles: list[int] = []
 
     def compile(self, text: bytes, *, is_replayed: bool) -> Library:
-        """Run the text of a library, and return the library. Raises ReplyError.
+        """Run a library's source code, and return the library. Raises ReplyError.
 
-        ``is_replayed``: a master has accepted it, so it may take any time and memory here.
+        ``is_replayed`` means that a master has already accepted the library, so no time or memory
+        limit applies.
         """
         name, body = parse_library_shebang(text)
         if self.interpreter is None:
@@ -85,7 +86,7 @@ class LibraryCompiler:
             if given not in used:
                 interpreter.forget(given)
         if type(result) is tuple:
-            interpreter.collect()  # it may have used up the memory
+            interpreter.collect()  # the failed library may have used up Lua's memory
             raise ReplyError(b"ERR Error registering functions: " + result[0])
         if not library.functions:
             raise ReplyError(b"ERR No functions registered")
@@ -95,7 +96,8 @@ class LibraryCompiler:
         """Add a function to the library that is being loaded (``redis.register_function``)."""
         library = self._loading
         interpreter = self.interpreter
-        if library is None or interpreter is None:  # a function has kept it in a local variable
+        # A Lua function may have kept `register_function` in a local variable, and call it later.
+        if library is None or interpreter is None:
             return _error(b"redis.register_function can only be called on FUNCTION LOAD command")
         self._handles += find_functions(arguments)
         given = read_registration(arguments)
@@ -103,7 +105,7 @@ class LibraryCompiler:
             return _error(given)
         name, callback, flags, description = given
         if NAME.match(name) is None:
-            return _error(b"Library names " + NAME_RULE)  # sic, as in Redis
+            return _error(b"Library names " + NAME_RULE)  # Redis also says "Library" here
         if name in library.functions:
             return _error(b"Function already exists in the library")
         library.functions[name] = Script(interpreter, callback, name, flags, is_function=True)
@@ -143,7 +145,7 @@ def parse_library_shebang(text: bytes) -> tuple[bytes, bytes]:
 
 
 def find_functions(arguments: Iterable[Any]) -> list[int]:
-    """Return the functions among the arguments of a registering function, and in their tables."""
+    """Return the handles of all Lua functions in ``arguments``, including nested tables."""
     found: list[int] = []
     for argument in arguments:
         if type(argument) is int:
@@ -157,9 +159,9 @@ Registration = tuple[bytes, int, int, bytes | None]
 
 
 def read_registration(arguments: Sequence[Any]) -> Registration | bytes:
-    """Return the name, callback, flags and description that ``register_function`` has been given.
+    """Return the name, callback, flags and description given to ``register_function``.
 
-    Return the text of an error instead if there is one.
+    If the arguments are invalid, return the error message instead.
     """
     if not 1 <= len(arguments) <= 2:
         return b"wrong number of arguments to redis.register_function"
@@ -201,7 +203,8 @@ def read_registration(arguments: Sequence[Any]) -> Registration | bytes:
     return fields[b"function_name"], fields[b"callback"], flags, fields.get(b"description")
 
 
-# The fields of a table given to `register_function`: the type and the error if it is another one.
+# The fields of a table given to `register_function`, each with its required type and the error for
+# a wrong type.
 FIELDS: Final[dict[bytes, tuple[type, bytes]]] = {
     b"function_name": (
         bytes,

@@ -67,7 +67,7 @@ NOT_ALLOWED_OOM: Final = (
 CROSS_SLOT: Final = b"ERR Script attempted to access keys that do not hash to the same slot"
 NOT_ON_CLUSTER: Final = b"ERR Can not run script on cluster, 'no-cluster' flag is set."
 NOT_LOCAL: Final = b"ERR Script attempted to access a non local key in a cluster node"
-# Prefixes of cluster errors, and the errors that scripts get in their place.
+# Prefixes of cluster errors, each with the error that a script gets instead.
 REROUTED: Final = (
     (
         b"CLUSTERDOWN The cluster is down and only",
@@ -99,7 +99,7 @@ def adapt_flags(command_flags: int, script_flags: int | None) -> int:
 
 
 def _make_check(flags: int | None) -> Command:
-    """Return a command with the flags that follow from a script's."""
+    """Return a placeholder command with the command flags that a script's flags imply."""
     command = Command(_CHECKS.specs[0], _placeholder)
     command.flags = adapt_flags(command.flags, flags)
     return command
@@ -109,7 +109,7 @@ _PLAIN: Final = _make_check(None)
 
 
 class Script:
-    """A script or function that can run."""
+    """A compiled script or function."""
 
     __slots__ = ("interpreter", "machine", "number", "name", "flags", "is_function", "check")
 
@@ -122,12 +122,12 @@ class Script:
         is_function: bool = False,
     ) -> None:
         self.interpreter = interpreter
-        self.machine = interpreter.machine  # compiled code would look it up by name
-        self.number = number  # by which the interpreter knows it
+        self.machine = interpreter.machine  # cached, because compiled code would look it up by name
+        self.number = number  # the interpreter's handle for the script
         self.name = name  # the name in errors: a script's SHA1, or a function's name
-        self.flags = flags  # None: a script that declares nothing, and is checked less
+        self.flags = flags  # None if the script has no shebang, in which case fewer checks apply
         self.is_function = is_function
-        self.check = _make_check(flags)  # the command that represents it to the guards
+        self.check = _make_check(flags)  # represents the script as a command in calls to the guards
 
 
 @mypyc_attr(free_list_len=1)
@@ -154,18 +154,19 @@ class ScriptRun:
         self, script: Script, argv: list[bytes], caller: Session, read_only: bool, full: bool
     ) -> None:
         self.script = script
-        self.argv = argv  # the request that runs it
-        self.key_count = 0  # its keys follow its first three words, and precede its arguments
+        self.argv = argv  # the request that runs the script
+        self.key_count = 0  # the number of keys, which begin at argv[3] and precede the arguments
         self.caller = caller
         self.read_only = read_only
-        self.asking = caller.asking  # holds for the script and its commands
+        self.asking = caller.asking  # the caller's ASKING applies to all of the script's commands
         self.written = False  # a command that writes has been called
         self.full = full  # memory was exhausted when the script began
-        self.used_before = -1  # the bytes of all data before it added any; -1: not measured yet
-        self.logged = 0  # the bytes of its requests that wait for the command log or its client
-        self.targets = TO_ALL  # what its changes are logged for
-        self.first_key: bytes | None = None  # declared or accessed; it determines the slot
-        self.stop = b""  # the error that ends it
+        self.used_before = -1  # used memory before the script first added data; -1 until measured
+        self.logged = 0  # the bytes of the script's requests buffered for the command log or caller
+        self.targets = TO_ALL  # where the script's changes are propagated (redis.set_repl)
+        # The first key that the script declared or accessed. It determines the script's slot.
+        self.first_key: bytes | None = None
+        self.stop = b""  # if set, the script must end with this error
 
 
 class Runner:
@@ -180,16 +181,17 @@ class Runner:
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
         self.run: ScriptRun | None = None  # the running or suspended script
-        # The client of commands that scripts call.
+        # The internal client that executes the commands that scripts call.
         self.client = Session(engine, 0, engine.keyspace.databases[0])
         self.client.socket.address = b"?:0"
         self.client.in_exec = True
         self.memory_limit = 0  # the bytes that Lua may use while a script runs
-        self.growth_limit = 0  # the bytes that a script may add to the data or the log; 0: any
-        self._pause_ns = 0  # when to do other work
-        self._handler: Callable[[], Reply] = self._execute  # bound once, not for each script
+        self.growth_limit = 0  # the bytes that a script may add to the data or the log; 0: no limit
+        self._pause_ns = 0  # when the running script must next yield to the server
+        # The method is bound once here, rather than for each script.
+        self._handler: Callable[[], Reply] = self._execute
 
-    # Running.
+    # Running a script.
 
     def announce(self, caller: Session, argv: list[bytes]) -> None:
         """Show a request to MONITOR before the commands that its script calls."""
@@ -203,9 +205,10 @@ class Runner:
         key_count: int,
         read_only: bool,
     ) -> Reply:
-        """Run a script for the request ``argv`` of ``caller``. Return its reply.
+        """Run a script for the request ``argv`` of ``caller``, and return the script's reply.
 
-        The reply is NO_REPLY if the script takes long, and the client gets it later.
+        If the script runs long enough to be suspended, the result is NO_REPLY, and the client gets
+        the reply later.
         """
         refusal = self._check_script(caller, argv, script, read_only)
         if refusal is not None:
@@ -255,7 +258,7 @@ class Runner:
                 engine.propagation.end_unit()
         if machine.used > self.memory_limit // 2:
             script.interpreter.collect()
-        # The script's duration includes that of its commands.
+        # Restore the start time, so that the script's duration includes that of its commands.
         engine.ended_ns = began
         reply = result
         if type(result) is tuple:
@@ -303,10 +306,10 @@ class Runner:
     def _check_script(
         self, caller: Session, argv: list[bytes], script: Script, read_only: bool
     ) -> bytes | None:
-        """Return the error of a script that cannot run now, or None.
+        """Return the error for a script that cannot run now, or None.
 
-        The guards have checked the request by its script's flags. But in a transaction, the script
-        may have been loaded or replaced since.
+        The guards have already checked the request against the script's flags. But in a
+        transaction, the script may have been loaded or replaced since that check.
         """
         engine = self.engine
         check = script.check
@@ -328,7 +331,10 @@ class Runner:
     # Commands that scripts call.
 
     def find_command(self, argv: list[Any]) -> Command | Value:
-        """Return the command that a script calls, or the script's error. Converts ``argv``."""
+        """Return the command that a script calls, or an error table for the script.
+
+        The Lua values in ``argv`` are converted to strings in place.
+        """
         if self.run is None:
             return {b"err": b"ERR redis.call/pcall can only be called inside a script invocation"}
         if not argv:
@@ -450,7 +456,8 @@ class Runner:
         client = self.client
         client.asking = run.asking
         if run.asking and engine.tentative.is_open:
-            # The source has sent the script here for its declared keys, and may still have others.
+            # A migrating slot's source has redirected the script here for its declared keys. The
+            # source may still have the other keys, so ASKING applies only to the declared ones.
             client.asking = client.db is run.caller.db and _uses_declared_keys(run, command, argv)
         refusal = engine.guards.ask(STAGE_ROUTE, STAGE_ROUTE, client, command, argv)
         if engine.tentative.is_open:
@@ -532,7 +539,7 @@ def _uses_declared_keys(run: ScriptRun, command: Command, argv: list[bytes]) -> 
     try:
         return all(argv[at] in declared for at in command.key_positions(argv))
     except ValueError:
-        return True  # the command refuses the request
+        return True  # the command's handler will reject the malformed request
 
 
 def explain_failure(script: Script, failure: Failure) -> bytes:

@@ -36,7 +36,8 @@ GROUP: Final = Group("scripting")
 GROUP.container("script", since="2.6.0", summary="A container for Lua scripts management commands.")
 
 MAX_EVAL_SCRIPTS: Final = 500
-MAX_SENTINEL_WAIT_MS: Final = 200  # then its requests other than PING get BUSY
+# How long a sentinel waits for a script. After that, its requests other than PING get BUSY.
+MAX_SENTINEL_WAIT_MS: Final = 200
 
 # A script may always use this much memory, in bytes.
 MIN_MEMORY_LIMIT_BYTES: Final = 32 * 1024 * 1024
@@ -84,7 +85,7 @@ class Scripts(Component):
         self.scripts: dict[bytes, Script] = {}
         self.texts: dict[bytes, bytes] = {}
         self._evaluated: dict[bytes, None] = {}  # scripts from EVAL, in LRU order
-        self.evicted = 0  # how many of them have been removed
+        self.evicted = 0  # the number of scripts evicted from `_evaluated`
         self._suspended = trio.Event()
         self.engine.suspension.on_suspend.append(self._on_suspend)
         server.shutdown_checks.append(self._check_shutdown)
@@ -97,7 +98,7 @@ class Scripts(Component):
     def idle_time(self) -> float:
         return MAX_IDLE_SECONDS
 
-    # Scripts that take long.
+    # Long-running scripts.
 
     async def run(self) -> None:
         """Continue suspended scripts, while the server does other work in between."""
@@ -130,9 +131,9 @@ class Scripts(Component):
         self.runner.growth_limit = self.runner.memory_limit if maxmemory else 0
 
     def _check_shutdown(self, request: ShutdownRequest) -> None:
-        """Let the suspended script end before a shutdown, which would save half of its changes.
+        """Delay a shutdown until the suspended script ends, so as not to save half of its changes.
 
-        End it at once if it has changed nothing. Raises ShutdownTooEarly.
+        A script that has changed nothing is ended at once. Raises ShutdownTooEarly.
         """
         suspension = self.engine.suspension
         if suspension.is_active and request.save is not False:
@@ -154,7 +155,7 @@ class Scripts(Component):
             suspension.is_refusing_sentinels = True
             engine.blocking.resume_postponed()
         threshold = self._config.integer("busy-reply-threshold")
-        if threshold == 0 or elapsed_ms < threshold:  # 0: never
+        if threshold == 0 or elapsed_ms < threshold:  # a threshold of 0 disables BUSY replies
             return
         suspension.is_refusing = True
         kind = "FUNCTION" if run.script.is_function else "SCRIPT"
@@ -176,10 +177,10 @@ class Scripts(Component):
                     self.runner.end(refusals.SERVER_EXITS)
                 suspension.resume()
 
-    # The scripts.
+    # The script cache.
 
     def find(self, text: bytes) -> Script:
-        """Return the script of EVAL, and compile it if it is new. Raises ReplyError."""
+        """Return the script with this source, compiling it if it is new. Raises ReplyError."""
         digest = hashlib.sha1(text).hexdigest().encode()
         script = self.scripts.get(digest)
         if script is None:
@@ -201,7 +202,10 @@ class Scripts(Component):
         self._evaluated = {}
 
     def find_source(self, word: bytes, is_digest: bool) -> bytes:
-        """Return the text that EVAL or EVALSHA names, and cache it. Raises ReplyError."""
+        """Return a script's source, given its source or its SHA1 digest. Raises ReplyError.
+
+        A script that is given as source is added to the cache.
+        """
         if not is_digest:
             self.find(word)
             return word
@@ -324,7 +328,7 @@ class Scripts(Component):
     def load(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Compile a script, and return its SHA1 digest."""
         digest = self.find(argv[2]).name
-        self._evaluated.pop(digest, None)  # it stays until SCRIPT FLUSH
+        self._evaluated.pop(digest, None)  # never evict the script; it stays until SCRIPT FLUSH
         return digest
 
     @GROUP.command(
@@ -398,7 +402,7 @@ class Scripts(Component):
         syntax="<YES | SYNC | NO>",
     )
     def debug(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Refuse to debug."""
+        """Accept SCRIPT DEBUG NO, and refuse the other modes, because there is no debugger."""
         mode = argv[2].lower()
         if mode == b"no":
             return OK

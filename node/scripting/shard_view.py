@@ -1,7 +1,7 @@
-"""Keeps a script at one node from taking that node's keys for all keys.
+"""Detects script commands that would wrongly treat one shard's keys as the whole keyspace.
 
-A router's client sees the cluster as one server. A script that is sent on to a node would give it
-the KEYS or DBSIZE of one shard, or flush only that shard, without any sign of it.
+A router's client sees the cluster as one server. A script that is forwarded to a node would return
+the KEYS or DBSIZE of a single shard, or flush only that shard, and the client would not notice.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ if TYPE_CHECKING:
 ALL_KEYS_COMMANDS: Final = frozenset(
     (b"dbsize", b"flushall", b"flushdb", b"info", b"keys", b"randomkey", b"scan")
 )
-# The beginning of a pattern, up to the end of its first hash tag, if it has no wildcards.
+# Matches a pattern's prefix up to the end of its first hash tag, if the prefix has no wildcards.
 _TAGGED_PREFIX: Final = re.compile(rb"[^*?\[\\{]*+\{[^*?\[\\}]++\}")
 
 
 def needs_other_shards(cluster: ClusterView, name: bytes, argv: list[bytes]) -> bool:
-    """Return whether a command concerns all keys, some of which may be another shard's."""
+    """Return whether a command covers the whole keyspace, and may need other shards' keys."""
     if name not in ALL_KEYS_COMMANDS:
         return False
-    # SCAN needs the router even with a hash tag, because their cursors differ.
+    # SCAN needs the router even with a hash tag, because a router's cursors differ from a node's.
     prefix = _TAGGED_PREFIX.match(argv[1]) if name == b"keys" else None
     return prefix is None or cluster.is_foreign(prefix[0])

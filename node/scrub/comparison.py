@@ -2,16 +2,17 @@
 
 The master scans its keys, and puts the checksums of their parts into the replication stream as
 frames (:mod:`sentrio.node.replication.sync.frames`). A replica computes the same checksums when it
-reaches the frame, and so at the same offset. Only replicas with the capability ``scrub2`` get any::
+reaches the frame, and so at the same offset. Only replicas with the capability ``scrub2`` get these
+frames::
 
     SYNCFRAME SCRUB COUNT <keys without a deadline>
     SYNCFRAME SCRUB LIBRARIES <checksum of the function libraries>
     SYNCFRAME SCRUB <database> [<key> <checksum> <cursor> <count> <number of names> <name> ...] ...
 
-The count reveals keys that only the replica has. Keys with a deadline are left out of it, since a
-server that loads a file may skip those that have expired.
+The count reveals keys that only the replica has. Keys with a deadline are not counted, since a
+server that loads a file may skip keys that have expired.
 
-Two copies that differ do not tell which one is right. The master's prevails, because its clients
+When two copies differ, there is no telling which is right. The master's copy wins, because clients
 have seen it, but the replica first sets its append-only file aside.
 """
 
@@ -40,17 +41,18 @@ if TYPE_CHECKING:
 
 COUNT: Final = b"COUNT"
 LIBRARIES: Final = b"LIBRARIES"
-MAX_LIBRARY_BYTES: Final = 1 << 20  # of more code in all, only the lengths are compared
+# If all libraries together are larger than this, only their lengths are compared.
+MAX_LIBRARY_BYTES: Final = 1 << 20
 KEYS_PER_SCAN: Final = 64
 MAX_PART_ELEMENTS: Final = 128
-MAX_FRAME_WORDS: Final = 512  # that have been read for it
+MAX_FRAME_WORDS: Final = 512  # the limit of the words of data that are checksummed for one frame
 MAX_UNSENT_BYTES: Final = 1 << 20  # a replica that lags by more gets no frames
 MAX_SHOWN_KEY_BYTES: Final = 100
 RETRY_SECONDS: Final = 0.1
 
 
 class Comparison:
-    """The master's job, and the replica's handler of its frames."""
+    """The scrub job that sends checksums on a master, and checks them on a replica."""
 
     def __init__(self, scrub: Scrub, replication: Replication, files: DataFiles) -> None:
         self._scrub = scrub
@@ -62,7 +64,7 @@ class Comparison:
         replication.link.compare = self._compare
 
     def _read(self, db: Database, key: bytes, part: Part) -> list[bytes]:
-        """Return the words that describe a part of an existing key."""
+        """Return the words to checksum for a part of an existing key: type, deadline and data."""
         value = db.table.view(key)
         data_type = self._keyspace.types.of(value)
         words = [data_type.name.encode(), b"%d" % (db.deadline(key) or 0)]
@@ -74,18 +76,21 @@ class Comparison:
     def _checksum_libraries(self) -> bytes:
         texts = self._keyspace.libraries
         is_small = sum(map(len, texts)) <= MAX_LIBRARY_BYTES
-        # Their order depends on the file that they were loaded from.
+        # Sort, because the order of the libraries depends on the file that they were loaded from.
         numbers = sorted(crc32(text) if is_small else len(text) for text in texts)
         return _checksum([b"%d" % number for number in numbers])
 
-    # On the master.
+    # The master's side: sending checksums.
 
     def _list_replicas(self) -> list[Replica]:
         replicas = [] if self._replication.is_replica else self._replication.master_side.replicas
         return [replica for replica in replicas if replica.capa_scrub and replica.state == ONLINE]
 
     async def _await_committed_data(self) -> bool:
-        """Wait until the data are what the stream describes. Return False if no replica is left."""
+        """Wait until the data match the replication stream, with no uncommitted changes visible.
+
+        Return False if no replica is left, or if the server is loading.
+        """
         engine = self._engine
         while self._list_replicas() and not self._scrub.server.loading:
             if not engine.suspension.is_active and engine.propagation.can_snapshot:
@@ -111,7 +116,8 @@ class Comparison:
 
     async def _send_database(self, index: int) -> None:
         cursor = 0
-        # Each key with the cursor of its next part, and how many parts it may still take.
+        # The keys left to checksum, each with the cursor of its next part and the number of parts
+        # that it may still take.
         pending: list[tuple[bytes, int, int]] = []
         while await self._await_committed_data():
             began = self._engine.clock.monotonic_ns()
@@ -145,20 +151,21 @@ class Comparison:
             size += len(key) + sum(map(len, words)) + sum(map(len, names))
             count += len(words)
             self._scrub.compared_parts += 1
-            # A key that grows faster than it is read must not keep the scrub for ever.
+            # Limit the number of parts, so that a key that grows faster than it is read cannot
+            # occupy the scrub forever.
             parts_left = parts_left - 1 if cursor else 4 * (len(value) // elements + 4)
             if part.next_cursor and parts_left:
                 pending.append((key, part.next_cursor, parts_left))
         return entries
 
-    # On the replica.
+    # The replica's side: comparing checksums.
 
     def _compare(self, frame: list[bytes]) -> bool:
         """Return whether a frame shows that the data differ. Raises StreamError."""
         config = self._engine.config
         evicts = config.integer("maxmemory") and not config.boolean("replica-ignore-maxmemory")
         if evicts or not config.boolean("replica-read-only") or self._replication.history.failures:
-            return False  # the data may differ by design, or are known to
+            return False  # the data may differ by design, or are already known to differ
         try:
             difference = self._find_difference(frame[2:])
         except (IndexError, ValueError):

@@ -1,4 +1,4 @@
-"""Runs the jobs of the scrub again and again, within a share of the processor's time."""
+"""Runs the scrub's jobs repeatedly, within a configured share of the processor's time."""
 
 from __future__ import annotations
 
@@ -21,15 +21,22 @@ if TYPE_CHECKING:
 GROUP: Final = Group("server")
 
 PACE: Final = "scrub-cpu-permille"
-REQUESTED_PERMILLE: Final = 250  # the least pace of a pass that SCRUB has started
-MAX_STEP_NS: Final = 50_000_000  # a longer step has met a stall, which must not stop the scrub
-SLICE_NS: Final = 1_000_000  # of work between two pauses
-MIN_STEP_NS: Final = 250_000  # what a step is taken to cost, with its thread or its message
-PASS_NS: Final = 60_000_000  # the same for a pass. At a pace of 1, passes are a minute apart.
+REQUESTED_PERMILLE: Final = 250  # the minimum CPU share of a pass started by the SCRUB command
+# The most that one step is charged. A longer step was hit by a stall, which must not cause a long
+# pause in the scrub.
+MAX_STEP_NS: Final = 50_000_000
+SLICE_NS: Final = 1_000_000  # the working time between two pauses
+# The least that one step is charged, to account for its thread or its message.
+MIN_STEP_NS: Final = 250_000
+# The time that is charged for starting a pass. At a pace of 1 permille, passes are a minute apart.
+PASS_NS: Final = 60_000_000
 
 
 class Scrub(Component):
-    """The pace and the findings. A pass runs each of ``jobs``, which call :meth:`pause`."""
+    """Paces the scrub, and keeps its findings.
+
+    A pass runs each of ``jobs``. The jobs call :meth:`pause` after each step.
+    """
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
@@ -43,8 +50,8 @@ class Scrub(Component):
         self._found_at = 0.0  # in Unix seconds
         self._is_requested = False
         self._is_running = False
-        self._spent_ns = 0  # since the last pause
-        self._scope = trio.CancelScope()  # of the current pass, and of the pause before it
+        self._spent_ns = 0  # the working time since the last pause
+        self._scope = trio.CancelScope()  # cancels the current pass, or the pause before it
         server.log.on_damage = self.note_damage
         server.config.on_change(PACE, self._restart)
 
@@ -60,7 +67,7 @@ class Scrub(Component):
         summary="Verifies the server's files and its replicas' data in the background, now.",
     )
     def scrub(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return a status at once. The pass has ended when ``scrub_in_progress`` is 0."""
+        """Start a pass in the background. It has ended when ``scrub_in_progress`` is 0."""
         self._is_requested = True
         self._restart()
         return Status(b"Background scrub started")
@@ -77,7 +84,7 @@ class Scrub(Component):
                 self._is_running = True
                 for job in self.jobs:
                     await self._run_job(job)
-                await trio.lowlevel.checkpoint()  # a request may have come during the last step
+                await trio.lowlevel.checkpoint()  # SCRUB may have been called during the last step
                 self._passes += 1
                 self._is_requested = False
 
@@ -91,7 +98,7 @@ class Scrub(Component):
             self.server.log.unexpected_error("the scrub", traceback.format_exc())
 
     async def pause(self, began_ns: int) -> None:
-        """Account for a step that began at this monotonic time, and wait as the pace demands."""
+        """Account for a step that began at ``began_ns``, and sleep to stay within the CPU share."""
         taken = self.engine.clock.monotonic_ns() - began_ns
         self._spent_ns += min(max(MIN_STEP_NS, taken), MAX_STEP_NS)
         if self._spent_ns >= SLICE_NS:
@@ -102,7 +109,7 @@ class Scrub(Component):
         pace = max(self.server.config.integer(PACE), REQUESTED_PERMILLE * self._is_requested)
         await trio.sleep(spent_ns / 1e9 * (1000 - pace) / pace if pace else inf)
 
-    # Findings.
+    # Recording and reporting what the scrub has found.
 
     def note_damage(self, text: str) -> None:
         """Count a damaged file. The caller logs it. ``text`` names the file and the fault."""

@@ -1,7 +1,8 @@
-"""Verifies a running server's files, and has damaged ones written again from memory.
+"""Verifies a running server's files, and has damaged files rewritten from memory.
 
-Files are read in a thread, and past the kernel's cache where the system permits. A damaged file
-stays in place until its replacement is complete, so that a crash meanwhile still finds the damage.
+Files are read in a thread, bypassing the kernel's cache where the system permits. A damaged file
+stays in place until its replacement is complete, so that the damage is still detected after a crash
+in between.
 """
 
 from __future__ import annotations
@@ -28,9 +29,12 @@ if TYPE_CHECKING:
     from sentrio.node.persistence.snapshots import Snapshots
     from sentrio.node.scrub.component import Scrub
 
-READ_BYTES: Final = 1 << 20  # a turn of the thread costs more than verifying a chunk
+# Reads are larger than chunks, because handing a read to the thread costs more than verifying a
+# chunk.
+READ_BYTES: Final = 1 << 20
 CHUNK_BYTES: Final = 32 * 1024
-MAX_KEPT_FILES: Final = 12  # by one process, so that a failing disk is not filled with them
+# The most files that one process sets aside, so that they do not fill a failing disk.
+MAX_KEPT_FILES: Final = 12
 RDB_MAGICS: Final = (b"REDIS", b"VALKEY")
 RDB_END_BYTES: Final = 9  # the opcode EOF, and the checksum
 FIRST_CHECKSUMMED_RDB: Final = b"REDIS0005"
@@ -51,7 +55,7 @@ class RdbVerifier:
 
     @property
     def is_intact(self) -> bool:
-        """Whether the file has ended with its checksum, or with the 0 that stands for none."""
+        """Whether the data end with the correct checksum, or with 0, which means no checksum."""
         stored = int.from_bytes(self._end[1:], "little")
         return self._end.startswith(b"\xff") and stored in (0, crc64(b"\xff", self._crc))
 
@@ -65,18 +69,21 @@ class DataFiles:
         self._files = scrub.server.files
         self._aof = aof
         self._snapshots = snapshots
-        self._reported = ""  # a damaged file of the log, which the next rewrite supersedes
+        self._reported = ""  # a damaged AOF file that was reported, and awaits the next rewrite
         self._kept = 0
         scrub.jobs += [self._verify_manifest, self._verify_log, self._verify_snapshot]
 
     def list_log(self) -> list[str]:
-        """Return the paths of the files that have the log's data now."""
+        """Return the paths of the files that currently make up the append-only file."""
         directory = self._aof.directory
         files = directory.manifest.files if self._aof.state == ON else []
         return [directory.path_of(file.name) for file in files]
 
     def set_aside(self, paths: Iterable[str], label: str) -> str:
-        """Give files a second name, which outlasts their replacement. Return what was done."""
+        """Hard-link files under a second name, so that they survive being replaced.
+
+        Return a description of the outcome for the log.
+        """
         suffix = f".{label}-{int(self._server.clock.wall())}"
         outcomes = []
         for path in paths:
@@ -125,7 +132,7 @@ class DataFiles:
             path = directory.path_of(file.name)
             is_open = self.list_log()[-1:] == [path]
             if is_open and aof.writer.write_error:
-                continue  # it may end within a batch
+                continue  # after a write error, the file may end within a batch
             length = aof.writer.offset if is_open else lengths.get(file.name, 0)
             is_current = partial(self._is_in_log, path)
             if fault := await self._verify(path, length, is_current, is_growing=is_open):
@@ -160,10 +167,10 @@ class DataFiles:
         is_growing: bool = False,
         is_snapshot: bool = False,
     ) -> str:
-        """Return what is wrong with a file of at least ``length`` bytes, or "".
+        """Return what is wrong with a file that should have at least ``length`` bytes, or "".
 
-        Of a growing file, only so many bytes are read. The result is "" unless the file is still
-        current in the end.
+        If the file is still growing, only ``length`` bytes are read. The result is "" if
+        ``is_current()`` is false at the end.
         """
         files = self._files
         opened: list[int] = []

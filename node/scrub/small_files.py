@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def check_sealed(seal: Seal, found: bytes) -> str:
-    """Return what is wrong with the content of a file that is never empty, or ""."""
+    """Return what is wrong with a checksummed file's content, or "". Empty content is a fault."""
     try:
         seal.check(found)
     except ChecksumError as error:
@@ -33,7 +33,7 @@ def describe_error(error: OSError) -> str:
 
 
 def read_from_disk(path: str, files: Files) -> bytes:
-    """Return the content of a file that `replace_file` writes, past the cache. Raises OSError."""
+    """Read a file written by `replace_file`, bypassing the kernel's cache. Raises OSError."""
     descriptor = files.open(path)
     try:
         files.drop_cache(descriptor)
@@ -49,7 +49,7 @@ def add_sealed_file(
     rewrite: Callable[[], object],
     is_in_use: Callable[[], bool],
 ) -> None:
-    """Have each pass verify a file that has a checksum, as :func:`verify_small_file` does."""
+    """Add a scrub job that verifies a checksummed file with :func:`verify_small_file`."""
     check = partial(check_sealed, seal)
     scrub.jobs.append(partial(verify_small_file, scrub, path, check, rewrite, is_in_use))
 
@@ -77,7 +77,7 @@ async def verify_small_file(
         return
     await server.files.run_in_thread(examine, 0)
     if fault and is_in_use():
-        examine(0)  # the thread may have read it while it was being written
+        examine(0)  # check again: the thread may have read the file during a write
     if fault and is_in_use():
         outcome = "No copy of it can be kept."
         with contextlib.suppress(OSError):

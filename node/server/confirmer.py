@@ -8,7 +8,7 @@ from sentrio.node.engine.session import Session
 class Confirmer:
     """Decides whether marked replies (:mod:`sentrio.node.engine.reply_marks`) may be sent.
 
-    This base class, which a server has unless it replicates, confirms all of them.
+    This base class confirms all replies. A server uses it unless replication installs a subclass.
     """
 
     def confirm(self, session: Session) -> None:

@@ -15,7 +15,8 @@ from sentrio.node.system.wire import SocketWire, Wire
 if TYPE_CHECKING:
     from sentrio.node.server.hub import Hub
 
-# A client that closes only its sending side does that right after its last request.
+# A client that half-closes its socket does so right after its last request. A close that comes
+# later than this means that the client has given up.
 MAX_HALF_CLOSE_DELAY_MS: Final = 500
 TCP_CORK: Final[int] = vars(socket).get("TCP_CORK", 0)  # only Linux has it
 
@@ -62,19 +63,20 @@ class Connection:
         # Unless the client is blocked, nothing more is read until they have been executed.
         self.backlog: deque[list[bytes]] = deque()
         self.backlog_size = 0  # bytes
-        # The requests received since input last found the connection at rest. Only routers use it.
+        # The number of requests received since the connection was last at rest (`is_at_rest`) when
+        # input arrived. Only routers use it.
         self.pipeline_length = 0
         # Replies that the socket has not accepted yet. While there are any, `watched` includes
-        # WRITABLE, unless the first is the empty one of `Hub.hold_output`.
+        # WRITABLE, unless the first item is the empty placeholder added by `Hub.hold_output`.
         self.unsent: deque[bytes | memoryview] = deque()
         self.is_pending = False  # the connection is in `Hub.pending`
         self.is_runnable = False  # the connection is in `Hub.runnable`
-        self.is_throttled = False  # nothing is read from it, see `Hub._is_saturated`
+        self.is_throttled = False  # reading is paused for backpressure (`Hub._is_saturated`)
         # Data received after a login that another server is still checking.
         self.unparsed = b""
         self.ignores_input = False  # further requests are read, but not executed
         self.input_ended = False  # the client has closed its side, or the connection is broken
-        self.input_ended_ms = 0  # when that was noticed, by the wall clock
+        self.input_ended_ms = 0  # when the end of the input was noticed, by the wall clock
         self.output_lost = False  # the connection is broken: discard all replies
         self.watched = 0  # the events that the poller reports; 0: the socket is not registered
         self.closed = False  # the hub has dropped the connection
@@ -83,10 +85,11 @@ class Connection:
 
     @property
     def is_abandoned(self) -> bool:
-        """True if the client has given up waiting for its replies, as far as one can tell.
+        """True if the client has given up waiting for its replies, as far as the server can tell.
 
-        TCP shows the difference to a client that has closed only its sending side when something is
-        sent. Until then, the time of the close must do. A proxy never closes only one side.
+        TCP distinguishes a full close from a half-close only when something is sent. Until then,
+        the guess is based on how long after its last request the client closed. A proxy never
+        half-closes.
         """
         if self.closed or self.output_lost:
             return True
@@ -110,7 +113,7 @@ class Connection:
 
     @property
     def is_blocked_mid_pipeline(self) -> bool:
-        """For a blocked client of a router: True if its pipeline began with another request."""
+        """True if a router's client is blocked on a request that is not first in its pipeline."""
         return self.pipeline_length - len(self.backlog) > 1
 
     def cork(self) -> None:
@@ -125,7 +128,7 @@ class Connection:
         if self.shutdown_tls is not None:
             self.shutdown_tls()
             self.shutdown_tls = None
-            self.wire = SocketWire(self.sock)  # what still arrives is discarded, so not decrypted
+            self.wire = SocketWire(self.sock)  # further input is discarded, so skip decryption
         with contextlib.suppress(OSError):
             self.sock.shutdown(socket.SHUT_WR)
 

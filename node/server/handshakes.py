@@ -31,7 +31,7 @@ class TlsHandshakes:
         self.timeout_ns = HANDSHAKE_TIMEOUT_NS
         self._hub = hub
         self._tls = tls
-        self._open: dict[int, TlsHandshake] = {}  # by descriptor, the oldest first
+        self._open: dict[int, TlsHandshake] = {}  # by descriptor, oldest first
 
     def begin(self, sock: socket.socket, peer: object) -> None:
         """Begin the handshake with a client that has just connected."""
@@ -58,7 +58,7 @@ class TlsHandshakes:
 
     @property
     def idle(self) -> bool:
-        """Return whether no handshake is in progress."""
+        """Whether no handshake is in progress."""
         return not self._open
 
     def fail(self, handshake: TlsHandshake, reason: str) -> None:
@@ -114,7 +114,7 @@ class TlsHandshake:
         self._events = READABLE
 
     def handle_events(self, events: int) -> None:
-        """Continue, because the socket is ready."""
+        """Continue the handshake, because the socket is ready."""
         try:
             complete = self.wire.continue_handshake()
         except OSError as error:

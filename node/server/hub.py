@@ -47,16 +47,20 @@ from sentrio.node.system.network import Network
 from sentrio.node.system.poller import READABLE, WRITABLE
 from sentrio.node.system.wire import SocketWire, Wire
 
-READ_SIZE: Final = 16 * 1024  # PROTO_IOBUF_LEN
-# The first read of a request that is probably large. The rest goes directly into its final buffer.
+READ_SIZE: Final = 16 * 1024  # Redis's PROTO_IOBUF_LEN
+# The size of the first read of a request that is probably large. The rest of the request is read
+# directly into its final buffer.
 FIRST_READ_SIZE: Final = 1024
 LARGE_READ_SIZE: Final = 1024 * 1024  # the maximum read for a large argument
 UNAUTHENTICATED_READ_SIZE: Final = 1024
-# Reading from a client pauses while more bytes of its forwarded requests are unanswered.
+# Reading from a client pauses while its unanswered forwarded requests exceed this many bytes.
 MAX_FORWARDED_BYTES: Final = 1024 * 1024
-MAX_WRITE_BYTES: Final = 64 * 1024  # NET_MAX_WRITES_PER_EVENT: then other clients are served
+# How much is sent to one client before other clients are served (Redis's NET_MAX_WRITES_PER_EVENT).
+MAX_WRITE_BYTES: Final = 64 * 1024
 MAX_SEPARATE_PARTS: Final = 6  # unsent reply parts beyond this number are joined
-MAX_JOINED_BYTES: Final = 4 * 1024 * 1024  # unless copying them would block other clients
+# Reply parts larger than this in total are not all joined, because copying them would block other
+# clients.
+MAX_JOINED_BYTES: Final = 4 * 1024 * 1024
 MAX_ACCEPTS_PER_EVENT: Final = 1000
 # The maximum number of reads that discard unread requests before a connection is closed.
 MAX_DISCARD_READS: Final = 64
@@ -67,7 +71,7 @@ POLL_TIMEOUT_MS: Final = 4
 SHORT_POLL_TIMEOUT_MS: Final = 1
 # After this long without a command, the hub returns to trio without waiting for another request.
 IDLE_GAP_NS: Final = 10_000_000
-# If a pause takes longer than this, the other tasks had work.
+# If the hub's pause between turns takes longer than this, the other tasks had work.
 BUSY_PAUSE_NS: Final = 200_000
 # The length of a turn, and the minimum time that a client gets even at the end of a turn.
 TURN_NS: Final = 2_000_000
@@ -125,15 +129,16 @@ class Hub:
         # hub sends what the check has appended to ``session.out``, and closes the connection.
         self.accept_checks: list[Callable[[Connection], bool]] = []
         self._listeners: dict[int, socket.socket] = {}  # by descriptor
-        self.is_accepting = True  # if not, listeners are not polled until :meth:`start_accepting`
+        self.is_accepting = True  # if False, listeners are not polled until `start_accepting`
         # For each listener, the function that takes accepted sockets: `adopt`, or a TLS handshake.
         self._accept_handlers: dict[int, Callable[[socket.socket, object], object]] = {}
-        # Other sockets, by descriptor: functions to call with the events that are reported.
+        # Callbacks for sockets other than clients, by descriptor. Each is called with the events
+        # that the poller reports.
         self.event_handlers: dict[int, Callable[[int], None]] = {}
 
         # Work of the current turn.
         self._serving = False  # a batch is running, and will flush `pending`
-        self._turn_end = 0  # monotonic nanoseconds
+        self._turn_end = 0  # when the current turn ends, in monotonic nanoseconds
         # (descriptor, events) that the poller has reported, and that have not been handled yet.
         self._ready: list[tuple[int, int]] = []
         # Connections that may have replies to send or a backlog to execute.
@@ -143,18 +148,20 @@ class Hub:
 
         # What runs once per batch, before its replies are sent.
         self.barriers = Barriers()
-        self.confirmer = Confirmer()  # is asked after them about replies that depend on the data
+        # After the barriers, the confirmer decides whether replies that depend on the data may be
+        # sent.
+        self.confirmer = Confirmer()
         # Set while a barrier waits for the disk. The hub then waits briefly for larger batches.
         self.group_commit = False
         self.is_lingering = False
-        self._last_batch_size = 0  # the number of clients in the last such batch
+        self._last_batch_size = 0  # the number of clients in the last group commit
 
         # Pauses, in which the other tasks run. `urgent` holds the components whose tasks must run
         # soon. While it is not empty, the hub polls without blocking.
         self.urgent: set[object] = set()
-        self._paused_ns = 0  # when the last pause began; 0: the last turn ended without work left
-        # There are few requests, so the server has postponed its next periodic work, unless a
-        # request leaves work or `Server.end_idling` is called.
+        self._paused_ns = 0  # when the last pause began; 0 if the last turn left no work
+        # Set when there are so few requests that the server has postponed its next periodic work.
+        # Idling ends early if a request leaves work to do, or if `Server.end_idling` is called.
         self.idling = False
 
         # Polling.
@@ -162,8 +169,9 @@ class Hub:
         self.poller = network.open_poller()
         self._poll = self.poller.poll
         self.read_handlers = ReadHandlers(self.poller)
-        # A pair of sockets. A byte in it wakes the task for work that no client's socket reports.
-        self._wake_sent = False  # there is a byte in it
+        # A socket pair for wake-ups. Writing a byte to it wakes the server's task for work that no
+        # client's socket reports.
+        self._wake_sent = False  # a wake-up byte has been sent, and not yet read
         self._wake_receiver, self._wake_sender = network.pair()
         self.poller.register(self._wake_receiver.fileno(), READABLE)
 
@@ -176,7 +184,8 @@ class Hub:
     ) -> None:
         """Accept clients from a non-blocking listening socket. The hub takes ownership of it.
 
-        ``receive`` gets each socket and its address instead, and calls :meth:`adopt` later.
+        If ``receive`` is given, it is called with each accepted socket and its address, and must
+        call :meth:`adopt` later. Otherwise the hub adopts the sockets at once.
         """
         self._listeners[listener.fileno()] = listener
         self._accept_handlers[listener.fileno()] = receive or self.adopt
@@ -225,10 +234,13 @@ class Hub:
             receive(sock, peer)
             engine.begin_batch()
             if engine.ended_ns > until:
-                return  # the poller will report the remaining ones again
+                return  # the poller will report the remaining connections again
 
     def has_room(self) -> bool:
-        """Return whether maxclients allows another client. May close a half-closed one for it."""
+        """Return whether maxclients allows another client.
+
+        A half-closed client's socket may be closed to make room.
+        """
         if len(self.connections) - self._socketless >= self.limits.max_clients:
             self._close_half_closed()
         return len(self.connections) - self._socketless < self.limits.max_clients
@@ -326,7 +338,7 @@ class Hub:
         else:
             self._preferred.pop(connection.fd, None)
 
-    # The loop.
+    # The event loop.
 
     def serve(self) -> bool:
         """Run batches until the other tasks should get a turn.
@@ -372,7 +384,7 @@ class Hub:
             if self.group_commit and self.pending:
                 self._fill_batch()
             if was_lingering and not self.pending:
-                self.barriers.run()  # otherwise they run only before replies
+                self.barriers.run()  # without replies to send, `flush` would skip them
             self.flush()
             self._serving = False
             if engine.ended_ns > self._turn_end:
@@ -430,7 +442,7 @@ class Hub:
     def _fill_batch(self) -> None:
         """Wait briefly for more requests before slow barriers run.
 
-        Stop when at least half as many clients as in the last batch have sent some.
+        Stop when at least half as many clients as in the last batch have sent requests.
         """
         engine = self.engine
         until = engine.ended_ns + MIN_SHARE_NS
@@ -472,7 +484,8 @@ class Hub:
     def linger(self) -> None:
         """Set ``is_lingering``, for a barrier that holds work back while requests keep coming.
 
-        When none has come for a millisecond, the hub clears the flag and runs the barriers.
+        When no request has arrived for a millisecond, the hub clears the flag and runs the
+        barriers.
         """
         self.is_lingering = True
         self.wake()
@@ -580,7 +593,7 @@ class Hub:
             return False
         wait = session.blocked
         if wait is not None and not wait.unblockable and session.on_drained is None:
-            return True  # the router is asking a node on its behalf
+            return True  # the router is waiting for a node on this client's behalf
         return promises.count > 0
 
     def _throttle(self, connection: Connection) -> None:
@@ -650,7 +663,7 @@ class Hub:
         self._watch(connection, 0 if connection.input_ended else READABLE)
         self._add_pending(connection)
         if session.blocked is not None and session.on_drained is not None:
-            session.on_drained()  # its next request has waited for these replies to be read
+            session.on_drained()  # the client's next request was waiting for its output to drain
 
     def _watch(self, connection: Connection, events: int) -> None:
         """Make the poller report only these events. 0: none, not even errors."""
@@ -763,7 +776,7 @@ class Hub:
             )
             self.drop(connection)
 
-    # Sending.
+    # Sending replies, and executing backlogs.
 
     def flush(self) -> None:
         """Send pending replies and execute backlogs, until nothing is left or the turn ends."""
@@ -845,8 +858,8 @@ class Hub:
                 if is_recorded:
                     self.engine.recorder.end()
                 self._add_pending(connection)
-            # While a script is suspended, continue: backlogs are only postponed, and so stay ahead
-            # of new requests.
+            # While a script is suspended, continue past the end of the turn. The backlogs' requests
+            # are then only postponed, not executed, and so stay ahead of new requests.
             if self.engine.ended_ns > self._turn_end and not self.engine.suspension.is_active:
                 return
 
@@ -970,12 +983,13 @@ class Hub:
                 session.on_drained()
 
     def hold_output(self, connection: Connection) -> None:
-        """Keep further replies in ``unsent`` until :meth:`release_output`, or until a large one.
+        """Hold further replies in ``unsent`` until :meth:`release_output` or a large reply.
 
         Has no effect while the socket is full.
         """
         if not connection.unsent and connection.watched == READABLE and not connection.output_lost:
-            connection.unsent.append(b"")  # replies queue behind it, and no event sends it
+            # Replies queue behind this placeholder, and no poller event sends it.
+            connection.unsent.append(b"")
 
     def release_output(self, connection: Connection) -> None:
         """Send the replies that :meth:`hold_output` has kept back."""
@@ -992,7 +1006,7 @@ class Hub:
         elif was_congested and not session.is_congested:
             connection.wake()  # no event would resume the backlog of this proxy
 
-    # Ending.
+    # Closing connections.
 
     def drop(self, connection: Connection) -> None:
         """Close the connection and the session, and discard all requests and replies."""

@@ -14,8 +14,8 @@ class ConnectionLimits:
     )
 
     def __init__(self) -> None:
-        self.query_buffer = 1024 * 1024 * 1024  # bytes of all requests that a client may queue
-        self.bulk_size = 512 * 1024 * 1024  # bytes of an argument
+        self.query_buffer = 1024 * 1024 * 1024  # the most bytes of requests a client may queue
+        self.bulk_size = 512 * 1024 * 1024  # the maximum size of an argument, in bytes
         self.max_clients = 10000
         self.keep_alive = 300  # seconds
 
@@ -36,12 +36,12 @@ class NetworkStatistics:
     )
 
     def __init__(self) -> None:
-        self.cycles = 0  # batches
+        self.cycles = 0  # the number of batches that the hub has run
         self.accepted = 0  # connections, including some that were refused afterwards
         self.refused = 0
-        self.input = 0  # bytes
+        self.input = 0  # bytes received
         self.imported = 0  # the part of `input` from nodes that move slots to this one
-        self.output = 0  # bytes
+        self.output = 0  # bytes sent
         self.reads = 0
         self.writes = 0
         self.query_limit_disconnections = (

@@ -27,7 +27,8 @@ from sentrio.node.system.log import NOTICE, WARNING, Log
 from sentrio.node.system.usage import total_memory
 from sentrio.node.system.version import REDIS_VERSION, SENTRIO_VERSION
 
-# What the process may occupy: an empty server and its slack, plus this much per byte of data.
+# The estimated memory of the process: BASE_MEMORY_BYTES for an empty server with some headroom,
+# plus RESIDENT_RATIO bytes per byte of data.
 BASE_MEMORY_BYTES: Final = 64 << 20
 RESIDENT_RATIO: Final = 1.25
 

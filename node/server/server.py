@@ -141,16 +141,16 @@ class Server:
         count = "cluster-databases" if config.boolean("cluster-enabled") else "databases"
         keyspace = Keyspace(config.integer(count), TypeRegistry(types), self.limits, seed)
         self.engine = Engine(config, clock, log, keyspace)
-        self.run_id = f"{keyspace.random.getrandbits(160):040x}"  # identifies this run
+        self.run_id = f"{keyspace.random.getrandbits(160):040x}"  # the `run_id` in INFO
         self.hub = Hub(self.engine, network)
-        self.stall_watch = network.open_stall_watch()  # a component may start it
+        self.stall_watch = network.open_stall_watch()  # not started until a component needs it
         self.engine.recorder.mark = self.stall_watch.mark
         self.tls = Tls(config, log, network)
-        self._handshakes: TlsHandshakes | None = None  # once the server has listened with TLS
+        self._handshakes: TlsHandshakes | None = None  # created with the first TLS listener
 
         # Listening.
         self.ports: list[int] = []  # the TCP port for clients, if any
-        self.tls_ports: list[int] = []  # the same for clients with TLS
+        self.tls_ports: list[int] = []  # the TLS port for clients, if any
         self._listening = False  # :meth:`listen` has succeeded
         # Called in order to open further listening sockets. Each may raise CannotListen.
         self.listen_hooks: list[Callable[[], None]] = []
@@ -162,7 +162,7 @@ class Server:
         # Called in order when the data has been loaded, before clients can access it.
         self.loaded_hooks: list[Callable[[], None]] = []
         self.loading = False  # data is being loaded, at the start or from a master
-        self.async_loading = False  # in addition, clients can access the old data meanwhile
+        self.async_loading = False  # while loading, clients can still access the old data
         self._load_scope = trio.CancelScope()
 
         # Shutdown.
@@ -170,8 +170,8 @@ class Server:
         # Called before the server waits for replicas, and again before it exits. Each raises
         # ShutdownTooEarly while the data must not be saved, even if the shutdown is forced.
         self.shutdown_checks: list[Callable[[ShutdownRequest], None]] = []
-        # Called in order before the server exits. One that raises ShutdownRefused prevents that,
-        # unless the shutdown is forced.
+        # Called in order before the server exits. A hook that raises ShutdownRefused prevents the
+        # exit, unless the shutdown is forced.
         self.shutdown_hooks: list[Callable[[ShutdownRequest], None]] = []
         self.shutdown_delays: list[ShutdownDelay] = []  # consulted in order, before the hooks
         self.shutdown_postponed = False  # a shutdown is waiting for replicas, or for clients
@@ -181,14 +181,15 @@ class Server:
         # Periodic work.
         self._timer: Timer | None = None  # set while the server runs
         self._ticked_cycles = 0  # ``hub.statistics.cycles`` at the last tick
-        self.quiet = False  # little was executed between the last two ticks
+        self.quiet = False  # there were few requests between the last two ticks
 
-        # Called with a delay in seconds by DEBUG CRASH-AND-RECOVER. The program that owns the
-        # process replaces it by a new one, and returns only if that is impossible.
+        # Callbacks for DEBUG CRASH-AND-RECOVER, called with a delay in seconds. The program that
+        # owns the process re-executes it, so a callback returns only if that is impossible.
         self.on_crash_request: list[Callable[[float], None]] = []
-        # Seconds after which a new process starts when this one has shut down; None: never.
+        # The delay in seconds between this process's shutdown and its restart, or None for no
+        # restart.
         self.restart_delay: float | None = None
-        self._timers_changed = trio.Event()  # set when a wait has a new earliest deadline
+        self._timers_changed = trio.Event()  # set when a blocked client has a new earliest deadline
         self.engine.blocking.on_deadline_change.append(self._wake_timers)
         for component in build(self):
             self.engine.install(component)
@@ -318,7 +319,7 @@ class Server:
     def _add_listeners(
         self, listeners: Sequence[socket.socket], encrypted: Sequence[socket.socket]
     ) -> None:
-        """Accept clients from all ``listeners``, some of which demand TLS."""
+        """Accept clients from all ``listeners``. Those that are also in ``encrypted`` use TLS."""
         if encrypted and self._handshakes is None:
             self._handshakes = TlsHandshakes(self.hub, self.tls)
         for listener in listeners:
@@ -385,7 +386,7 @@ class Server:
         is_handshaking = self._handshakes is not None and not self._handshakes.idle
         return is_handshaking or bool(self.hub.connections)
 
-    # Running.
+    # Running and shutting down.
 
     async def run(
         self,
@@ -557,7 +558,8 @@ class Server:
         now = engine.ended_ns
         if self._handshakes is not None:
             self._handshakes.tick(now)
-        # The deferred tick does the periodic work even if long scripts run back to back.
+        # While a script is suspended, the tick is deferred until the script ends. The periodic work
+        # thus gets done even if long scripts run back to back.
         is_deferred = engine.suspension.defer_if_active(self._tick, components)
         for component in components:
             try:
@@ -618,7 +620,8 @@ async def watch_signals(
     log = server.log
 
     def receive(number: int, frame: FrameType | None) -> None:
-        # A signal handler also runs while the server is blocked, by the last snapshot for example.
+        # A plain signal handler is used because it runs even while the server is blocked, for
+        # example by the final snapshot.
         nonlocal is_requested
         if is_requested and number == signal.SIGINT:
             log.warning("You insist... exiting now.")
@@ -655,8 +658,8 @@ async def watch_signals(
 async def shut_down_when_possible(server: Server, request: ShutdownRequest) -> None:
     """Shut the server down as soon as it may exit. Raises ShutdownRefused.
 
-    Redis refuses a signal that comes too early. The program that has sent it, such as `docker stop`
-    or systemd, would then time out and kill the server.
+    Redis refuses a signal that comes too early, but this function waits instead. Otherwise the
+    sender of the signal, such as `docker stop` or systemd, would time out and kill the server.
     """
     while True:
         try:

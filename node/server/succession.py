@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from sentrio.node.server.process import ServiceManager
     from sentrio.node.server.server import Server
 
-# The environment variable with what a successor inherits, as JSON. The processes may have different
-# versions, so fields must keep their meaning.
+# The environment variable that passes a successor what it inherits, as JSON. The two processes may
+# have different versions, so the fields must keep their meaning.
 VARIABLE: Final = "SENTRIO_SUCCESSION"
 START_TIMEOUT_SECONDS: Final = 30.0
 OWNER_POLL_INTERVAL_SECONDS: Final = 0.5
@@ -40,14 +40,15 @@ FAILURE: Final = "The restart has failed, and this process goes on serving"
 
 
 class RestartFailed(Exception):
-    """No successor serves. The message says why."""
+    """The successor process could not be started, or did not become ready. The message says why."""
 
 
 class InheritingNetwork(SystemNetwork):
     """The machine's network, with listening sockets that another process has opened.
 
-    ``inherited`` has their descriptors by address: `host:port` as configured, or a path.
-    ``listeners`` has all sockets that were asked for, in the same way.
+    ``inherited`` maps each address to the descriptors of its sockets. An address is `host:port` as
+    configured, or a path. ``listeners`` maps addresses to all sockets that the server has asked
+    for.
     """
 
     def __init__(self, inherited: dict[str, list[int]]) -> None:
@@ -75,7 +76,7 @@ class InheritingNetwork(SystemNetwork):
         return found
 
     def close_unused(self) -> None:
-        """Close the inherited sockets that were not asked for."""
+        """Close the inherited sockets that the server has not asked for."""
         while self._inherited:
             for fd in self._inherited.popitem()[1]:
                 os.close(fd)
@@ -91,14 +92,17 @@ class Succession:
     def __init__(
         self, arguments: Sequence[str], await_readiness: Callable[[Server], Awaitable[None]]
     ) -> None:
-        signal.signal(signal.SIGUSR2, signal.SIG_IGN)  # it would end a process that is starting
+        # By default, SIGUSR2 would kill the process while it is still starting.
+        signal.signal(signal.SIGUSR2, signal.SIG_IGN)
         inherited = json.loads(os.environ.pop(VARIABLE, "{}"))
         self.network = InheritingNetwork(inherited.get("listeners", {}))
         self.is_successor = bool(inherited)
-        # The PID file, the Unix socket's file and the service are this process's to end.
+        # Whether this process is responsible for removing the PID file and the Unix socket's file,
+        # and for reporting the end of the service.
         self.is_in_charge = not inherited
         self._ready_fd: int = inherited.get("ready", -1)
-        # The process with which the first of these processes was to end, and the signal for that.
+        # The PID of the original parent, whose exit must end this chain of processes, and the
+        # signal to raise when it exits.
         self._owner: Sequence[int] = inherited.get("owner", (os.getppid(), find_death_signal()))
         self._await_readiness = await_readiness
         self._reads_input = "-" in arguments[:2] or "-" in arguments[-1:]
@@ -113,14 +117,14 @@ class Succession:
 
     def take_over(self, server: Server) -> None:
         """Tell the previous process that this one serves, and accept clients."""
-        with contextlib.suppress(BrokenPipeError):  # it has been killed meanwhile
+        with contextlib.suppress(BrokenPipeError):  # the previous process may have been killed
             os.write(self._ready_fd, b".")
         os.close(self._ready_fd)
         self.is_in_charge = True
         server.hub.start_accepting()
 
     async def run(self, server: Server, manager: ServiceManager) -> None:
-        """Start a successor on each SIGUSR2, until one serves."""
+        """Start a successor on each SIGUSR2, until a successor has taken over."""
         async with trio.open_nursery() as nursery:
             if self.is_successor and self._owner[1]:
                 nursery.start_soon(self._end_with_owner)
@@ -130,7 +134,10 @@ class Succession:
                         await self._restart(server, manager)
 
     async def _end_with_owner(self) -> None:
-        """Do what `die_with_parent` did for the first process. The kernel does not pass that on."""
+        """Raise the death signal when the original parent exits, as `die_with_parent` does.
+
+        The kernel does not pass the first process's setting on to its successors.
+        """
         pid, number = self._owner
         # Only a parent can wait for a process to exit, so this process has to poll.
         while is_running(pid):  # noqa: ASYNC110
@@ -151,7 +158,10 @@ class Succession:
         server.log.notice(f"Process {pid} serves new connections from now on")
 
     async def _start_successor(self, server: Server) -> int:
-        """Return the ID of a successor that serves. Raises RestartFailed and OSError."""
+        """Start a successor, wait until it serves, and return its PID.
+
+        Raises RestartFailed and OSError.
+        """
         if self._reads_input:
             raise RestartFailed("its configuration came from standard input. Use a file.")
         if os.getpid() == 1:
@@ -176,7 +186,8 @@ class Succession:
             for address, found in self.network.listeners.items()
         }
         inherited = {"listeners": listeners, "ready": ready_fd, "owner": self._owner}
-        # A script names its own interpreter, so a changed link selects another installation.
+        # Run a script directly rather than with the current interpreter. A script names its own
+        # interpreter, so changing the link to the script selects another installation.
         is_script = not sys.argv[0].endswith(".py") and sys.argv[0] != "-c"
         return subprocess.Popen(
             sys.argv if is_script else sys.orig_argv,

@@ -67,15 +67,15 @@ class Title:
 if sys.platform == "darwin":
 
     def _set_title(title: str) -> None:
-        """Do nothing."""
+        """Do nothing, because processes on macOS have no titles."""
 
 else:
     import setproctitle
 
     def _set_title(title: str) -> None:
         """Set the title, and the name of the main thread, which `pgrep` and `top` use."""
-        # The title overwrites the command line in memory, and also the environment, which
-        # /proc/PID/environ shows, unless this variable is set when the first title is set.
+        # The title overwrites the command line in memory. It also overwrites the environment that
+        # /proc/PID/environ shows, unless SPT_NOENV is set when the first title is set.
         keep = "SPT_NOENV"
         add = keep not in os.environ and _has_room()
         if add:

@@ -35,15 +35,16 @@ DIRECTIVES: Final = (
 
 
 class Tls:
-    """The contexts in use. All are None while no directive asks for TLS."""
+    """The server's TLS contexts. All are None while no directive asks for TLS."""
 
     def __init__(self, config: Config, log: Log, network: Connector) -> None:
         self.clients: SSLContext | None = None  # accepts clients
         self.nodes: SSLContext | None = None  # accepts other nodes of the cluster
         self.servers: SSLContext | None = None  # connects to other servers
-        # Of the certificates in use: "server", "client", and the "ca" that expires first.
+        # The validity periods of the certificates in use, under the keys "server", "client" and
+        # "ca". The "ca" entry is for the CA certificate that expires first.
         self.validities: dict[str, Validity | None] = {}
-        self.loaded_versions: FileVersions = {}  # of the files that they were loaded from
+        self.loaded_versions: FileVersions = {}  # the versions of the TLS files when last loaded
         # Connectors for masters and a sentinel's monitored servers, and for cluster nodes.
         self.to_masters = SecureConnector(network, self._for_replication)
         self.to_nodes = SecureConnector(network, self._for_cluster)
@@ -56,7 +57,7 @@ class Tls:
 
     @property
     def wanted(self) -> bool:
-        """Return whether any directive asks for TLS."""
+        """Whether any directive asks for TLS."""
         config = self._config
         return bool(
             config.integer("tls-port")
@@ -92,9 +93,9 @@ class Tls:
             raise ConfigError(REFUSAL) from None
 
     def renew(self, now: float) -> None:
-        """Like :meth:`configure`, but refuse a new certificate that is not valid at a Unix time.
+        """Like :meth:`configure`, but refuse a new certificate that is not valid at ``now``.
 
-        Raises TlsConfigError, and logs nothing.
+        ``now`` is a Unix time. Raises TlsConfigError, and logs nothing.
         """
         for role, new in self._read_validities().items():
             is_new = role != "ca" and new != self.validities.get(role)
@@ -108,7 +109,7 @@ class Tls:
         return read_versions(map(self._config.text, FILE_DIRECTIVES))
 
     def _load(self) -> None:
-        versions = self.read_versions()  # first, so that no change during the loading is missed
+        versions = self.read_versions()  # read first, so that a change while loading is noticed
         self.clients, self.nodes, self.servers = self._make()
         self.loaded_versions = versions
         self.validities = self._read_validities()
@@ -187,7 +188,7 @@ class Tls:
         return make(True), make(True), make(False)
 
     def describe_client(self) -> dict[str, object]:
-        """Return what another process needs to connect as this server does, ready for JSON."""
+        """Return the TLS client settings as JSON-ready data, for use by another process."""
         authority = [self._config.text(f"tls-ca-cert-{kind}") for kind in ("file", "dir")]
         return {
             "certificate": self._client_certificate(),

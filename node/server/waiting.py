@@ -16,5 +16,5 @@ async def wait_for_script(engine: Engine) -> None:
         ended = trio.Event()
         engine.suspension.defer_if_active(ended.set)
         await ended.wait()
-        # A change of role that was deferred, too, may have cancelled the task after it was woken.
+        # A role change that was also deferred may have cancelled this task after it was woken.
         await trio.lowlevel.checkpoint_if_cancelled()

@@ -88,7 +88,7 @@ Subscribers = dict[Session, None]
 
 
 def parse_event_classes(letters: str) -> int:
-    """Return the bits of ``notify-keyspace-events``, or 0 if neither K nor E chooses a channel."""
+    """Parse ``notify-keyspace-events`` into flags. Return 0 if neither K nor E is present."""
     flags = 0
     for letter in letters.replace("A", ALL_CLASSES):
         flags |= CLASSES[letter]
@@ -118,7 +118,7 @@ class EventPublisher(KeyspaceObserver):
         if not pubsub.channels and not pubsub.patterns:
             return
         if db.is_hidden(key):
-            return  # its slot is still arriving, and the source reports the clients' changes
+            return  # the key's slot is still being imported, so the source shard reports changes
         if self.event_classes & EVENT_KEYSPACE:
             pubsub.publish(b"__keyspace@%d__:%b" % (db.index, key), event)
         if self.event_classes & EVENT_KEYEVENT:
@@ -135,12 +135,12 @@ class PubSub(Component):
         self.patterns: dict[bytes, Pattern] = {}
         self.shard_channels: dict[bytes, Subscribers] = {}
         self._config = server.config
-        # Called with a shard channel, a message and how many clients get it.
+        # Callbacks that receive a shard channel, a message and the number of its recipients.
         self.on_shard_message: list[Callable[[bytes, bytes, int], None]] = []
-        # Called with a client that has joined or left, the name of a channel or a pattern, whether
-        # it is a pattern, and its current subscribers.
+        # Callbacks for each subscribe and unsubscribe. They receive the client, the channel or
+        # pattern, whether it is a pattern, and its current subscribers.
         self.on_change: list[Callable[[Session, bytes, bool, Subscribers], None]] = []
-        # Called with a client before its SUBSCRIBE or PSUBSCRIBE is confirmed.
+        # Callbacks that receive a client before its SUBSCRIBE or PSUBSCRIBE is confirmed.
         self.on_subscribed: list[Callable[[Session], None]] = []
         self._events: EventPublisher | None = None  # set while keyspace events are enabled
         self.engine.tentative.count_subscribers = self._count_receivers
@@ -214,7 +214,10 @@ class PubSub(Component):
         return len(subscribers)
 
     def _hold_back(self, ctx: Session, argv: list[bytes]) -> int:
-        """Leave a message to the commit of the changes that precede it. Return the reply."""
+        """Defer a message until the tentative changes before it are committed.
+
+        Returns the number of receivers, which is the command's reply.
+        """
         assert ctx.running is not None
         self.engine.tentative.messages.append((ctx.running, argv))
         return self._count_receivers(argv)
@@ -231,7 +234,10 @@ class PubSub(Component):
         return count
 
     def _propagate(self, ctx: Session, argv: list[bytes], count: int) -> None:
-        """Pass a message on to the replicas or the other nodes. ``count`` clients here have it."""
+        """Forward a published message to the replicas, or in a cluster to the other nodes.
+
+        ``count`` is the number of local clients that received the message.
+        """
         if self.engine.cluster is None:
             self.engine.propagation.log_message(argv)
         else:
@@ -350,7 +356,7 @@ class PubSub(Component):
         syntax="[channel [channel ...]]",
     )
     def unsubscribe_command(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return a confirmation for each channel, or a single one with a null if there is none."""
+        """Return a confirmation per channel, or one with a null name if there are no channels."""
         replies = []
         for channel in argv[1:] or list(ctx.subscriptions.channels):
             self.unsubscribe(ctx, channel)
@@ -455,7 +461,7 @@ class PubSub(Component):
         syntax="channel message",
     )
     def publish_command(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return how many times the message was sent: on this server, or for a router on all."""
+        """Return the number of receivers on this server, or on all servers if a router asks."""
         if argv[1] == HELLO_CHANNEL:
             check_hello(ctx)
         if self.engine.keyspace.undo_log is not None:
@@ -512,7 +518,7 @@ class PubSub(Component):
         syntax="[channel [channel ...]]",
     )
     def count_subscribers(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return names and numbers alternately."""
+        """Return a flat list of each channel's name followed by its number of subscribers."""
         return _count(self.channels, argv)
 
     @GROUP.command(
@@ -526,7 +532,8 @@ class PubSub(Component):
     def count_patterns(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the number of distinct patterns, not of clients.
 
-        A router gets their digests instead, since other masters may have the same patterns.
+        A router gets the patterns' SHA-1 digests instead, since other masters may have the same
+        patterns.
         """
         if ctx.info.name == ROUTER_NAME:
             return [hashlib.sha1(pattern).digest() for pattern in self.patterns]
@@ -560,7 +567,7 @@ class PubSub(Component):
         syntax="[shardchannel [shardchannel ...]]",
     )
     def count_shard_subscribers(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return names and numbers alternately."""
+        """Return a flat list of each shard channel's name followed by its subscriber count."""
         return _count(self.shard_channels, argv)
 
     @GROUP.command(
@@ -601,7 +608,7 @@ def confirm(session: Session, kind: bytes, name: bytes | None, count: int) -> by
 
 
 def answer(session: Session, replies: list[bytes]) -> Reply:
-    """Reply with these confirmations, which CLIENT REPLY does not suppress."""
+    """Reply with subscription confirmations, which are sent even if CLIENT REPLY is off."""
     wire = b"".join(replies)
     if not session.gate & GATE_REPLY:
         return Encoded(wire)

@@ -42,7 +42,7 @@ def measure_dict(size: int) -> int:
 
 
 def _measure_growth(max_count: int) -> list[int]:
-    """Return the memory of dicts with bytes keys after 0, 1, ... `max_count` insertions."""
+    """Return a list of the memory of a dict with 0, 1, ... `max_count` bytes keys."""
     growing: dict[bytes, None] = {}
     sizes = [measure_dict(growing.__sizeof__())]
     for count in range(1, max_count + 1):
@@ -67,9 +67,9 @@ MAX_IDMP_SIZE: Final = 10000
 
 
 class Limits:
-    """The thresholds at which values change their encoding, and other limits of single values.
+    """The thresholds at which values change their encoding, and other limits on single values.
 
-    They are named like their directives.
+    The attributes are named after their configuration directives.
 
     All values of a server share one instance, so CONFIG SET takes effect at the next change of each
     value.
@@ -132,9 +132,10 @@ class Collection:
         self.limits = limits
 
     def __len__(self) -> int:
-        """Return the number of elements, which is taken as the cost of freeing the value.
+        """Return the number of elements, which also serves as the cost of freeing the value.
 
-        A value without elements is not loaded. A type whose values may be empty adds 1.
+        A value of length 0 is skipped when data is loaded. So a type whose values may be empty adds
+        1 to the length.
         """
         raise NotImplementedError
 
@@ -167,7 +168,7 @@ class Collection:
         return False
 
 
-Value = bytes | Collection | bytearray  # in the order in which compiled code tests the type
+Value = bytes | Collection | bytearray  # Compiled code tests the types in this order.
 
 
 @mypyc_attr(acyclic=True)
@@ -191,5 +192,5 @@ class Packable(Collection):
         raise NotImplementedError
 
     def unpack(self, packed: bytes) -> None:
-        """Add the elements that were packed. The value must be new."""
+        """Fill this value, which must be new, with the elements in ``packed``."""
         raise NotImplementedError

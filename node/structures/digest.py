@@ -1,8 +1,8 @@
 """The digests of DEBUG DIGEST and DEBUG DIGEST-VALUE, equal to Redis's for equal data.
 
-A digest has 20 bytes. Ordered elements are *mixed* into it one after the other. Of unordered
-elements, the SHA-1 hashes are combined by exclusive or, so the order of iteration does not matter
-(`debug.c`). While a digest is computed it is an integer, which makes exclusive or cheap.
+A digest has 20 bytes. Ordered elements are *mixed* into it one after the other. The SHA-1 hashes of
+unordered elements are combined by XOR, so the order of iteration does not matter (`debug.c`).
+During the computation a digest is kept as an integer, which makes XOR cheap.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ EXPIRES: Final = b"!!expire!!"
 
 
 def hash_bytes(data: bytes | bytearray) -> int:
-    """Return the hash that an unordered element contributes by exclusive or."""
+    """Return the SHA-1 of ``data`` as an integer. Unordered elements are XORed in this form."""
     return int.from_bytes(hashlib.sha1(data).digest(), "big")
 
 
@@ -28,12 +28,12 @@ def mix(digest: int, data: bytes | bytearray) -> int:
 
 
 def hash_digest(digest: int) -> int:
-    """Return what an unordered element of several parts contributes, given their digest."""
+    """Return the hash to XOR in for an unordered element whose parts have this digest."""
     return hash_bytes(digest.to_bytes(SIZE, "big"))
 
 
 def mix_number(digest: int, number: int) -> int:
-    """Return a digest extended by the number of a database or of one of Redis's object types."""
+    """Return a digest extended by a 32-bit number: a database index or a Redis object type."""
     return mix(digest, number.to_bytes(4, "big"))
 
 

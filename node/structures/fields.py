@@ -41,7 +41,7 @@ class PlainFields:
     def __init__(self) -> None:
         self._fields: dict[bytes, bytes] | Table[bytes] = {}
         self._deadlines: dict[bytes, int] = {}
-        self._object_bytes = 0  # bytes
+        self._object_bytes = 0  # the memory of all names and values
 
     @property
     def size(self) -> int:
@@ -128,15 +128,15 @@ class PlainFields:
         return found if bucket == ALL_BUCKETS else [found[bucket]]
 
     def names(self, bucket: int, /) -> list[bytes]:
-        """Return the fields in a bucket, or in all."""
+        """Return the field names in a bucket, or all names for ALL_BUCKETS."""
         return list(chain.from_iterable(self._buckets(bucket)))
 
     def values(self, bucket: int, /) -> list[bytes]:
-        """Return the values in a bucket, or in all."""
+        """Return the values in a bucket, or all values for ALL_BUCKETS."""
         return [value for each in self._buckets(bucket) for value in each.values()]
 
     def entries(self, bucket: int, /) -> list[bytes]:
-        """Return each field in a bucket, or in all, followed by its value."""
+        """Return alternating names and values from a bucket, or from ALL_BUCKETS."""
         return [word for each in self._buckets(bucket) for pair in each.items() for word in pair]
 
     def encode(self, start: int, stop: int, /) -> bytes:
@@ -170,7 +170,7 @@ class PlainFields:
         other._object_bytes = self._object_bytes
 
     def unpack(self, packed: bytes, /) -> None:
-        """Add the fields that the key table has packed. There must be none yet."""
+        """Add the fields that the key table has packed. This instance must be empty."""
         raise NotImplementedError  # The fallback key table never packs values.
 
     def drain(self, budget: int, /) -> int:
@@ -198,7 +198,7 @@ if USE_C:
 
 
 def measure_empty(elements: object) -> int:
-    """Return the memory of an object without elements."""
+    """Return the memory of an empty container, in bytes."""
     dicts = 2 * DICT_BYTES[0] if isinstance(elements, PlainFields) else 0
     return ((sys.getsizeof(elements) + 15) & ALIGNMENT_MASK) + dicts
 

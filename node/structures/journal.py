@@ -1,4 +1,4 @@
-"""The base class of the records from which changes to one collection can be taken back."""
+"""The base class of journals, which record the changes to one collection for a rollback."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ RECORD_BYTES: Final = 100
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Journal:
-    """The old state of those parts of a collection that have changed since the journal began.
+    """The old state of the parts of a collection that have changed since the journal began.
 
     While ``Collection.journal`` is set, each method that changes the collection records the old
     state first. A journal refers to elements by name, ID or index, because defragmentation may
     replace the objects that hold them.
 
-    size           the approximate memory of the records, in bytes
-    is_discarded   no key holds the collection any more, so a commit must free it
+    - ``size``: the approximate memory of the records, in bytes.
+    - ``is_discarded``: no key holds the collection any more, so a commit must free it.
     """
 
     __slots__ = ("size", "is_discarded")

@@ -1,10 +1,12 @@
 """The entries of Redis's listpacks (`listpack.c`): their sizes, and how they are written and read.
 
-An entry is an integer or a text, followed by its own length, so that a listpack can be read from
-both ends. The sizes decide how a list is encoded. A stream keeps its contents as such entries.
+An entry is an integer or a string, followed by its own length (the *backward length*), so that a
+listpack can be read from both ends. The sizes determine a list's encoding. A stream stores its
+contents as listpack entries.
 
 The largest backward length that fits into two, three or four bytes has two encodings. Older servers
-and this module write an extra leading zero byte; Redis 8.8 and Valkey 9.1 do not. Both are read.
+and this module write an extra leading zero byte; Redis 8.8 and Valkey 9.1 do not. This module reads
+both encodings.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ def measure_entry(value: bytes) -> int:
     """
     length = len(value)
     if 0 < length < 21 and value[0] < 58:
-        # Only a digit, a minus sign or a smaller byte can begin a number here.
+        # The first byte is at most "9", so the value may be an integer.
         number = parse_integer(value)
         if number is not None:
             if 0 <= number <= 127:
@@ -61,7 +63,7 @@ def measure_entry(value: bytes) -> int:
 
 
 def write_text(out: BytesWriter, text: bytes) -> None:
-    """Write an entry. A text that is an integer is written as one."""
+    """Write a string's entry. A string that spells an integer gets an integer encoding."""
     length: i64 = len(text)
     if 0 < length < 21 and text[0] < 58:
         number = parse_integer(text)
@@ -121,7 +123,7 @@ def write_integer(out: BytesWriter, number: i64) -> None:
 
 
 def encode_backward_length(length: int) -> bytes:
-    """Return an entry's length as it follows the entry, for reading from the end."""
+    """Encode the length that follows an entry and allows reading the listpack backwards."""
     if length < 128:
         return bytes((length,))
     if length < 16383:
@@ -159,7 +161,7 @@ def find_end(data: bytes, at: i64) -> i64:
 
 
 def _measure_length(size: i64) -> i64:
-    """Return how many bytes the length of an entry takes after the entry, without a zero."""
+    """Return the bytes that the backward length `size` takes, without any leading zero byte."""
     if size < 128:
         return 1
     if size < 16384:
@@ -184,7 +186,7 @@ def find_start(data: bytes, end: i64) -> i64:
 
 
 def read_integer(data: bytes, at: i64) -> i64:
-    """Return the integer in an entry. Raises ValueError if it is a text."""
+    """Return the integer in an entry. Raises ValueError if the entry is a string."""
     head: i64 = data[at]
     if head < 0x80:
         return head
@@ -204,7 +206,7 @@ def read_integer(data: bytes, at: i64) -> i64:
 
 
 def read_text(data: bytes, at: i64) -> bytes:
-    """Return the text of an entry, also of an integer."""
+    """Return an entry as a string. An integer entry is formatted in decimal."""
     head: i64 = data[at]
     if head >= 0x80 and head < 0xC0:
         return data[at + 1 : at + head - 0x7F]

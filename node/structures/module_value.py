@@ -34,10 +34,11 @@ class ModuleValue(Collection):
 
 
 class ModuleJournal(Journal):
-    """The old content of a module's value.
+    """The old content of a module's value, kept for a rollback.
 
-    ``content`` is the original object, until a module gets the chance to change that in place. The
-    module API then replaces it by a copy, unless the module takes back its own changes.
+    ``content`` is the original object until a module gets the chance to modify that object in
+    place. The module API then replaces ``content`` with a copy, unless the module undoes its own
+    changes.
     """
 
     __slots__ = ("content", "is_copy", "_memory")
@@ -50,7 +51,7 @@ class ModuleJournal(Journal):
         self._memory = value.memory
 
     def keep_copy(self, content: Any) -> None:
-        """Replace ``content`` by a copy of it."""
+        """Keep ``content``, a copy of the old content, instead of the original object."""
         self.content = content
         self.is_copy = True
         self.size = self._memory

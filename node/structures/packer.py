@@ -43,7 +43,7 @@ class Packer:
         self.types = types
 
     def unpack(self, kind: int, packed: bytes) -> Packable:
-        """Return the value that was packed. Its memory counts as accounted for."""
+        """Rebuild a packed value, and mark its memory as already counted by the keyspace."""
         value = self.types[kind](self.limits)
         value.unpack(packed)
         value.accounted = value.memory

@@ -9,15 +9,18 @@ MAX_PART_BYTES: Final = 64 * 1024
 
 
 class Part:
-    """Says which elements a data type's ``read_part`` is to describe.
+    """Selects the elements of a value that a data type's ``read_part`` should describe.
 
-    cursor          where the part begins, in the type's own terms; 0 for the first one
-    count           about how many elements it has
-    names           None on the master. A type without a fixed order sets it there to the elements
-                    that it has chosen, and gets those on the replica.
-    now             the master's time, in Unix milliseconds; 0 on the replica
-    next_cursor     set by the type, unless this is the last part
-    is_comparable   cleared by the type on a replica that cannot describe the part as its master did
+    A master and its replica compare a value one part at a time.
+
+    - ``cursor``: where the part begins, in a type-specific form; 0 for the first part.
+    - ``count``: the approximate number of elements in the part.
+    - ``names``: initially None on the master, where a type without a fixed order sets it to the
+      elements that it has chosen. The replica receives the same names.
+    - ``now``: the master's time in Unix milliseconds; 0 on the replica.
+    - ``next_cursor``: set by the type, unless this is the last part.
+    - ``is_comparable``: cleared by the type if the replica cannot describe the part in the same way
+      as its master.
     """
 
     __slots__ = ("cursor", "count", "names", "now", "next_cursor", "is_comparable")

@@ -372,7 +372,10 @@ class Table(Generic[V]):
     # Memory accounting.
 
     def _account_insertion(self, i: i64, size: int) -> None:
-        """Account for a new key in bucket i. `size` is the old size of its dict, if measured."""
+        """Account for a new key in bucket i.
+
+        `size` is the previous size of the bucket's dict. It is used only if `has_deletions` is set.
+        """
         bucket = self.buckets[i]
         if self.has_deletions:
             after: int = bucket.__sizeof__()
@@ -384,7 +387,7 @@ class Table(Generic[V]):
         elif len(bucket) <= MAX_SMALL_ELEMENTS:
             self.allocated += DICT_GROWTH_BYTES[len(bucket)]
         else:
-            self._measure_all()  # practically impossible
+            self._measure_all()  # a bucket this large is practically impossible
         self.count += 1
         self.counts[i] += 1
         if self.count > self.grow_at:
@@ -503,7 +506,7 @@ class Table(Generic[V]):
         half: i64 = (self.mask + 1) >> 1
         split: i64 = self.size - half
         mean = self.count / float(half + half)
-        # Rows for a bucket that has been split; one that has not takes twice as many.
+        # The grid's rows for a bucket that has been split. An unsplit bucket gets twice as many.
         rows: i64 = max(int(mean + BUCKET_SIZE_SIGMAS * sqrt(mean)) + 2, self.peak)
         while True:
             height: i64 = rows + rows
@@ -520,7 +523,8 @@ class Table(Generic[V]):
                 taken = i64(counts[column])
                 excess = taken - rows
             if excess > 0:
-                # Practically impossible. Make room and draw again.
+                # The bucket has more entries than rows, which is practically impossible. Enlarge
+                # the grid and draw again.
                 rows += excess
                 self.peak = rows
             elif row < taken:
@@ -529,7 +533,7 @@ class Table(Generic[V]):
     def drain(self, budget: int) -> int:
         """Delete up to `budget` entries and return how many were deleted.
 
-        The table remains intact.
+        The table remains consistent and usable.
         """
         removed = 0
         while removed < budget and self.count:

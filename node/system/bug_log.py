@@ -1,7 +1,8 @@
-"""A file that collects the crashes and unexpected errors of all processes, whatever their logs are.
+"""A file that collects the crashes and unexpected errors of all processes, wherever they log to.
 
-The environment variable `SENTRIO_BUG_LOG` holds the file's absolute path. Without the variable,
-there is no such file. The test suite sets it, and fails a test during which the file grows.
+The environment variable `SENTRIO_BUG_LOG` holds the file's absolute path. If the variable is not
+set, no file is written. The test suite sets the variable, and fails any test during which the file
+grows.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ BUG_LOG_VARIABLE: Final = "SENTRIO_BUG_LOG"
 
 
 def open_bug_log() -> int:
-    """Return a new descriptor that appends to the file, or -1 if there is no writable file."""
+    """Open the bug log for appending. Return the descriptor, or -1 if it is unset or unwritable."""
     try:
         return os.open(os.environ[BUG_LOG_VARIABLE], os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o666)
     except (KeyError, OSError):
@@ -22,7 +23,7 @@ def open_bug_log() -> int:
 
 
 def record_bug(report: str) -> None:
-    """Append a report to the file, if there is one. A failure to write is ignored."""
+    """Append a report to the bug log, if one is configured. Write errors are ignored."""
     if (descriptor := open_bug_log()) >= 0:
         with suppress(OSError), os.fdopen(descriptor, "wb") as file:
             file.write(f"Process {os.getpid()}: {report}\n".encode(errors="replace"))

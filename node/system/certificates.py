@@ -1,4 +1,4 @@
-"""What the files of certificates contain, and whether they have changed."""
+"""Reads the validity periods of TLS certificates, and detects changes to their files."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ FileVersions = dict[Path, tuple[int, ...]]
 
 
 class Validity(NamedTuple):
-    """A certificate's serial number in hexadecimal, and its period in Unix seconds."""
+    """A certificate's serial number in hexadecimal, and its validity period in Unix seconds."""
 
     serial: str
     not_before: int
@@ -20,11 +20,11 @@ class Validity(NamedTuple):
 
 
 def read_validities(path: str) -> list[Validity]:
-    """Return those of the certificates in a PEM file, in order, or in the files of a folder.
+    """Return the validity of each certificate in a PEM file, or in a folder's files, in order.
 
     Files that cannot be read or parsed are skipped.
     """
-    # Servers without TLS do not spend time and memory on importing the library.
+    # Import lazily, so that servers without TLS spend no time or memory on the library.
     from cryptography import x509
 
     found = []
@@ -38,7 +38,7 @@ def read_validities(path: str) -> list[Validity]:
                 digits = f"{certificate.serial_number:X}"
                 found.append(
                     Validity(
-                        digits.zfill(len(digits) + len(digits) % 2),  # whole bytes, as OpenSSL's
+                        digits.zfill(len(digits) + len(digits) % 2),  # whole bytes, as in OpenSSL
                         int(certificate.not_valid_before_utc.timestamp()),
                         int(certificate.not_valid_after_utc.timestamp()),
                     )
@@ -47,7 +47,7 @@ def read_validities(path: str) -> list[Validity]:
 
 
 def read_versions(paths: Iterable[str]) -> FileVersions:
-    """Return a value that changes when one of the files, or a file in one of the folders, does.
+    """Return a value that changes whenever a file in ``paths``, or in such a folder, changes.
 
     Symbolic links are followed, since Kubernetes and certbot renew files by replacing links.
     """

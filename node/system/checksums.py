@@ -14,7 +14,7 @@ DIGITS: Final = 8
 
 
 class ChecksumError(ValueError):
-    """Content that differs from what was written. The text says how that shows."""
+    """A file's content differs from what was written. The message describes the damage."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +32,7 @@ class Seal:
     closing: bytes
 
     def add(self, content: bytes) -> bytes:
-        """Return the content with its checksum in front. It must not contain a zero byte."""
+        """Return the content with its checksum in front. The content must not have a zero byte."""
         return b"%b%08x%b%b" % (self.opening, zlib.crc32(content), self.closing, content)
 
     def is_on(self, found: bytes) -> bool:

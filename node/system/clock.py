@@ -16,7 +16,8 @@ SHIFT_VARIABLE: Final = "SENTRIO_CLOCK_SHIFT"
 SHIFT_READ_INTERVAL_NS: Final = 20_000_000
 """The interval at which a ShiftedClock rereads the file that holds its shift."""
 
-# Only Linux needs a clock of its own for this. On macOS, CLOCK_MONOTONIC goes on during sleep.
+# Only Linux needs a separate clock to include the time during which the machine was suspended. On
+# macOS, CLOCK_MONOTONIC keeps running during sleep.
 _read_boottime = partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 

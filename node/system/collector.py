@@ -6,7 +6,7 @@ the values of modules consist of ordinary Python objects.
 
 All three generations are collected, so a cycle is found however long its objects have lived. Only
 when a full pass takes longer than ``MAX_PASS_NS`` are its survivors *frozen*, which excludes them
-from later passes. So many survivors are nearly always data.
+from later passes. When that many objects survive, they nearly always belong to the dataset.
 
 A frozen object is still freed when its last reference is dropped, but not if it is part of a cycle.
 With thousands of clients, sessions and requests are frozen too, and so they must break their own
@@ -20,12 +20,16 @@ import gc
 import time
 from typing import Final
 
-# A young pass follows 250 net allocations, and a full pass about 10,000.
+# With these thresholds, the youngest generation is collected every 250 net allocations, and all
+# generations about every 10,000.
 THRESHOLDS: Final = (250, 5, 5)
-MAX_PASS_NS: Final = 2_000_000  # of processor time, so that a busy machine does not cause a freeze
-# A few cycles can hold large buffers without ever reaching a threshold.
+# A full pass that takes longer than this freezes its survivors. The limit is in CPU time, so that a
+# busy machine does not cause a freeze.
+MAX_PASS_NS: Final = 2_000_000
+# Full passes also run on a timer, because a few reference cycles can hold large buffers without
+# ever reaching an allocation threshold.
 FULL_PASS_INTERVAL_SECONDS: Final = 10.0
-CLI_THRESHOLD: Final = 100_000  # more than all imports of a command create
+CLI_THRESHOLD: Final = 100_000  # more objects than the imports of a CLI command create
 OLDEST_GENERATION: Final = 2
 
 _pass_began_ns = 0
@@ -53,7 +57,7 @@ def _freeze_after_long_pass(phase: str, info: dict[str, int]) -> None:
 
 
 def postpone_collection() -> None:
-    """Postpone the first collection of a command-line tool, and skip the one at its exit.
+    """Postpone a command-line tool's first garbage collection, and skip the collection at exit.
 
     Imports create many objects and hardly any garbage, so collections would take a third of a short
     command's processor time. A tool that keeps running, such as the console, gets Python's usual

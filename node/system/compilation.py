@@ -33,7 +33,7 @@ C_MODULES: Final = (
     "sentrio.node.native.bits",
     "sentrio.node.native.containers",
 )
-# pip hides the warnings of a build, so setup.py leaves the reason for a failure here.
+# pip hides build warnings, so setup.py writes the reason for a failed compilation to this file.
 _REASON: Final = Path(__file__).with_name("uncompiled.txt")
 _GET_COMPILER: Final = (
     "xcode-select --install" if sys.platform == "darwin" else "sudo apt install gcc python3-dev"

@@ -19,7 +19,8 @@ from typing import Final
 import trio
 
 WRITE_SIZE: Final = 1 << 20
-# A busy server reads a pipe once in a turn, so the usual 64 kB would limit it to 32 MB/s.
+# A busy server reads a pipe only once per turn of its event loop, so the default pipe size of 64 kB
+# would limit the throughput to 32 MB/s.
 PIPE_SIZE: Final = 1 << 18
 
 
@@ -41,11 +42,11 @@ def _flush(descriptor: int) -> None:
 
 
 class Files:
-    """Operations on descriptors and names, one method for each operation that can fail."""
+    """The file system operations, with one method for each operation that can fail."""
 
     __slots__ = ()
 
-    # Descriptors.
+    # Operations on file descriptors.
 
     def open(self, path: str) -> int:
         """Open the file for reading. Return a descriptor."""
@@ -76,15 +77,15 @@ class Files:
             except OSError as error:
                 os.close(descriptor)
                 raise BlockingIOError(error.errno, error.strerror) from None
-            # Another process may have replaced the file before this one had the lock on the old
-            # version.
+            # Another process may have replaced the file before we got the lock. Then we have locked
+            # the old file, and must retry.
             with contextlib.suppress(FileNotFoundError):
                 if os.fstat(descriptor).st_ino == Path(path).stat().st_ino:
                     return descriptor
             os.close(descriptor)
 
     def lock(self, descriptor: int) -> None:
-        """Lock the file until it is closed. Raises BlockingIOError if another process has it."""
+        """Lock the file until it is closed. Raises BlockingIOError if it is already locked."""
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
     def inherit(self, descriptor: int, path: str) -> None:
@@ -105,7 +106,10 @@ class Files:
         return os.read(descriptor, size)
 
     def drop_cache(self, descriptor: int) -> None:
-        """Have the next reads of the file's synced pages go to the disk, where that is possible."""
+        """Drop the file's synced pages from the page cache, so that reads go to the disk.
+
+        This has an effect only on Linux.
+        """
         if sys.platform == "linux":
             os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
@@ -129,7 +133,7 @@ class Files:
         _flush(descriptor)
 
     def fdatasync(self, descriptor: int) -> None:
-        """Flush the file's data to disk, and only the metadata that reading them needs."""
+        """Flush the file's data to disk, with only the metadata needed to read it back."""
         if sys.platform == "darwin":
             _flush(descriptor)
         else:
@@ -155,7 +159,7 @@ class Files:
         reading, writing = os.pipe()
         os.set_blocking(reading, False)
         if sys.platform == "linux":
-            with contextlib.suppress(OSError):  # the user's pipes may have reached their limit
+            with contextlib.suppress(OSError):  # the user's limit on pipe memory may be reached
                 fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, PIPE_SIZE)
         return reading, writing
 
@@ -163,7 +167,7 @@ class Files:
         """Wait until the pipe has data or has reached its end."""
         await trio.lowlevel.wait_readable(descriptor)
 
-    # Names.
+    # Operations on paths.
 
     def rename(self, old: str, new: str) -> None:
         """Rename the file ``old`` to ``new``, replacing any file of that name."""
@@ -201,7 +205,7 @@ class Files:
         return Path(path).is_dir()
 
     def identify(self, path: str) -> int:
-        """Return a number that tells a file or folder from its copies: the inode."""
+        """Return the inode number, which distinguishes a file or folder from its copies."""
         return Path(path).stat().st_ino
 
     def sync_folder(self, path: str) -> None:
@@ -215,7 +219,7 @@ class Files:
         finally:
             self.close(descriptor)
 
-    # Combinations of the above.
+    # Helpers that combine several operations.
 
     def write_all(self, descriptor: int, data: bytes | memoryview) -> None:
         """Write all of ``data``. If it raises, a part of ``data`` may have been written."""

@@ -1,6 +1,7 @@
-"""The process's allocator (native/heap.pyi), and what stands in for it without the C extensions.
+"""The process's allocator (native/heap.pyi), and its fallback without the C extensions.
 
-Without them, Python's own allocator is used, nothing can be moved, and all sizes here are 0.
+Without the extensions, Python's own allocator is used, no object can be moved, and all sizes that
+this module reports are 0.
 """
 
 from __future__ import annotations
@@ -20,8 +21,9 @@ V = TypeVar("V")
 
 _ALLOCATOR: Final = os.environ.get("PYTHONMALLOC", "")
 
-# Moving relies on the fields of bytes, bytearray, int, list and dict, which any version may change.
-# Raise this when tests/*/test_defragmentation.py pass there, compiled and interpreted.
+# Defragmentation relies on the internal layout of bytes, bytearray, int, list and dict, which any
+# Python version may change. Raise this limit once tests/*/test_defragmentation.py pass on the new
+# version, both compiled and interpreted.
 MAX_PYTHON_VERSION: Final = (3, 14)
 
 CAN_MOVE: Final = (
@@ -40,7 +42,7 @@ class HeapUsage(NamedTuple):
     """The state of the allocator. Sizes are in bytes."""
 
     active: int  # the size of all slabs
-    unused: int  # the free blocks in them, which only defragmentation can return to the system
+    unused: int  # free blocks inside slabs; only defragmentation can return them to the system
     dirty: int  # free pages that are still resident
     hits: int  # the number of blocks that have been moved
     misses: int  # the number of blocks that have been visited, but not moved
@@ -52,10 +54,10 @@ class HeapUsage(NamedTuple):
 
 
 def install_allocator() -> bool:
-    """Allocate objects in slabs from now on, if possible, and return whether that is so.
+    """Install the slab allocator if possible, and return whether it is in use.
 
-    An allocator that PYTHONMALLOC has chosen stays, so that sanitizers and Valgrind see each block.
-    The caller must see to it that :func:`release_pages` is called from time to time.
+    An allocator chosen with PYTHONMALLOC is kept, so that sanitizers and Valgrind see each block.
+    The caller must call :func:`release_pages` from time to time.
     """
     return CAN_MOVE and _ALLOCATOR in ("", "default", "pymalloc") and heap.install()
 
@@ -66,12 +68,12 @@ def measure_heap() -> HeapUsage:
 
 
 def release_pages() -> int:
-    """Return up to 2 MB of dirty pages to the system, and return their size; 0 if none are left."""
+    """Release up to 2 MB of dirty pages. Return the bytes released, or 0 if none are left."""
     return heap.release(False) if USE_C else 0
 
 
 def free_spare_slabs() -> None:
-    """Turn the empty slab that each size of block keeps in reserve into dirty pages."""
+    """Free the spare empty slab of each size class, which turns it into dirty pages."""
     if USE_C:
         heap.release(True)
 
@@ -88,7 +90,7 @@ def copy_on_read() -> None:
 
 
 def read_items(items: list[V]) -> Iterable[V]:
-    """Return the items of a stored list for reading only: copies, after :func:`copy_on_read`."""
+    """Return a stored list's items for reading. After :func:`copy_on_read`, they are copies."""
     return (value for _, value in _copy_pairs(items)) if _is_child else items
 
 

@@ -60,12 +60,12 @@ def format_date(seconds: float) -> str:
 class Log:
     """A process's log. Every line is written at once, without a buffer.
 
-    clock        dates the lines
-    level        the lowest level that is written; change it with `set_level`
-    path         the log file, opened for each line, so that it can be rotated; "": use `descriptor`
-    role         the letter in each line; the component that knows the process's role sets it
-    descriptor   the open file that is used without a path, standard output by default
-    on_damage    called with each finding that `damage` logs, for INFO and the metrics
+    - ``clock``: provides the timestamps.
+    - ``level``: the lowest level that is written; change it with `set_level`.
+    - ``path``: the log file, which is opened for each line so that it can be rotated.
+    - ``role``: the role letter in each line, set by the component that knows the process's role.
+    - ``descriptor``: where lines go if ``path`` is empty; standard output by default.
+    - ``on_damage``: called with each finding that `damage` logs, for INFO and the metrics.
 
     A line that cannot be written is dropped silently: a full disk must not stop the server.
     """
@@ -103,10 +103,10 @@ class Log:
         syslog.openlog(ident, syslog.LOG_PID | syslog.LOG_NDELAY | syslog.LOG_NOWAIT, code)
 
     def enter_child(self) -> None:
-        """Continue in a forked child of the server, which writes a snapshot."""
+        """Adapt the log to a forked child of the server, which writes a snapshot."""
         self.role = ROLE_STARTING
         if sys.platform == "darwin":
-            # There, syslog calls os_log, which can crash the child of a process that has used it.
+            # On macOS, syslog calls os_log, which can crash in a child if the parent has used it.
             self._facility = -1
 
     @property
@@ -131,7 +131,7 @@ class Log:
         self.write(WARNING, message)
 
     def damage(self, finding: str, outcome: str) -> None:
-        """Log a damaged file. `finding` names it and the fault, and has no full stop."""
+        """Log that a file is damaged. `finding` names the file and the fault, with no full stop."""
         self.warning(f"{finding}. {outcome}")
         if self.on_damage is not None:
             self.on_damage(finding)
@@ -186,7 +186,7 @@ class Log:
 
 
 def once_per_text(write: Callable[[str], None]) -> Callable[[str], None]:
-    """Return a function that passes each text to `write`, but the same text only once."""
+    """Wrap `write` so that each distinct message is written only once."""
     written: set[str] = set()
 
     def write_new(text: str) -> None:

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 # The timeout of a connection attempt that will be repeated. The kernel resends a lost SYN after one
 # second, then at growing intervals. A fresh attempt reaches a recovered server sooner.
 CONNECT_TIMEOUT_SECONDS: Final = 2.0
-# A server that has accepted a connection and is slow with the handshake is busy. A fresh attempt
-# would add to its work, and many peers that keep trying would never let it catch up.
+# A server that accepts a connection but is slow with the TLS handshake is busy. A retry would add
+# to its load, and many retrying peers would never let it catch up.
 MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS: Final = 10.0
 # A socket option of Linux 6.15, which Python has no name for: the maximum retransmission timeout in
 # milliseconds, which must be at least 1000.
@@ -76,7 +76,10 @@ class Network(Connector, Protocol):
         ...
 
     def listen_unix(self, path: str, permissions: int, backlog: int) -> socket.socket:
-        """Return a non-blocking Unix socket that listens at a path. ``permissions`` 0: default."""
+        """Return a non-blocking Unix socket that listens at ``path``.
+
+        If ``permissions`` is 0, the socket file keeps its default mode.
+        """
         ...
 
     def wrap_listener(self, listener: socket.socket) -> trio.abc.Listener[Any]:
@@ -84,7 +87,7 @@ class Network(Connector, Protocol):
         ...
 
     def release_socket(self, stream: trio.abc.Stream) -> tuple[socket.socket, Any]:
-        """Take the socket out of a stream, which must not be used afterwards. It is non-blocking.
+        """Detach and return a stream's non-blocking socket. The stream must not be used again.
 
         The second value is the :class:`.tls_wire.TlsWire` if the stream is encrypted, or None.
         """
@@ -123,7 +126,10 @@ class SystemNetwork:
     """The machine's network."""
 
     def listen(self, host: str, port: int, backlog: int) -> list[socket.socket]:
-        """Raises OSError if the address is in use, is not local, or its family is not supported."""
+        """Return non-blocking TCP sockets that listen at ``host``, one for each address.
+
+        Raises OSError if the address is in use, is not local, or its family is not supported.
+        """
         if host == "*":
             infos = [(socket.AF_INET, ("", port))]
         elif host == "::*":
@@ -131,7 +137,7 @@ class SystemNetwork:
         else:
             try:
                 found = socket.getaddrinfo(
-                    # For a str, Python would import the IDNA codec.
+                    # Pass bytes, because a str would make Python import the IDNA codec.
                     host.encode() if host.isascii() else host,
                     port,
                     type=socket.SOCK_STREAM,
@@ -162,7 +168,7 @@ class SystemNetwork:
         return listeners
 
     def listen_unix(self, path: str, permissions: int, backlog: int) -> socket.socket:
-        """Replace an existing file at ``path``, as Redis does. Raises OSError."""
+        """Listen on a Unix socket, replacing any file at ``path`` as Redis does. Raises OSError."""
         Path(path).unlink(missing_ok=True)
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
@@ -184,7 +190,7 @@ class SystemNetwork:
             try:
                 with trio.fail_after(timeout_seconds):
                     return await trio.open_tcp_stream(
-                        address.encode(),  # for the same reason as in `listen`
+                        address.encode(),  # a str would import the IDNA codec
                         port,
                         local_address=source or None,
                     )
@@ -231,7 +237,7 @@ class SystemNetwork:
     def count_undelivered(self, sock: socket.socket) -> int:
         try:
             return int.from_bytes(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
-        except (OSError, ValueError):  # only Linux has this request for sockets
+        except (OSError, ValueError):  # only Linux supports this ioctl on sockets
             return 0
 
     def open_timer(self) -> Timer:
@@ -251,7 +257,7 @@ class SystemNetwork:
 
 
 class SecureConnector:
-    """Encrypts each new connection by TLS, if ``get_context`` returns a context for it.
+    """A connector that uses TLS for each new connection if ``get_context`` returns a context.
 
     ``name`` is the server's name, for servers that have several certificates (SNI).
     """
@@ -266,9 +272,10 @@ class SecureConnector:
     async def connect(
         self, host: str, port: int, source: str = "", timeout_seconds: float = math.inf
     ) -> trio.abc.Stream:
-        """Connect within ``timeout_seconds``, and do the handshake. Raises OSError.
+        """Connect within ``timeout_seconds``, and do the TLS handshake. Raises OSError.
 
-        The handshake may take as long again, and at least MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS.
+        The handshake has its own timeout: ``timeout_seconds``, but at least
+        MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS.
         """
         context = self._get_context()
         stream = await self._network.connect(host, port, source, timeout_seconds)
@@ -301,15 +308,16 @@ class SecureConnector:
 
 
 def socket_of(stream: trio.abc.Stream | None) -> trio.socket.SocketType | None:
-    """Return the socket below a stream, encrypted or not, or None if it has none."""
+    """Return the underlying socket of a plain or encrypted stream, or None if it has none."""
     found: trio.socket.SocketType | None = getattr(stream, "socket", None)
     return found
 
 
 def find_writer(stream: trio.abc.Stream) -> Callable[[bytes], int]:
-    """Return a function that writes to a stream's socket at once, as far as it can.
+    """Return a function that does a non-blocking write directly to a stream's socket.
 
-    It raises OSError. Any unwritten remainder must be the next data sent on the stream.
+    The function returns the bytes written, and raises OSError. Any unwritten remainder must be the
+    next data sent on the stream.
     """
     if isinstance(stream, trio.SocketStream):
         return partial(os.write, stream.socket.fileno())
@@ -319,10 +327,10 @@ def find_writer(stream: trio.abc.Stream) -> Callable[[bytes], int]:
 
 
 def unknown_host_error() -> OSError:
-    """Return the resolver's error for an unknown name.
+    """Return the resolver's error for an unknown host name.
 
-    For a text that cannot be a name (empty labels, NUL), Python raises ValueError instead. Such
-    texts may come from clients and other nodes.
+    Callers raise it in place of the ValueError that Python raises for a malformed name (empty
+    labels, NUL). Such names may come from clients and other nodes.
     """
     return socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
@@ -393,14 +401,17 @@ def describe_failure(error: OSError) -> str:
 
 
 def is_address_unavailable(error: OSError) -> bool:
-    """Return whether the address is not local, which is allowed for one with the prefix ``-``."""
+    """Return whether binding failed because the address is not local.
+
+    This failure is tolerated for a `bind` address with the prefix ``-``.
+    """
     return not isinstance(error, socket.gaierror) and error.errno == errno.EADDRNOTAVAIL
 
 
 def is_family_unsupported(error: OSError) -> bool:
-    """Return whether the machine does not support the address family, such as IPv6.
+    """Return whether binding failed because the address family, such as IPv6, is unsupported.
 
-    That is allowed for any address.
+    This failure is tolerated for any `bind` address.
     """
     if isinstance(error, socket.gaierror):
         return error.errno in (socket.EAI_FAMILY, getattr(socket, "EAI_ADDRFAMILY", None))

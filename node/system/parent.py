@@ -31,12 +31,12 @@ def find_death_signal() -> int:
 
 
 def is_running(pid: int) -> bool:
-    """Return whether a process exists. On Linux, one that has exited but is not reaped does not."""
+    """Return whether a process is running. On Linux, a zombie does not count as running."""
     try:
         os.kill(pid, 0)
         status = Path(f"/proc/{pid}/stat").read_bytes() if _LIBC is not None else b""
     except (FileNotFoundError, ProcessLookupError):
         return False
-    except PermissionError:  # it belongs to another user
+    except PermissionError:  # the process belongs to another user
         return True
     return not status.rpartition(b") ")[2].startswith((b"Z", b"X"))

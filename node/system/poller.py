@@ -129,7 +129,7 @@ else:
             return list(ready.items())
 
         def set_busy_poll(self, microseconds: int) -> None:
-            """Do nothing: this has not been measured where kqueue is used."""
+            """Do nothing, because busy polling has not been measured on systems with kqueue."""
 
         def close(self) -> None:
             self._queue.close()

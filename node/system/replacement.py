@@ -46,7 +46,8 @@ def recover(content: bytes) -> bytes:
         with contextlib.suppress(ValueError, zlib.error):
             return zlib.decompress(b64decode(journal[:-2], validate=True))
     half = len(content) // 2
-    # The zeros may also come from another program. Then the second half may begin with text.
+    # Without a valid journal, the first half holds the old content, padded with zeros. But if
+    # another program wrote the trailing zeros, the text may extend into the second half.
     return (content if content[half - 1] else content[:half]).rstrip(b"\0")
 
 
@@ -111,10 +112,10 @@ def replace_file(
 
 
 class Replacement:
-    """The next content of a file. The constructor writes and flushes it as a temporary file.
+    """The new content of a file. The constructor writes and flushes it to a temporary file.
 
-    :meth:`install` puts it in place. ``descriptor`` is that of the temporary file, which the caller
-    may lock before it gets its final name, or -1 if the temporary file could not be written. Only
+    :meth:`install` puts the content in place. ``descriptor`` refers to the temporary file, which
+    the caller may lock before the rename. It is -1 if the temporary file could not be written. Only
     :meth:`install` and :meth:`sync_folder` raise OSError.
     """
 
@@ -140,7 +141,7 @@ class Replacement:
             raise
 
     def install(self, warn: Callable[[str], None] | None = None) -> bool:
-        """Replace the file's content. Return True if by a rename, False if in place."""
+        """Replace the file's content. Return True after a rename, False after a write in place."""
         if self._rename_error is None:
             try:
                 self._files.rename(self._temp_path, self._path)
@@ -162,7 +163,7 @@ class Replacement:
         return False
 
     def sync_folder(self) -> None:
-        """Flush the file's directory entry and length, even if it has been replaced again."""
+        """Flush the file's directory entry and length, even after a later replacement."""
         if self._rename_error is None:
             self._files.sync_folder(os.path.dirname(self._path))  # noqa: PTH120
         if self._temp_path:

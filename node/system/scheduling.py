@@ -2,14 +2,14 @@
 
 On a machine with more busy processes than cores, a server waits for a core before it can answer.
 Linux lets the running process finish its time slice of a few milliseconds first, unless the waking
-one has asked for shorter slices (Linux 6.12 and later). Servers ask for the shortest, 0.1 ms. They
-get the same share of processor time, but in shorter slices, and sooner after a request.
+process has asked for shorter slices (Linux 6.12 and later). Servers ask for the shortest, 0.1 ms.
+They get the same share of processor time, but in shorter slices, and sooner after a request.
 
 A host that runs masters and replicas side by side may have fewer cores than servers. The kernel
-favours processes that have just woken. So a replica that receives data from its master
-would preempt a master or a client that is working, although no client waits for the stream. The
-policy ``SCHED_BATCH`` (see sched(7)) prevents that: the replica gets the same share of processor
-time, but does not preempt other processes.
+favours processes that have just woken. So a replica that receives data from its master would
+preempt a working master or client, although no client waits for the replication stream. The policy
+``SCHED_BATCH`` (see sched(7)) prevents that: the replica gets the same share of processor time, but
+does not preempt other processes.
 
 The same holds for a child that writes a snapshot while its parent serves clients.
 """
@@ -22,8 +22,8 @@ import struct
 import sys
 from typing import Any, Final, NamedTuple
 
-# The system calls sched_setattr and sched_getattr, by their numbers, since glibc has functions for
-# them only since 2.41. On other machines, the policy stays as it is.
+# The numbers of the system calls sched_setattr and sched_getattr, which glibc wraps only since
+# 2.41. On other architectures, the scheduling policy is left unchanged.
 _NUMBERS: Final = {"x86_64": (314, 315), "aarch64": (274, 275), "riscv64": (274, 275)}
 _IS_KNOWN: Final = sys.platform == "linux" and sys.maxsize > 2**32
 _SET, _GET = _NUMBERS.get(os.uname().machine, (0, 0)) if _IS_KNOWN else (0, 0)

@@ -1,12 +1,14 @@
-"""Notices from another thread that the server's thread is held up, and tells a second process.
+"""Detects from another thread that the server's thread has stalled, and tells a helper process.
 
-Five times a second, the thread takes a *sample*. If the server has made no progress since the last
-one, and is not merely idle, the thread writes a line to the standard input of the *reporter*::
+Five times a second, the watching thread takes a *sample*. If the server has made no progress since
+the last sample, and is not merely idle, the thread writes a line to the standard input of the
+helper process, the *reporter*::
 
     <milliseconds without progress> <milliseconds of processor time in them> <stream> <index>
 
-The reporter is started at the first stall, and ended after a minute without one. It is a process
-because a long command holds the GIL, without which the thread can use neither Python nor its TLS.
+The reporter is started at the first stall, and is ended after a minute without a stall. It is a
+separate process because a long command holds the GIL, and without the GIL the watching thread can
+use neither Python nor Python's TLS.
 """
 
 from __future__ import annotations
@@ -24,18 +26,19 @@ if TYPE_CHECKING:
     from subprocess import Popen
 
 SAMPLE_MS: Final = 200
-MIN_CPU_MS: Final = 100  # more than an idle server uses between two ticks
-MAX_IDLE_SAMPLES: Final = 6  # an idle server ticks once a second
+MIN_CPU_MS: Final = 100  # more CPU time than an idle server uses between two ticks
+# An idle server ticks once a second, so more samples than this without progress mean a stall.
+MAX_IDLE_SAMPLES: Final = 6
 LINGER_SAMPLES: Final = 300
 
 
 class StallWatch(Protocol):
-    """Watches one server. All methods are called by the server's thread."""
+    """Watches a server for stalls. All methods are called by the server's thread."""
 
     def start(self, command: tuple[bytes, ...], greeting: bytes, /) -> None:
-        """Begin to watch, or begin again. Raises OSError.
+        """Start or restart the watching thread. Raises OSError.
 
-        ``command`` starts the reporter, whose input begins with the line ``greeting``.
+        ``command`` starts the reporter process, whose input begins with the line ``greeting``.
         """
 
     def stop(self) -> None:
@@ -45,17 +48,25 @@ class StallWatch(Protocol):
         """Note that the server has returned to its event loop."""
 
     def mark(self, stream: int, index: int, /) -> None:
-        """Name the request that runs from now on. ``stream`` is 0 if none is to be named."""
+        """Record which request is now running, for stall reports.
+
+        The request is identified by the tag of its recorded request stream and its index in that
+        stream. ``stream`` is 0 if there is no request to report.
+        """
 
 
 class Sampler:
-    """Decides which samples show a stall. The server's thread calls the first two methods."""
+    """Decides which samples show a stall.
+
+    The server's thread calls :meth:`note_progress` and :meth:`mark`. The watching thread calls
+    :meth:`take_sample`.
+    """
 
     def __init__(self) -> None:
         self._progress = 0
         self._request = (0, 0)
-        self._seen = -1  # the progress at the last sample
-        self._samples = 0  # since it has changed
+        self._seen = -1  # `_progress` at the last sample
+        self._samples = 0  # samples since `_progress` last changed
         self._cpu_before_ms = 0
 
     def note_progress(self) -> None:
@@ -65,7 +76,10 @@ class Sampler:
         self._request = (stream, index)
 
     def take_sample(self, cpu_ms: int) -> bytes:
-        """Return the line for the reporter, or b"". ``cpu_ms`` is all processor time so far."""
+        """Return a line for the reporter if the server has stalled, or else b"".
+
+        ``cpu_ms`` is the total CPU time of the process so far.
+        """
         self._samples += 1
         if self._seen != self._progress:
             self._seen, self._samples, self._cpu_before_ms = self._progress, 0, cpu_ms
@@ -77,7 +91,10 @@ class Sampler:
 
 
 class PythonStallWatch(Sampler):
-    """The fallback. Its thread runs during a command because interpreted code shares the GIL."""
+    """The stall watch that is used without the C extensions.
+
+    Its thread can run during a long command, because interpreted code yields the GIL regularly.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -98,7 +115,8 @@ class PythonStallWatch(Sampler):
             self._thread = None
 
     def _run(self, command: tuple[bytes, ...], greeting: bytes) -> None:
-        from subprocess import PIPE, Popen  # a server with the extension saves its memory
+        # Import lazily, to save memory in servers that use the C extension.
+        from subprocess import PIPE, Popen
 
         calm_samples = 0
         while not self._is_stopped.wait(SAMPLE_MS / 1000):

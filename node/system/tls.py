@@ -1,7 +1,7 @@
-"""TLS contexts, and streams that they encrypt.
+"""TLS contexts and encrypted streams.
 
-Redis's options have the names of OpenSSL's. Python's `ssl` knows most of them; the rest is set
-through the library that Python itself has loaded.
+Redis's TLS directives are named after OpenSSL's options. Python's `ssl` exposes most of these
+options. The others are set by direct calls into the OpenSSL library that Python has loaded.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ CACHE_SERVER: Final = 2
 
 
 class TlsConfigError(Exception):
-    """The configuration of TLS cannot be used. The text is Redis's log line."""
+    """The TLS configuration is unusable. The message is the line that Redis would log."""
 
 
 class Certificate(NamedTuple):
@@ -123,7 +123,7 @@ def _load_certificate(context: ssl.SSLContext, files: Certificate) -> None:
         except OSError as error:
             raise TlsConfigError(f"Failed to load {kind}: {path}: {error.strerror}") from None
     try:
-        # Without a passphrase, OpenSSL would ask for one at the terminal.
+        # Always pass a passphrase, even an empty one, or OpenSSL would prompt at the terminal.
         context.load_cert_chain(files.certificate, files.key, files.passphrase)
     except OSError as error:
         kind, path = "certificate", files.certificate
@@ -153,7 +153,10 @@ def load_parameters(context: ssl.SSLContext, path: str) -> None:
 def configure_session_cache(
     context: ssl.SSLContext, enabled: bool, size: int, seconds: int
 ) -> None:
-    """Enable or disable the session cache, with ``size`` entries (0: no limit) for ``seconds``."""
+    """Enable or disable the TLS session cache.
+
+    The cache holds up to ``size`` sessions (0 means no limit), each for ``seconds``.
+    """
     library = _Library(context)
     mode = CACHE_SERVER if enabled else CACHE_OFF
     library.control(CTRL_SET_SESSION_CACHE_MODE, mode)
@@ -169,7 +172,7 @@ class _Library:
     """
 
     def __init__(self, context: ssl.SSLContext) -> None:
-        # The first field of Python's object is OpenSSL's context.
+        # The first field of the SSLContext object is the pointer to OpenSSL's SSL_CTX.
         self._context = ctypes.c_void_p.from_address(id(context) + object.__basicsize__)
 
     def call(self, name: str, value: Any) -> int:
@@ -199,12 +202,13 @@ class SecureSocket(socket.socket):
 
 
 class TlsStream(trio.abc.Stream):
-    """A trio stream that is encrypted. ``socket`` is the socket below it."""
+    """An encrypted trio stream. ``socket`` is the underlying socket."""
 
     def __init__(self, stream: trio.SocketStream, wire: TlsWire) -> None:
         self.socket = stream.socket
         self.wire = wire
-        self._begun = False  # data may have arrived with the end of the handshake
+        # The first read does not wait, since data may have arrived with the end of the handshake.
+        self._begun = False
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -221,7 +225,7 @@ class TlsStream(trio.abc.Stream):
         await trio.lowlevel.wait_writable(self.socket)
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """Return about as many bytes as asked for, see :class:`.tls_wire.TlsWire`."""
+        """Return decrypted data, possibly more than ``max_bytes`` (:class:`.tls_wire.TlsWire`)."""
         await trio.lowlevel.checkpoint_if_cancelled()
         while True:
             if self._begun:

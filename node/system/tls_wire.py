@@ -5,7 +5,7 @@ The wire decrypts everything that it reads, so it never buffers data that the po
 however many TLS records it covers.
 
 OpenSSL's memory buffers never shrink, so they are fed one record at a time. An idle connection then
-holds no more than that, however large its requests and replies were.
+holds no more than one record's worth of memory, however large its requests and replies were.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class TlsWire:
         # Encrypted data that the socket has not taken yet, and the size of its plaintext.
         self._unsent = b""
         self._unsent_plain_bytes = 0
-        # The last data ended within a record.
+        # Whether the data received so far ends in the middle of a TLS record.
         self._has_partial_record = False
 
     def continue_handshake(self) -> bool:
@@ -170,7 +170,7 @@ class TlsWire:
         return b"".join(chunks)
 
     def _decrypt_all(self, chunks: list[bytes]) -> bool:
-        """Append all records that have arrived. Return False if the other side sends no more."""
+        """Decrypt all received records into ``chunks``. Return False if the peer has closed."""
         while self._incoming.pending:
             try:
                 chunk = self._decrypt(MAX_RECORD_BYTES)
@@ -220,7 +220,7 @@ class TlsWire:
         return size
 
     def fill(self, buffer: Buffer, size: int, /) -> int:
-        raise NotImplementedError  # `receive` may return more than fits
+        raise NotImplementedError  # `receive` may return more than the buffer can hold
 
     def gather(self, parts: list[bytes], /) -> int:
         """Write several buffers, see :class:`.wire.Wire`."""

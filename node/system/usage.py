@@ -20,7 +20,7 @@ _PAGE: Final = os.sysconf("SC_PAGE_SIZE")
 _STATUS: Final = Path("/proc/self/statm")
 _PERIOD_NS: Final = 100_000_000
 _PR_SET_THP_DISABLE: Final = 41
-# Options of mallopt, and how much free memory the C heap keeps.
+# Option numbers for mallopt, and how much free memory the C heap keeps.
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 _TRIM_THRESHOLD_BYTES: Final = 8 << 20
@@ -59,7 +59,7 @@ class ResidentMemory:
 
 
 def private_dirty(pid: int | str = "self") -> int:
-    """Return the bytes of a process's memory that no other shares; 0 if that is unavailable."""
+    """Return a process's private dirty memory in bytes, or 0 if that is unavailable."""
     try:
         text = Path(f"/proc/{pid}/smaps_rollup").read_text(encoding="ascii")
     except OSError:
@@ -102,7 +102,7 @@ def keep_free_memory() -> None:
 
 
 def avoid_huge_pages() -> None:
-    """Give this process small pages from now on, on Linux. It keeps the huge ones that it has."""
+    """Disable transparent huge pages for this process, on Linux. Existing huge pages remain."""
     control = _libc_function("prctl")
     if control is not None:
         control(_PR_SET_THP_DISABLE, *map(ctypes.c_ulong, (1, 0, 0, 0)))
@@ -146,7 +146,7 @@ def process_times() -> tuple[float, float]:
 
 
 def children_times() -> tuple[float, float]:
-    """Return the (system, user) processor time of its child processes that have exited."""
+    """Return the (system, user) processor time of exited child processes, in seconds."""
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     return used.ru_stime, used.ru_utime
 
@@ -164,7 +164,7 @@ def thread_times() -> tuple[float, float]:
 
 
 def identify_host() -> str:
-    """Return a short text that is the same in all processes and containers of this machine."""
+    """Return a short ID that is the same in all processes and containers of this machine."""
     try:
         name = Path("/proc/sys/kernel/random/boot_id").read_bytes()
     except OSError:

@@ -15,9 +15,9 @@ if TYPE_CHECKING:
 
 
 class Wire(Protocol):
-    """Reads and writes of one connection. It never blocks, and does not own the socket.
+    """The non-blocking reads and writes of one connection. A wire does not own its socket.
 
-    ``can_fill``: :meth:`fill` is available.
+    ``can_fill`` tells whether :meth:`fill` is available.
     """
 
     @property
@@ -80,7 +80,7 @@ class DescriptorWire:
         raise NotImplementedError
 
 
-# The cheapest wire that is available.
+# Creates the fastest available kind of wire for a socket.
 open_wire: Callable[[socket.socket], Wire] = SocketWire
 if USE_C:
     from sentrio.node.native import sockets

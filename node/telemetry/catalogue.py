@@ -1,7 +1,7 @@
 """All metrics that a node or a sentinel may export, each declared once.
 
-Names, kinds and labels are those of redis_exporter (oliver006/redis_exporter), so dashboards and
-alerts made for it work without it. Metrics of modules are not exported.
+Names, kinds and labels match redis_exporter (oliver006/redis_exporter), so its dashboards and
+alerts work without running the exporter. Metrics of modules are not exported.
 """
 
 from __future__ import annotations
@@ -548,7 +548,7 @@ CLUSTER: Final = [
     _gauge("cluster_transactions_outcomes", "", "Records of committed transactions."),
     _gauge("cluster_transactions_decisions", "", "Decisions that other shards may still ask for."),
     _gauge("cluster_transactions_bytes", "", "Memory of transactions and their records."),
-    # Without `_total`, as redis_exporter names them.
+    # These three names have no `_total` suffix, to match redis_exporter.
     _gauge("cluster_transactions_committed", "", "Transactions committed since the start."),
     _gauge("cluster_transactions_aborted", "", "Writing transactions aborted since the start."),
     _gauge("cluster_transactions_resolved", "", "Transactions that ended without their router."),

@@ -51,10 +51,10 @@ class HttpError(Exception):
 
 
 class HttpConnection:
-    """The state of one connection.
+    """The state of one HTTP connection.
 
-    ``begun`` is true once a part of the next request has arrived, ``over`` when the connection has
-    to be closed.
+    ``request_started`` is true once a part of the next request has arrived. ``must_close`` is true
+    when the connection has to be closed.
     """
 
     def __init__(self) -> None:
@@ -64,7 +64,7 @@ class HttpConnection:
         self.must_close = False
 
     def receive(self, data: bytes) -> None:
-        """Add bytes from the client. Empty data means that it has closed its side."""
+        """Add bytes from the client. Empty data means that the client has closed its side."""
         if data:
             self.request_started = True
         try:
@@ -73,10 +73,10 @@ class HttpConnection:
             self.must_close = True
 
     def next_path(self) -> str | None:
-        """Return the path of the next request, without the query. None: receive more data first.
+        """Return the next request's path without the query, or None if more data is needed.
 
-        After None, check ``over``: the client may have finished. Each path must be answered before
-        this method is called again. Raises HttpError.
+        After None, check ``must_close``, because the client may have finished. Each request must be
+        answered before this method is called again. Raises HttpError.
         """
         connection = self._connection
         if connection.our_state is h11.DONE and connection.their_state is h11.DONE:
@@ -104,7 +104,7 @@ class HttpConnection:
         return None
 
     def answer(self, answer: HttpResponse, last: bool = False) -> bytes:
-        """Return the bytes of a response. Afterwards ``over`` says whether to close the connection.
+        """Return the bytes of a response. The caller must check ``must_close`` afterwards.
 
         The result is empty if the client can no longer receive a response.
         """

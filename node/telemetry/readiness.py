@@ -1,4 +1,4 @@
-"""The health of one server, from its INFO fields. `/readyz` and the operator's tools share it."""
+"""Derives a server's health from its INFO fields, for `/readyz` and the operator's tools."""
 
 from __future__ import annotations
 
@@ -12,7 +12,11 @@ LINK_DOWN: Final = "link down"
 
 
 class ServerFault(NamedTuple):
-    """A state in a word or two, and why clients should stay away: empty if reads still work."""
+    """What is wrong with a server.
+
+    ``state`` names the fault in a word or two. ``unready_reason`` explains why clients should not
+    use the server, and is empty if reads still work.
+    """
 
     state: str
     unready_reason: str = ""

@@ -10,7 +10,8 @@ from sentrio.node.telemetry.catalogue import BY_FIELD, METRICS
 
 # Status words and their numeric values.
 WORDS: Final = {"ok": 1.0, "err": 0.0, "fail": 0.0, "up": 1.0, "down": 0.0}
-# The first databases are reported even if empty, so that their series are continuous.
+# This many databases, starting at 0, are reported even if empty, so that their time series have no
+# gaps.
 ALWAYS_REPORTED: Final = 16
 
 

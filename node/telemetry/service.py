@@ -85,7 +85,7 @@ class Service:
         self._log = log
         self._collect = collect
         self._unready_reason = unready_reason
-        self.connections: dict[_Connection, None] = {}  # by last use, the oldest first
+        self.connections: dict[_Connection, None] = {}  # least recently used first
         self._one_scrape = trio.Lock()
         self._descriptors: set[int] = set()  # all open sockets, for `abandon`
 

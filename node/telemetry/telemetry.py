@@ -27,11 +27,11 @@ if TYPE_CHECKING:
 
 
 class Telemetry(Component):
-    """Answers scrapes and health checks, for any composition of a server.
+    """Answers metrics scrapes and health checks, for any kind of server.
 
-    Metrics are made of the fields of INFO. ``fields`` adds functions that return further fields,
-    such as those of CLUSTER INFO, which readiness uses as well. ``sources`` adds functions that
-    return samples directly.
+    Metrics are derived from the fields of INFO. ``fields`` lists functions that return further
+    fields, such as those of CLUSTER INFO; the readiness check uses these too. ``sources`` lists
+    functions that return samples directly.
     """
 
     def __init__(
@@ -65,7 +65,10 @@ class Telemetry(Component):
         self._listeners = self._server.listen_on_port(port, "metrics", "metrics-bind")
 
     def _listen_again(self) -> None:
-        """Apply CONFIG SET. Raises ConfigError, after which the old values are restored."""
+        """Reopen the listening sockets after CONFIG SET.
+
+        Raises ConfigError, after which the old values are restored.
+        """
         if self._nursery is None:
             return
         self._scope.cancel()
@@ -82,7 +85,7 @@ class Telemetry(Component):
         if not self._listeners:
             return
         if self._service is None:
-            # Servers without a metrics port save the memory of the HTTP libraries.
+            # Import lazily, so that servers without a metrics port do not load the HTTP libraries.
             from sentrio.node.telemetry.service import Service
 
             self._service = Service(self.engine.log, self.collect, self.find_unready_reason)
@@ -100,7 +103,7 @@ class Telemetry(Component):
             self._nursery = nursery
             self._begin(nursery)
             await self._server.replaced.wait()
-            self._scope.cancel()  # the successor answers at this address
+            self._scope.cancel()  # the process that replaces this server now serves the address
 
     def abandon(self) -> None:
         """Close the parent's sockets in a forked child."""
@@ -136,7 +139,10 @@ class Telemetry(Component):
         return "" if fault is None else fault.unready_reason
 
     def _collectors(self, *wanted: str) -> Iterable[Callable[[], Fields]]:
-        """Yield functions that collect fields: of the named sections, or of everything."""
+        """Yield the field collectors of the ``wanted`` INFO sections, or of all by default.
+
+        The functions in ``fields`` are always included.
+        """
         for component in self.engine.components:
             for section in component.sections():
                 if not wanted or section.name.lower() in wanted:

@@ -1,24 +1,24 @@
-"""The monitoring of clusters: each shard is a monitored master, added and updated automatically.
+"""Cluster monitoring: each shard is a monitored master, added and updated automatically.
 
-Theory of operation.  An operator names one node of a cluster. From then on the sentinel asks all
-nodes for their views of the cluster (:mod:`.polling`), merges the views into a topology
-(:mod:`.topology`), and names the shards (:mod:`.shards`). Each shard that owns slots is then a
-monitored master like any other, with the same PING, INFO and hellos, the same SDOWN and ODOWN, and
-the same election and selection of a replica. The differences are:
+An operator names one node of a cluster. From then on the sentinel asks all nodes for their views of
+the cluster (:mod:`.polling`), merges the views into a topology (:mod:`.topology`), and names the
+shards (:mod:`.shards`). Each shard that owns slots is then a monitored master like any other, with
+the same PING, INFO and hellos, the same SDOWN and ODOWN, and the same election and replica
+selection. The differences are:
 
 - The cluster's topology alone decides which nodes are the shard's master and replicas. If INFO or
-  another sentinel's hello disagrees, the sentinel asks the nodes again at once.
+  another sentinel's hello disagrees, the sentinel polls the nodes again at once.
 - A replica is promoted by CLUSTER FAILOVER TAKEOVER (:mod:`.takeover`). The sentinel does not point
   the other replicas to it, because the nodes of a cluster find the new owner of the slots
   themselves.
 - Operators, reshards and Redis Cluster's own failover change the cluster, too. Each such change has
   a greater config epoch, and the sentinel adopts it (+switch-master).
 
-With synchronous replication, the topology is not merged from views. It is that of the cluster's
+With synchronous replication, the topology is not merged from views. It comes from the cluster's
 catalog, which this sentinel stores, as long as the catalog lists all nodes.
 
-So as soon as a sentinel can reach a shard's new master, it reports that one to clients. Nodes are
-identified by their IDs: a node that returns at another address is the same node.
+As soon as a sentinel can reach a shard's new master, it reports the new master to clients. Nodes
+are identified by their IDs: a node that returns at another address is the same node.
 """
 
 from __future__ import annotations
@@ -57,23 +57,27 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.hello import Hello
     from sentrio.sentinel.machine.machine import SentinelMachine
 
-MIN_POLL_ALL_INTERVAL_MS: Final = 200  # between two polls of all nodes that suspect() triggers
+# The minimum interval between the polls of all nodes that `ClusterMonitor.suspect` triggers.
+MIN_POLL_ALL_INTERVAL_MS: Final = 200
 
-ANNOUNCEMENT_MS_PER_NODE: Final = 3  # between two announcements of a catalog's epochs
-MAX_ANNOUNCEMENT_DELAY_MS: Final = 1_000  # while other shards of a large cluster are failing over
+# The minimum interval between two announcements of a new catalog epoch, per node in the cluster.
+ANNOUNCEMENT_MS_PER_NODE: Final = 3
+# How long a large cluster's announcement of a new catalog epoch may be delayed while other shards
+# are failing over.
+MAX_ANNOUNCEMENT_DELAY_MS: Final = 1_000
 # How long a node must be SDOWN before the other nodes are told. Most failovers take less.
 REPORT_DELAY_MS: Final = 1_000
 
 
 class ClusterMonitor:
-    """Keeps the monitored masters equal to the shards of the monitored clusters."""
+    """Keeps the list of monitored masters in sync with the shards of the monitored clusters."""
 
     def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
         self.poller = ViewPoller(machine, self)
         self._routers = RouterPoller(machine)
 
-    # Commands of operators.
+    # Operator commands.
 
     def monitor(self, name: str, address: InstanceAddress, quorum: int) -> MonitoredCluster:
         """Start to monitor a cluster (SENTINEL MONITOR-CLUSTER).
@@ -122,7 +126,7 @@ class ClusterMonitor:
     # Events.
 
     def tick(self) -> None:
-        """Ask the nodes of all clusters for their views, and publish hellos, each if it is due."""
+        """Poll the nodes of all clusters and publish hellos, where these are due."""
         for cluster in self._machine.state.clusters.values():
             self.poller.advance(cluster)
             self._routers.advance(cluster)
@@ -130,7 +134,7 @@ class ClusterMonitor:
             self._machine.hello.publish_in_cluster(cluster)
 
     def suspect(self, master: Master) -> None:
-        """Ask all nodes of a shard's cluster now, because an INFO or a hello contradicts it."""
+        """Poll all nodes of a master's cluster now: an INFO or hello contradicts the topology."""
         cluster = master.cluster
         now = self._machine.now
         if cluster is not None:
@@ -142,12 +146,12 @@ class ClusterMonitor:
                 cluster.suspected_at = now
                 self.poller.ask_all(cluster)
 
-    # Hellos of other sentinels.
+    # Hello messages from other sentinels.
 
     def find_master(self, hello: Hello) -> Master | None:
         """Return the master that a hello is about, or None if no shard has its address or name.
 
-        If the other sentinel has another name for the shard, this may rename it.
+        If the other sentinel uses a different name for the shard, the shard may be renamed.
         """
         masters = self._machine.state.masters
         cluster = self._machine.state.clusters.get(hello.master_name.partition(SEPARATOR)[0])
@@ -157,8 +161,8 @@ class ClusterMonitor:
         shard = cluster.registry.of(node.id) if node is not None else None
         if node is None or shard is None:
             return masters.get(hello.master_name)
-        # If the node is not the shard's master here, one of the two sentinels is out of date. Names
-        # are then not compared.
+        # Compare names only if the node is the shard's master here too. Otherwise one of the two
+        # sentinels is out of date.
         if shard.master == node.id:
             names = cluster.registry.reconcile_name(hello.master_name, node.id, cluster.shard_ids)
             self._rename(cluster, names)
@@ -167,7 +171,8 @@ class ClusterMonitor:
     def process_configuration(self, master: Master, hello: Hello) -> None:
         """Process another sentinel's report of a shard's master and its config epoch.
 
-        If it differs, ask the cluster. Adopt it only if this sentinel can reach none of the nodes.
+        If the report differs from what this sentinel knows, poll the cluster. Adopt the report
+        directly only if this sentinel can reach none of the nodes.
         """
         address = master.current_address
         same = hello.master_port == address.port and self._machine.is_host(
@@ -198,7 +203,10 @@ class ClusterMonitor:
     def process_catalog_request(
         self, request: CatalogRequest, has_changed: bool
     ) -> tuple[str, ...]:
-        """Follow the catalog of a node's request. Return the IDs of its cluster's down nodes."""
+        """Link the requesting node's cluster to the catalog, and apply any catalog change.
+
+        Return the IDs of the cluster's nodes that have been SDOWN for at least REPORT_DELAY_MS.
+        """
         machine = self._machine
         for cluster in machine.state.clusters.values():
             if request.node in cluster.topology.nodes and request.known.epoch:
@@ -220,14 +228,15 @@ class ClusterMonitor:
         return ()
 
     def _announce_epoch(self, cluster: MonitoredCluster) -> None:
-        """Tell the nodes that their catalog has changed, at a rate that they can follow."""
+        """Notify the nodes of a new catalog epoch, rate-limited by the size of the cluster."""
         machine = self._machine
         acceptor = machine.state.catalogs.get(cluster.catalog)
         if acceptor is None or acceptor.catalog.epoch == cluster.announced_epoch:
             return
         due = cluster.announced_at + len(acceptor.topology.nodes) * ANNOUNCEMENT_MS_PER_NODE
         if len(acceptor.topology.nodes) > MAX_MESHED_NODES:
-            # All nodes would fetch each promotion from sentinels that are busy with the next ones.
+            # In a large cluster, wait for the other failovers in progress. Otherwise all nodes
+            # would fetch each promotion while the sentinels are busy with the next.
             for master in cluster.masters(machine.state):
                 if master.flags & S_DOWN and not master.promotion_recorded_at:
                     due = max(due, master.s_down_since + MAX_ANNOUNCEMENT_DELAY_MS)
@@ -241,7 +250,10 @@ class ClusterMonitor:
                 machine.request(node, [machine.command(node, "CLUSTER"), *words], is_urgent=True)
 
     def _find_catalog(self, cluster: MonitoredCluster) -> CatalogTopology | None:
-        """Return the topology of a cluster's catalog, unless gossip decides on any of its nodes."""
+        """Return the topology of a cluster's catalog, or None if it does not cover the cluster.
+
+        The catalog is usable only if no node still depends on gossip for its place in the cluster.
+        """
         state = self._machine.state
         acceptor = state.catalogs.get(cluster.catalog)
         if acceptor is None or not is_synchronous(cluster, state):
@@ -260,7 +272,7 @@ class ClusterMonitor:
                 return None
         return catalog
 
-    # Views of the nodes.
+    # Applying the nodes' views (CLUSTER NODES) to the monitored masters.
 
     def follow(self, cluster: MonitoredCluster) -> None:
         """Update the topology from the nodes' views, then the monitored masters and replicas."""
@@ -334,7 +346,7 @@ class ClusterMonitor:
             self._machine.remove(shard.name, self._machine.now)
 
     def _rename(self, cluster: MonitoredCluster, changes: ShardChanges) -> None:
-        """Rename the monitored masters as their shards were. Two may swap their names."""
+        """Rename the monitored masters to match their renamed shards. Two shards may swap names."""
         if not changes.renamed:
             return
         machine = self._machine
@@ -351,7 +363,7 @@ class ClusterMonitor:
         machine.save()
 
     def _emit_slot_changes(self, cluster: MonitoredCluster, old_slots: dict[str, int]) -> None:
-        """Emit +slots for each shard whose slots have changed. ``had`` are the former slots."""
+        """Emit +slots for each shard whose slots differ from those in ``old_slots``."""
         for name, slots in old_slots.items():
             shard = cluster.registry.shards.get(name)
             master = self._machine.state.masters.get(name)
@@ -363,7 +375,7 @@ class ClusterMonitor:
                     text += f" {sign}{format_slots(some).replace(' ', ',')}"
             self._machine.emit_event("notice", "+slots", master, text)
 
-    # One shard.
+    # Updating a single shard.
 
     def _follow_shard(
         self, cluster: MonitoredCluster, shard: MonitoredShard, failing: list[Master]
@@ -432,7 +444,7 @@ class ClusterMonitor:
         if not master.has(FAILOVER_IN_PROGRESS):
             return True
         if node.id == master.node_id and master.address.is_same(self._address(node)):
-            return False  # unchanged
+            return False  # the topology still shows the old master
         promoted = master.promoted
         if promoted is not None and promoted.node_id == node.id:
             return False  # the failover itself adopts the promoted replica
@@ -446,7 +458,7 @@ class ClusterMonitor:
     def _switch(
         self, cluster: MonitoredCluster, master: Master, node: MergedNode, address: InstanceAddress
     ) -> None:
-        """Monitor a shard's master at another address, and record its failover if it is new."""
+        """Switch a shard to its master's new address, and record a failover if the node changed."""
         machine = self._machine
         if master.node_id != node.id:
             self._record_failover(cluster, master, node)
@@ -468,8 +480,8 @@ class ClusterMonitor:
         wanted: dict[str, InstanceAddress] = {}
         taken = [master.address]
         nodes = [cluster.topology.nodes.get(node_id) for node_id in sorted(shard.members)]
-        # Of several nodes with the same address, only the first counts. Sort those that can be
-        # reached first.
+        # If several nodes have the same address, only the first is monitored. So sort the reachable
+        # nodes first.
         for node in sorted(filter(None, nodes), key=lambda node: not node.own):
             address = self._address(node)
             if node.id == shard.master or not node.port or not node.host:
@@ -493,7 +505,7 @@ class ClusterMonitor:
                 added.node_id = node_id
 
     def _drop(self, master: Master, replica: ReplicaInstance) -> None:
-        """Remove a replica that has left the shard or its address."""
+        """Remove a replica that has left the shard or moved to another address."""
         machine = self._machine
         machine.emit_event("notice", "-slave", replica)
         machine.discovery.forget_replica(replica)

@@ -1,8 +1,8 @@
-"""The discovery of a master's replicas, by its INFO, and of its other sentinels, by their hellos.
+"""Discovers a master's replicas from its INFO, and other sentinels from their hello messages.
 
 A sentinel is identified by its run ID. If a known sentinel announces another address, it has moved,
 and its records for all masters get the new address. If a new sentinel announces the address of a
-known one, it replaces that.
+known sentinel, the new sentinel replaces the old one.
 """
 
 from __future__ import annotations
@@ -25,12 +25,13 @@ class InstanceDiscovery:
     # Replicas.
 
     def add_replica(self, master: Master, host: str, port: int) -> ReplicaInstance | None:
-        """Add a replica to a master. Return None if it is known, or its host name unusable."""
+        """Add a replica to a master. Return None if it is already known or its host is unusable."""
         machine = self._machine
         address = machine.locate(host, port)
         if address is None:
             return None
-        # A stale announcement may name the master's own address, which would be pointed to itself.
+        # A stale report may list the master's own address as a replica. Adding that address would
+        # make the master replicate from itself.
         for known in (master, *master.replicas.values()):
             if known.address.is_same(address):
                 return None
@@ -82,7 +83,7 @@ class InstanceDiscovery:
         return peer
 
     def _remove_former(self, master: Master, address: InstanceAddress) -> None:
-        """Remove the sentinel that was at a new sentinel's address from all masters."""
+        """Remove the sentinel that previously had a new sentinel's address, from all masters."""
         for other in master.peers.values():
             if other.address.is_same(address):
                 self._machine.emit_event("notice", "+sentinel-invalid-addr", other)
@@ -110,6 +111,6 @@ class InstanceDiscovery:
             machine.emit_event("notice", "+sentinel-address-update", peer, text)
 
     def forget_peer(self, peer: Peer) -> None:
-        """Remove a sentinel from its master."""
+        """Remove another sentinel's record from the master that the record belongs to."""
         self._machine.links.release(peer)
         peer.master.peers.pop(peer.run_id, None)

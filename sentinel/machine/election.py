@@ -7,15 +7,16 @@ majority in an epoch. Votes are given and counted as in Redis.
 What differs from Redis is when a sentinel becomes a candidate:
 
 - In Redis, chance decides which sentinel asks first. If two ask at once and neither gets a
-  majority, all wait for twice the ``failover-timeout``. Here the sentinels that can be reached take
-  turns, ``Timings.election_turn`` apart. Their order is that of their run IDs, and the epoch
-  decides which is first. Usually the first one has all votes before the second one's turn.
-- A candidate that can no longer win gives up at once, and tries again after a short random time.
-- After a failed attempt the next one begins as soon as it may succeed: when a majority can be
-  reached, when a replica can be promoted, or when the sentinel that this one voted for is down.
-- With an in-sync set, two promotions at once lose no data. So another attempt may begin within
-  moments, and a first attempt is always the same sentinel's: if several shards fail together, its
-  elections do not get in each other's way.
+  majority, all wait for twice the ``failover-timeout``. Here the reachable sentinels take turns,
+  ``Timings.election_turn`` apart. They are ordered by run ID, and the epoch decides which goes
+  first. Usually the first sentinel has all votes before the second sentinel's turn.
+- A candidate that can no longer win gives up at once, and retries after a short random backoff.
+- After a failed attempt, the next attempt begins as soon as it may succeed: when a majority can be
+  reached, when a replica can be promoted, or when the candidate that this sentinel voted for is
+  down.
+- With an in-sync set, two concurrent promotions lose no data, so a retry may begin almost at once.
+  The first attempt always goes to the same sentinel, so that the elections do not interfere with
+  each other if several shards fail together.
 """
 
 from __future__ import annotations
@@ -37,17 +38,23 @@ from sentrio.sentinel.machine.state import (
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
 
-MAX_DESYNC_MS: Final = 1_000  # the random part of the delay after a vote for another sentinel
-JITTER_MS: Final = 20  # the random part of the time of a turn
-RETRY_BACKOFF_MS: Final = 200  # bounds the pause after a lost election; doubles with each
+# The maximum random extra delay before a failover attempt, after voting for another sentinel.
+MAX_DESYNC_MS: Final = 1_000
+JITTER_MS: Final = 20  # the maximum random delay added to a sentinel's turn to start an election
+# The maximum backoff after a lost election. It doubles with each consecutive loss.
+RETRY_BACKOFF_MS: Final = 200
 MAX_BACKOFF_DOUBLINGS: Final = 8
-# With an in-sync set:
-FIRST_TURN_FACTOR: Final = 3  # the first sentinel may be saving its votes for other shards
-MEMBER_BACKOFF_DIVISOR: Final = 8  # shortens the pause after a lost election
-MEMBER_RETRY_MS: Final = 1_000  # before the same member is tried again, or another leader's
+# The next three constants apply only to masters with an in-sync set.
+# Turns are this many times longer in the first attempt, because the first sentinel may be busy
+# saving its votes for other shards.
+FIRST_TURN_FACTOR: Final = 3
+MEMBER_BACKOFF_DIVISOR: Final = 8  # the backoff after a lost election is divided by this
+# The delay before retrying the promotion of the same member, or before starting a failover after
+# voting for another sentinel.
+MEMBER_RETRY_MS: Final = 1_000
 
-# Why the last attempt ended. Each allows another one before twice the failover-timeout, under the
-# condition in `LeaderElection._may_start`.
+# The reasons why a failover attempt can end. `LeaderElection._may_start` uses the reason to decide
+# whether to retry earlier than after twice the failover-timeout.
 NOT_ELECTED: Final = "not elected"
 NO_MAJORITY: Final = "no majority reachable"
 NO_GOOD_REPLICA: Final = "no good replica"
@@ -64,17 +71,18 @@ class LeaderElection:
         self._state = machine.state
         self._timings = machine.timings
 
-    # As a voter.
+    # The voter's side of an election.
 
     def vote(self, master: Master, epoch: int, run_id: str) -> None:
-        """Vote for a sentinel, unless this one has voted in that epoch or knows a newer one.
+        """Vote for a candidate, unless already voted in ``epoch`` or a newer epoch is known.
 
-        Afterwards ``master.leader`` and ``leader_epoch`` are the new vote, or the former one if
-        there is none. (``sentinelVoteLeader``.)
+        Afterwards ``master.leader`` and ``leader_epoch`` hold the new vote, or the previous vote if
+        the request was refused. (``sentinelVoteLeader``.)
         """
         machine = self._machine
         machine.learn_epoch(master, epoch)
-        # The elections of shards that fail together must not void each other.
+        # The current epoch is shared by all masters. Ignore it for a shard with an in-sync set, so
+        # that elections for shards that fail together do not invalidate each other.
         is_exempt = master.cluster is not None and has_in_sync_set(master)
         if master.leader_epoch >= epoch or (self._state.current_epoch > epoch and not is_exempt):
             return
@@ -83,7 +91,7 @@ class LeaderElection:
         machine.save()
         machine.emit_raw_event("warning", "+vote-for-leader", master, f"{run_id} {epoch}")
         if run_id != self._state.my_id:
-            # Leave the other sentinel time for its failover before beginning one.
+            # Give the candidate time to complete its failover before this sentinel starts its own.
             master.failover_start = machine.now + machine.random.randrange(MAX_DESYNC_MS)
             master.abort_reason = VOTED
             master.turn_at = 0
@@ -95,7 +103,7 @@ class LeaderElection:
             peer.flags |= MASTER_DOWN
             peer.last_master_down_reply = self._machine.now
 
-    # As a candidate.
+    # The candidate's side of an election.
 
     def start_if_needed(self, master: Master) -> None:
         """Begin a failover, if the master is in ODOWN and it is this sentinel's turn."""
@@ -138,7 +146,8 @@ class LeaderElection:
         self.vote(master, epoch, self._state.my_id)
         machine.failures.ask(master, force=True)
         if has_in_sync_set(master):
-            machine.monitoring.request_replica_info(master)  # while the votes are being saved
+            # Fetch the replicas' INFO now, so that it overlaps with the saving of the votes.
+            machine.monitoring.request_replica_info(master)
 
     def _may_promote_member(self, master: Master) -> bool:
         """Return whether a failover of a master with an in-sync set may begin."""
@@ -174,7 +183,7 @@ class LeaderElection:
         reason = master.abort_reason
         idle = now - max(start, master.failover_state_since)
         if reason == NOT_ELECTED:
-            return True  # `_delay` adds a pause
+            return True  # `_delay` adds the backoff
         if reason == NO_MAJORITY:
             return idle >= self._timings.election_timeout and self._is_majority_reachable(master)
         if reason == NO_GOOD_REPLICA:
@@ -199,9 +208,9 @@ class LeaderElection:
             )
 
     def _delay(self, master: Master) -> int:
-        """Return the milliseconds until this sentinel's turn.
+        """Return the milliseconds until this sentinel's turn to start an election.
 
-        The delay grows with the number of sentinels ahead of this one, and with lost elections.
+        The delay grows with the number of sentinels ahead in the order, and with lost elections.
         """
         random = self._machine.random
         ids = [self._state.my_id]
@@ -224,7 +233,7 @@ class LeaderElection:
         return delay
 
     def is_leader(self, master: Master) -> bool:
-        """Return whether this sentinel has won its failover's epoch (``sentinelGetLeader``)."""
+        """Return whether this sentinel has won the election (``sentinelGetLeader``)."""
         epoch = master.failover_epoch
         needed = self._votes_needed(master)
         return self._votes_for_me(master, epoch) >= needed
@@ -240,7 +249,7 @@ class LeaderElection:
         return max(voters // 2 + 1, master.options.quorum)
 
     def cannot_win(self, master: Master) -> bool:
-        """Return whether so many sentinels have refused their vote that this one cannot win."""
+        """Return whether too many sentinels have refused their vote for this sentinel to win."""
         epoch = master.failover_epoch
         refused = 0
         left = 0

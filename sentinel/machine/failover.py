@@ -1,21 +1,21 @@
 """The steps of a failover that this sentinel leads (``sentinelFailoverStateMachine``).
 
-Its states, with Redis's names:
+The states, with Redis's names:
 
 1. wait_start: collect votes.
 2. select_slave: select the replica to promote.
-3. send_slaveof_noone: wait until it is connected, then promote it, with the master's help if
-   possible (:mod:`.handover`).
-4. wait_promotion: wait until its INFO reports the role of a master. From then on the new
-   configuration holds, and is announced to the other sentinels.
-5. reconf_slaves: point the old master to it if that is connected, and the other replicas,
-   ``parallel-syncs`` at a time.
+3. send_slaveof_noone: wait until the replica is connected, then promote it, with the master's help
+   if possible (:mod:`.handover`).
+4. wait_promotion: wait until the replica's INFO reports the master role. From then on the new
+   configuration is in effect, and is announced to the other sentinels.
+5. reconf_slaves: point the old master, if it is connected, to the new master. Do the same for the
+   other replicas, ``parallel-syncs`` at a time.
 6. update_config: monitor the master at its new address.
 
 Each state ends as soon as its condition is met, not at the next tick.
 
-With an in-sync set, the promotion is complete when the replica reports that it has been recorded.
-:mod:`.records` then takes the place of step 5.
+With an in-sync set, the promotion is complete when the replica reports that the shard's record
+names it as the master. :mod:`.records` then takes the place of step 5.
 """
 
 from __future__ import annotations
@@ -57,9 +57,12 @@ from sentrio.sentinel.machine.takeover import ClusterPromotion
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
 
-FRESH_INFO_TIMEOUT_MS: Final = 500  # to wait for the replicas' offsets after the master's failure
-RETRY_INTERVAL_MS: Final = 1_000  # before a promotion without effect is begun again
-RECORD_TIMEOUT_MS: Final = 6_000  # before another member is tried; a node gives up after 5 s
+# How long to wait for the replicas to report their offsets after the master has failed.
+FRESH_INFO_TIMEOUT_MS: Final = 500
+RETRY_INTERVAL_MS: Final = 1_000  # the delay before retrying a promotion that had no effect
+# How long a member of the in-sync set has to get its promotion recorded, before another member is
+# tried. The node itself gives up after 5 s.
+RECORD_TIMEOUT_MS: Final = 6_000
 
 
 class FailoverLeader:
@@ -78,7 +81,7 @@ class FailoverLeader:
         self.takeovers = ClusterPromotion(machine)
 
     def promotion_of(self, master: Master) -> Promotion:
-        """Return the way in which replicas of a master are promoted."""
+        """Return the promotion strategy for a master: SLAVEOF, or a takeover in a cluster."""
         return self._plain if master.cluster is None else self.takeovers
 
     def advance(self, master: Master) -> None:
@@ -120,7 +123,8 @@ class FailoverLeader:
             master.promoted = None
         self._enter(master, NONE)
         if master.leader == self._machine.state.my_id:
-            # Otherwise it has voted for another sentinel meanwhile, and `vote` has set the reason.
+            # If this sentinel has voted for another candidate meanwhile, `vote` has already set the
+            # reason, which must not be overwritten.
             master.abort_reason = reason
         if has_in_sync_set(master):
             self._machine.wake()  # the next attempt may be due at once
@@ -161,7 +165,7 @@ class FailoverLeader:
         machine.emit_event("notice", "+failover-state-send-slaveof-noone", replica)
 
     def _abort_if_needless(self, master: Master) -> bool:
-        """Abort the failover if the shard has a master again. Return whether it has."""
+        """Abort the failover if the shard has a master again. Return whether it was aborted."""
         if self._machine.records.is_replaced(master):
             self.abort(master, "-failover-abort-master-changed", election.MASTER_CHANGED)
         elif not master.has(S_DOWN | FORCE_FAILOVER) and is_current_master(master, master):
@@ -176,7 +180,8 @@ class FailoverLeader:
         since = master.s_down_since if master.has(S_DOWN) else master.failover_start
         is_candidate = is_reachable
         if has_in_sync_set(master):
-            # Priority 0 may only mean that the replica had not joined the set yet.
+            # Also wait for replicas with priority 0. Their last INFO may only show that they had
+            # not joined the in-sync set yet.
             since, is_candidate = master.failover_epoch_since, is_up
         waiting = False
         for replica in master.replicas.values():
@@ -222,12 +227,12 @@ class FailoverLeader:
             and replica.info_refreshed > replica.promotion_sent_at
             and (replica.role_reported == "slave" or replica.sync is not None)
         ):
-            # The request was lost with its connection.
+            # The promotion request was lost with its connection, so send it again.
             replica.promotion_sent_at = machine.now
             self.promotion_of(master).begin(replica)
 
     def _has_failed(self, replica: ReplicaInstance) -> bool:
-        """Return whether a member that is being promoted has left the set, or is too slow."""
+        """Return whether the replica being promoted has left the in-sync set or is too slow."""
         master = replica.master
         if replica.sync is None or not has_in_sync_set(master):
             return False
@@ -249,7 +254,8 @@ class FailoverLeader:
         self._handovers.complete(replica)
         is_recorded = replica.sync is not None and master.cluster is None
         if master.link.commands_open and master.is_identified and not is_recorded:
-            # Its clients would otherwise go on writing to it until it is found to be a replica.
+            # Demote the old master now. Otherwise its clients would keep writing to it until a
+            # sentinel notices its wrong role.
             self.promotion_of(master).point(master, replica.address)
             master.awaits_replies = True
         machine.master_switch.run_script(master, "leader", "start", master.address, replica.address)
@@ -273,7 +279,8 @@ class FailoverLeader:
                 continue
             if replica.has(RECONF_SENT):
                 if machine.now - replica.reconf_sent_at > self._timings.slave_reconf_timeout:
-                    # `Roles` corrects it later, like any replica that follows another master.
+                    # Give up on this replica. `Roles` corrects it later, like any replica that
+                    # follows the wrong master.
                     machine.emit_event("notice", "-slave-reconf-sent-timeout", replica)
                     replica.flags = replica.flags & ~RECONF_SENT | RECONF_DONE
                     in_progress -= 1
@@ -324,8 +331,8 @@ class FailoverLeader:
     def finish(self, master: Master) -> None:
         """Monitor the new master, if the failover has reached its last state.
 
-        Must not be called while iterating over the master's replicas, since it replaces them.
-        (``sentinelFailoverSwitchToPromotedSlave``.)
+        This replaces the master's replica records, so it must not be called while iterating over
+        them. (``sentinelFailoverSwitchToPromotedSlave``.)
         """
         if master.failover_state == UPDATE_CONFIG:
             promoted = master.promoted

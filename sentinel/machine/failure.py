@@ -1,21 +1,23 @@
 """Failure detection: which instances are down.
 
-An instance is subjectively down (SDOWN) when a valid reply to PING has been missing for more than
-``down-after-milliseconds``. So is a master that has restarted without the data of a replica. A
-master is objectively down (ODOWN) when as many sentinels as the quorum report that it is down.
+An instance is subjectively down (SDOWN) when it has given no valid reply to PING for more than
+``down-after-milliseconds``. A master is also SDOWN if it has restarted and lacks data that a
+replica has. A master is objectively down (ODOWN) when a quorum of sentinels reports that it is
+down.
 
-A master with an in-sync set need not be silent for that long if it is known to be dead:
+A master with an in-sync set is marked as down without waiting for that timeout if it is known to be
+dead:
 
-- Its port refuses connections, and the members have lost their links to it. Without that second
-  sign, a firewall may be refusing only the sentinels.
+- Its port refuses connections, and the members have lost their links to it. A refusal alone is not
+  enough, since a firewall may be refusing only the sentinels.
 - It reports that it is ``deposed``, or that it is ``loading`` after a restart.
 
-It is also down if it answers, but has not been able to serve for ``down-after-milliseconds``.
-While it executes a long request, its reports of that count as replies
+Such a master is also down if it answers, but has not been able to serve for
+``down-after-milliseconds``. While it executes a long request, its stall reports count as replies
 (:mod:`sentrio.node.replication.sync.stalls`).
 
 Redis checks ten times a second. Here a master is checked exactly when its timeout expires. This
-sentinel then asks its peers at once, and again after short, growing pauses until the quorum is
+sentinel then asks its peers at once, and retries at short, growing intervals until the quorum is
 reached. Redis asks them once a second.
 """
 
@@ -44,10 +46,15 @@ from sentrio.sentinel.machine.sync_status import DEPOSED, LOADING, STALLED
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
 
-REPORT_VALIDITY_PERIODS: Final = 5  # ask periods after which a peer's last report no longer counts
+# Another sentinel's report that a master is down expires after this many ask periods.
+REPORT_VALIDITY_PERIODS: Final = 5
 MIN_ASK_INTERVAL_MS: Final = 25
-MIN_REFUSED_ASK_INTERVAL_MS: Final = 5  # all sentinels notice a refusal at about the same time
-LINK_REPORT_TIMEOUT_MS: Final = 100  # for the members to report their links after a refusal
+# The minimum interval between requests to another sentinel while the master refuses connections. It
+# is short because all sentinels notice a refusal at about the same time.
+MIN_REFUSED_ASK_INTERVAL_MS: Final = 5
+# How long to wait for the replicas in the in-sync set to report their link status, after the master
+# has refused a connection.
+LINK_REPORT_TIMEOUT_MS: Final = 100
 REPLY_FIELDS: Final = 3
 
 
@@ -76,12 +83,15 @@ class DownDetector:
             instance.flags &= ~(S_DOWN | SCRIPT_KILL_SENT)
 
     def _is_unverified(self, instance: Instance) -> bool:
-        """Return whether an instance may only seem silent, because this process has not run."""
+        """Return whether an instance may only seem silent because this sentinel was stalled."""
         is_discounted = isinstance(instance, Master) and has_in_sync_set(instance)
         return self._machine.stalled and not is_discounted
 
     def discount_stall(self, duration: int) -> None:
-        """Shorten the silence of servers with an in-sync set by a time in which none was heard."""
+        """Do not count a stall of this sentinel as silence of the servers with an in-sync set.
+
+        ``duration`` is the number of milliseconds to deduct.
+        """
         machine = self._machine
         for master in filter(has_in_sync_set, machine.state.masters.values()):
             for server in (master, *master.replicas.values()):
@@ -129,7 +139,11 @@ class DownDetector:
         return False
 
     def note_refusal(self, instance: Instance) -> None:
-        """Ask the members about their links, if a master's port has begun to refuse connections."""
+        """Handle an instance that has begun to refuse connections.
+
+        For a master with synchronous replication, ask its replicas whether their links are still
+        up. For a replica that is being promoted, request a tick.
+        """
         if isinstance(instance, Master) and instance.has_served:
             self._machine.monitoring.request_replica_info(instance)
             for replica in instance.replicas.values():
@@ -138,13 +152,15 @@ class DownDetector:
             self._machine.wake()
 
     def _is_dead(self, master: Master) -> bool:
-        # When a whole deployment starts, a master gets the usual time to begin listening.
+        # The `has_served` check gives a master the usual timeout to begin listening when the whole
+        # deployment is starting.
         since = master.link.refused_at
         if not since or not master.has_served or not has_in_sync_set(master):
             return False
         if master.has(S_DOWN):
             return True
-        # The last report of a member that does not answer counts for a moment.
+        # For a short time after the refusal, also use the members' older reports, since fresh
+        # reports may not have arrived yet.
         if self._machine.now < since + LINK_REPORT_TIMEOUT_MS:
             self._machine.wake_at(since + LINK_REPORT_TIMEOUT_MS)
             since = 0
@@ -186,7 +202,7 @@ class DownDetector:
     # Asking the other sentinels for their reports and votes.
 
     def ask(self, master: Master, *, force: bool = False) -> None:
-        """Ask the other sentinels whether a master is down, each if its next request is due.
+        """Ask the other sentinels whether a master is down, skipping those asked too recently.
 
         With ``force``, ask all of them now. While this sentinel is a candidate, the same request
         asks for a vote. (``sentinelAskMasterStateToOtherSentinels``.)
@@ -210,9 +226,10 @@ class DownDetector:
             self._ask_one(master, peer)
 
     def _ask_interval(self, master: Master) -> int:
-        """Return the milliseconds between two requests to a sentinel.
+        """Return the milliseconds between two IS-MASTER-DOWN-BY-ADDR requests to a sentinel.
 
-        While reports or votes are missing, the pause is short and grows. Otherwise it is Redis's.
+        While reports or votes are missing, the interval starts short and grows. Otherwise it is the
+        ask period, as in Redis.
         """
         period = self._timings.ask_period
         if master.failover_state == WAIT_START:
@@ -247,8 +264,8 @@ class DownDetector:
     def _process_master_down_reply(self, peer: Peer, epoch: int, reply: Reply) -> None:
         """Record a sentinel's report and vote (``sentinelReceiveIsMasterDownReply``).
 
-        ``epoch`` is the one in which its vote was requested, or 0. Errors are ignored, and
-        :meth:`ask` discards the sentinel's last report after a while.
+        ``epoch`` is the epoch in which a vote was requested, or 0 if no vote was requested. Errors
+        are ignored, and :meth:`ask` discards the sentinel's last report after a while.
         """
         peer.ask_pending = False
         if not isinstance(reply, list) or len(reply) != REPLY_FIELDS:

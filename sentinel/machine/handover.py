@@ -1,15 +1,15 @@
-"""The promotion of a replica with the help of its master, which loses no writes.
+"""Handover: the promotion of a replica with the help of its master, so that no writes are lost.
 
 If an operator asks for a failover while the master is up, or the master returns during the
-election, the sentinel sends it FAILOVER. That pauses writes until the replica has all of them, and
-then swaps the roles. Possible outcomes:
+election, the sentinel sends FAILOVER to the master. The master pauses writes until the replica has
+caught up, and then the two swap roles. Possible outcomes:
 
-- The replica reports the role of a master. The failover goes on as any other.
+- The replica reports the master role. The failover continues as usual.
 - The master refuses the command, gives up at once, or goes down. The replica is then promoted
-  without its help, unless the operator has asked for COORDINATED.
+  without the master's help, unless the operator has asked for COORDINATED.
 - The replica does not catch up in time. The failover is aborted, since it would lose writes.
 
-Valkey's sentinels do this for COORDINATED alone, and Redis's never.
+Valkey's sentinels use a handover only for COORDINATED, and Redis's sentinels never do.
 """
 
 from __future__ import annotations
@@ -32,8 +32,9 @@ from sentrio.sentinel.machine.state import (
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
 
-CATCH_UP_TIMEOUT_MS: Final = 5_000  # for the replica to receive all writes, as in a cluster
-SWAP_TIMEOUT_MS: Final = 2_000  # after that, for the servers to swap their roles
+# How long the replica has to receive all writes. A cluster's manual failover has the same timeout.
+CATCH_UP_TIMEOUT_MS: Final = 5_000
+SWAP_TIMEOUT_MS: Final = 2_000  # the extra time for master and replica to swap roles
 
 # Values of master_failover_state in INFO.
 NO_FAILOVER: Final = "no-failover"
@@ -41,7 +42,7 @@ WAITING: Final = "waiting-for-sync"
 
 
 def can_hand_over(master: Master) -> bool:
-    """Return whether a master is up, and knows FAILOVER (Redis 6.2)."""
+    """Return whether a master is up and supports the FAILOVER command (Redis 6.2)."""
     return (
         not master.has(S_DOWN)
         and master.link.commands_open
@@ -51,7 +52,7 @@ def can_hand_over(master: Master) -> bool:
 
 
 class Handovers:
-    """Leads the handovers of masters outside of clusters."""
+    """Promotes replicas by sending FAILOVER to their master. Not used for shards of a cluster."""
 
     def __init__(self, machine: SentinelMachine, promotion: Promotion) -> None:
         self._machine = machine
@@ -73,7 +74,8 @@ class Handovers:
         if not can_hand_over(master):
             self._fall_back(replica, "the master is down")
             return
-        # The master knows its replica by the host that it has reported, not by a resolved name.
+        # Use the host that the master reported for its replica. The master would not recognize the
+        # resolved address.
         words = [b"TO", replica.address.host.encode(), b"%d" % replica.address.port]
         argv = [
             machine.command(master, "FAILOVER"),
@@ -92,18 +94,22 @@ class Handovers:
             self._fall_back(replica, reply.text.decode("utf-8", "replace"))
         else:
             master.handover_accepted = True
-            master.handover_state = WAITING  # the last INFO is older than this reply
+            master.handover_state = WAITING  # the state from the last INFO is stale now
 
     def advance(self, replica: ReplicaInstance) -> None:
-        """End a handover that has failed. :meth:`.failover.Failover.promoted` ends the others."""
+        """Fall back or abort if the handover has failed.
+
+        A successful handover is ended by :meth:`.failover.FailoverLeader.promoted`.
+        """
         machine = self._machine
         master = replica.master
         age = machine.now - replica.promotion_sent_at
         has_ended = master.handover_accepted and master.handover_state == NO_FAILOVER
         if has_ended and master.role_reported == "master" and not master.handover_ended_at:
             master.handover_ended_at = machine.now
-        # The master may also have handed its role over and restarted, perhaps without data. Only a
-        # later report of the replica shows that it has not taken over.
+        # A master that reports no failover may also have handed its role over and then restarted,
+        # perhaps without data. Only a later INFO from the replica proves that the replica has not
+        # taken over.
         if 0 < master.handover_ended_at < replica.info_refreshed:
             if master.handover_ended_at - replica.promotion_sent_at < CATCH_UP_TIMEOUT_MS:
                 self._fall_back(replica, "the replica has rejected the master. Is masterauth set?")

@@ -5,11 +5,13 @@ then the master's name, IP, port and config epoch. A sentinel publishes hellos t
 ``__sentinel__:hello`` of all masters and replicas, to which the other sentinels are subscribed. It
 also sends them to the other sentinels directly, by PUBLISH.
 
-The nodes of a cluster pass messages on to each other. So the hellos of all shards are published
-together at one node, at each node in turn. A sentinel that monitors one shard monitors them all.
-With synchronous replication, hellos have nothing to say but that, so one hello stands for all
-shards. It goes to the other sentinels directly, too. A large cluster's nodes pass on no hellos, so
-they get one only while a sentinel is missing.
+The nodes of a cluster forward published messages to each other. So the hellos of all shards are
+published together at one node, and the nodes take turns.
+
+A sentinel that monitors one shard of a cluster monitors them all. With synchronous replication,
+hellos serve only to announce that the sentinel monitors the cluster, so one hello covers all
+shards. This hello is also sent directly to the other sentinels. The nodes of a large cluster do not
+forward hellos, so they are sent a hello only while a sentinel is missing.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ if TYPE_CHECKING:
 
 FIELDS: Final = 8
 DEDUPLICATION_DIVISOR: Final = (
-    4  # an equal hello is ignored within the publish period divided by this
+    4  # a duplicate hello is ignored for this fraction (1/n) of the publish period
 )
 MAX_RECENT_HELLOS: Final = 4096
 NEVER: Final = -(1 << 62)
@@ -49,7 +51,7 @@ MAX_EPOCH: Final = (1 << 64) - 1
 
 
 class Hello:
-    """The fields of a hello. ``host``, ``port`` and ``run_id`` are those of the sentinel."""
+    """The fields of a hello message. ``host``, ``port`` and ``run_id`` identify the sender."""
 
     __slots__ = (
         "config_epoch",
@@ -129,7 +131,7 @@ class Hellos:
     def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
         self._state = machine.state
-        self._recent: dict[bytes, int] = {}  # by payload, when it was last processed
+        self._recent: dict[bytes, int] = {}  # maps each payload to when it was last processed
 
     # Sending.
 
@@ -151,7 +153,8 @@ class Hellos:
         masters = cluster.masters(self._state)
         is_sync = is_synchronous(cluster, self._state)
         if masters and is_sync:
-            # Each shard has its turn, so that the sentinels compare their names for all of them.
+            # Pick a random shard each time, so that the sentinels eventually compare their names
+            # for every shard.
             masters = [self._machine.random.choice(masters)]
             cluster.hellos_sent = now
             peers = [peer for peer in masters[0].peers.values() if not peer.has(S_DOWN)]
@@ -177,10 +180,10 @@ class Hellos:
                 self._send(node, master)
 
     def publish(self, instance: Instance) -> None:
-        """Publish a hello to an instance, unless the last one has no reply yet.
+        """Publish a hello to an instance, unless the previous hello is still awaiting a reply.
 
-        A master in a handover gets none: it would postpone PUBLISH, and all requests behind it.
-        Nor does a foreign server, whose own sentinels would receive it.
+        Skip a master in a handover, because it would block PUBLISH and all requests behind it. Also
+        skip a foreign server, because the sentinels of its own deployment would receive the hello.
         """
         link = instance.link
         is_busy = instance.hello_pending or instance.has(HANDOVER)
@@ -218,7 +221,7 @@ class Hellos:
             cluster.hellos_sent = 0
 
     def publish_soon(self, master: Master) -> None:
-        """Publish a hello to all instances of a master now, since its content has changed."""
+        """Publish a hello to all instances of a master now, since its configuration has changed."""
         is_cataloged = master.cluster is not None and master.cluster.is_cataloged
         for instance in () if is_cataloged else master.instances():
             instance.last_hello_sent = 0
@@ -227,14 +230,15 @@ class Hellos:
     # Receiving.
 
     def process(self, payload: bytes, link: InstanceLink | None = None) -> None:
-        """Process a hello, and ignore this sentinel's own (``sentinelProcessHelloMessage``).
+        """Process a hello, ignoring this sentinel's own (``sentinelProcessHelloMessage``).
 
-        ``link`` is that of the server at which it was published, or None if it was sent directly.
+        ``link`` is the link to the server at which the hello was published, or None if the hello
+        was sent directly.
         """
         machine = self._machine
         since = machine.now - self._recent.get(payload, NEVER)
         if 0 <= since < machine.timings.publish_period // DEDUPLICATION_DIVISOR:
-            return  # in a cluster, all nodes deliver a message that was published on one of them
+            return  # a duplicate: in a cluster, every node delivers each published message
         hello = parse_hello(payload)
         if hello is None or hello.run_id == self._state.my_id:
             return
@@ -265,8 +269,8 @@ class Hellos:
     def _resolve_collision(self, master: Master, hello: Hello) -> None:
         """Resolve a conflict: two sentinels have different masters with the same config epoch.
 
-        Forced failovers can cause this. Redis's sentinels would disagree for good. Here, of the two
-        sentinels the one with the greater run ID gives its own master a new epoch.
+        Forced failovers can cause this. Redis's sentinels would disagree forever. Here, the
+        sentinel with the greater run ID gives its own master a new epoch.
         """
         machine = self._machine
         address = master.current_address

@@ -1,19 +1,20 @@
-"""Whether the server at a monitored address still belongs to its master's group.
+"""Checks whether the server at a monitored address still belongs to its master's group.
 
-Addresses are reused. A foreign server at one of them must not be given to clients, be promoted, or
-be made a replica, which would delete its data. Nodes of a cluster have IDs for this
-(:mod:`.polling`). Other servers get a new run ID and often a new replication ID when they restart,
-so unknown IDs prove nothing. A server is foreign if it has unknown IDs *and* belongs elsewhere:
+A *group* is a master with its replicas. Addresses are reused, so a foreign server may appear at a
+monitored address. It must not be given to clients, be promoted, or be made a replica, which would
+delete its data. Nodes of a cluster are recognized by their node IDs (:mod:`.polling`). Other
+servers get a new run ID and often a new replication ID when they restart, so unknown IDs prove
+nothing. A server is foreign if it has unknown IDs *and* belongs elsewhere:
 
 - its IDs are those of another monitored master's group; or
-- it receives the stream of a master outside the group; or
+- it replicates from a master outside the group; or
 - it has replicas, and all of them are outside the group.
 
 Hellos of another deployment's sentinels can arrive from a reused address, too, and their master may
-have the same name. So the hello of an unknown sentinel counts only if it names a master of the
+have the same name. So the hello of an unknown sentinel is accepted only if it names a master of the
 group, or was published at a server with known IDs.
 
-Redis's sentinels trust the address, and every hello.
+Redis's sentinels trust every address and every hello.
 """
 
 from __future__ import annotations
@@ -27,17 +28,20 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.hello import Hello
     from sentrio.sentinel.machine.machine import SentinelMachine
 
-MAX_IDS: Final = 256  # run IDs and replication IDs remembered per group
+MAX_IDS: Final = 256  # the number of run IDs and replication IDs remembered per monitored master
 
 
 class Identities:
-    """Learns the IDs of each group's servers, and recognizes foreign servers."""
+    """Learns the IDs of each master and its replicas, in order to recognize foreign servers."""
 
     def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
 
     def check(self, instance: Master | ReplicaInstance, info: InstanceInfo) -> bool:
-        """Return whether an INFO comes from the group. If not, the instance counts as down."""
+        """Return whether an INFO reply comes from the monitored master or one of its replicas.
+
+        If it comes from a foreign server, the instance counts as down.
+        """
         master = instance.master if isinstance(instance, ReplicaInstance) else instance
         if master.cluster is not None:
             return True
@@ -55,9 +59,10 @@ class Identities:
         return not is_foreign
 
     def trusts(self, master: Master, hello: Hello, link: InstanceLink | None) -> bool:
-        """Return whether a hello comes from a sentinel of the group.
+        """Return whether a hello comes from a sentinel of the same deployment as ``master``.
 
-        ``link`` is that of the server at which it was published, or None if it was sent directly.
+        ``link`` is the link to the server at which the hello was published, or None if the hello
+        was sent directly.
         """
         if master.cluster is not None or not master.known_ids or hello.run_id in master.peers:
             return True
@@ -91,7 +96,8 @@ class Identities:
         if any(self._is_member(master, host, port) for host, port in partners):
             _learn(master, ids)
             return False
-        # If no replicas are known, unknown ones prove nothing: they may be the first.
+        # If the master has no known replicas, unknown replicas do not prove that the server is
+        # foreign. They may be the master's first replicas.
         return bool(partners) and bool(master.replicas)
 
     def _is_member(self, master: Master, host: str, port: int) -> bool:

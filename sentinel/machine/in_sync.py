@@ -1,8 +1,8 @@
 """What a sentinel knows about the in-sync set of a monitored master.
 
-It has two sources: the servers' INFO, and the record that it stores itself. Either may be out of
-date, so the greatest epoch counts. A wrong conclusion costs time but no data, since a node is
-promoted only by a compare-and-set on the record.
+There are two sources: the servers' INFO, and the shard's record that the sentinel stores itself.
+Either may be stale, so the greatest epoch wins. A wrong conclusion costs time but no data, since a
+node is promoted only by a compare-and-set on the record.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from sentrio.sentinel.machine.sync_status import SyncStatus
 
 
 def find_status(master: Master, server: Master | ReplicaInstance) -> SyncStatus | None:
-    """Return what a server that is up has reported about the master's shard, or None."""
+    """Return a server's sync status, or None if it is down or has none for the master's shard."""
     status = server.sync
     if status is None or status.shard != master.sync_shard:
         return None
@@ -27,18 +27,18 @@ def find_status(master: Master, server: Master | ReplicaInstance) -> SyncStatus 
 
 
 def _list_statuses(master: Master) -> list[SyncStatus]:
-    """Return the reports of the replicas that are up, and the master's last one."""
+    """Return the last sync status of the master and of each replica that is up."""
     found = [master.sync, *(find_status(master, each) for each in master.replicas.values())]
     return [status for status in found if status is not None]
 
 
 def is_async(master: Master) -> bool:
-    """Return whether a master is known to take no part in synchronous replication."""
+    """Return whether a master's INFO shows that it does not use synchronous replication."""
     return bool(master.info_refreshed) and master.sync is None
 
 
 def is_synchronous(cluster: MonitoredCluster, state: SentinelState) -> bool:
-    """Return whether no master of a cluster is known to lack synchronous replication."""
+    """Return whether a cluster uses synchronous replication: no master has reported otherwise."""
     return not any(is_async(each) for each in state.masters.values() if each.cluster is cluster)
 
 
@@ -52,7 +52,7 @@ def has_in_sync_set(master: Master) -> bool:
 
 
 def is_outdated(master: Master, status: SyncStatus) -> bool:
-    """Return whether a node has yet to learn of a record that this sentinel stores."""
+    """Return whether a node's sync status is older than the shard record on this sentinel."""
     return master.record is not None and status.epoch < master.record.epoch
 
 
@@ -81,9 +81,10 @@ def list_members(master: Master) -> list[ReplicaInstance]:
 
 
 def is_demoted_member(master: Master) -> bool:
-    """Return whether the monitored master itself is a member that waits to be promoted.
+    """Return whether the monitored master is now a replica in the in-sync set, awaiting promotion.
 
-    That is so if it has handed its role over to a replica that failed before any sentinel saw it.
+    This happens if the master handed its role over to a replica, and that replica failed before any
+    sentinel noticed the handover.
     """
     status = find_status(master, master)
     is_replica = master.cluster is None and master.role_reported == "slave"

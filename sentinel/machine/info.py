@@ -11,7 +11,7 @@ from sentrio.sentinel.machine.sync_status import SyncStatus, parse_sync_status
 
 
 class InstanceInfo:
-    """The fields of INFO that a sentinel uses. Missing ones have Redis's defaults.
+    """The fields of INFO that a sentinel uses. Missing fields have Redis's defaults.
 
     ``role`` is "master" or "slave", or "" if there is no valid role. The fields that only a replica
     reports are None if they are missing.
@@ -39,9 +39,9 @@ class InstanceInfo:
         self.run_id = ""
         self.ids: list[str] = []  # the run ID, and the current and previous replication ID
         self.role = ""
-        self.replicas: list[Address] = []  # of a master
-        self.master_link_down_time = 0  # milliseconds; negative if it has never been up
-        self.failover_state = ""  # of the command FAILOVER; "" before Redis 6.2
+        self.replicas: list[Address] = []  # the replicas that a master lists
+        self.master_link_down_time = 0  # milliseconds; negative if the link has never been up
+        self.failover_state = ""  # the state of the FAILOVER command; "" before Redis 6.2
         self.has_keys = False  # whether any database has keys
         self.master_lacks_history = False  # the replica refuses to resync from its master
         self.master_host: str | None = None

@@ -1,15 +1,15 @@
 """Connections to the monitored instances: when they are opened and closed.
 
 A master or replica has two connections: one for commands, and one that is subscribed to its hello
-channel. A replica in a cluster has one for commands only, and so has another sentinel, whose
-records share it.
+channel. A replica in a cluster has only a command connection. So does another sentinel, and that
+connection is shared across all masters that both sentinels monitor.
 
-A missing connection is tried once per ping period. While an instance is failing but not yet down,
-it is tried about four times within ``down-after-milliseconds``, so that an instance that recovers
-in time is not marked as down. (``sentinelReconnectInstance``.)
+A missing connection is retried once per ping period. While an instance is failing but not yet down,
+the connection is retried about four times within ``down-after-milliseconds``, so that an instance
+that recovers in time is not marked as down. (``sentinelReconnectInstance``.)
 
-A master with an in-sync set is tried again within milliseconds, and then after growing pauses,
-because a refused connection shows that it is dead (:mod:`.failure`).
+The connection to a master with an in-sync set is retried within milliseconds, and then with
+backoff, because a refused connection shows that the master is dead (:mod:`.failure`).
 """
 
 from __future__ import annotations
@@ -30,16 +30,18 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import ConnectionType, SentinelMachine
 
 ATTEMPTS_BEFORE_SDOWN: Final = 4  # connection attempts within down-after-milliseconds
-MIN_RECONNECT_INTERVAL_MS: Final = 100  # between these attempts
-# This leaves a busy server time for a TLS handshake. The driver gives up much sooner on TCP itself.
+MIN_RECONNECT_INTERVAL_MS: Final = 100  # the minimum interval between attempts to reconnect
+# The connect timeout leaves a busy server time for a TLS handshake. The driver has a much shorter
+# timeout for the TCP connection itself.
 MIN_CONNECT_TIMEOUT_MS: Final = 10_000
-MIN_PROBE_INTERVAL_MS: Final = 5  # between two attempts to find out whether a master is dead
+# The minimum interval between the quick reconnects that test whether a master is dead.
+MIN_PROBE_INTERVAL_MS: Final = 5
 REFUSALS: Final = ("Connection refused", "Connection reset")  # ECONNREFUSED and ECONNRESET
 HELLO_CHANNEL: Final = b"__sentinel__:hello"
 
 
 class Links:
-    """Opens and closes connections."""
+    """Opens and closes the sentinel's connections to masters, replicas and other sentinels."""
 
     def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
@@ -91,12 +93,13 @@ class Links:
         usual = min(period, max(MIN_RECONNECT_INTERVAL_MS, min_down_after // ATTEMPTS_BEFORE_SDOWN))
         user = link.users[0]
         if user.has_served if isinstance(user, Master) else user.has(PROMOTED) and user.sync:
-            # A dying process may close its connections first, and still accept the next one.
+            # Retry quickly, with backoff, until a connection is refused. A dying process may close
+            # its connections first and still accept a new one.
             return min(usual, max(MIN_PROBE_INTERVAL_MS, link.last_attempt - link.ping_sent))
         return usual
 
     def _resolve(self, link: InstanceLink) -> None:
-        """Update the IP of a host name, which may have changed."""
+        """Resolve the link's host name again, since its IP may have changed."""
         address = link.address
         if self._machine.state.resolve_hostnames or not address.ip:
             ip = self._machine.resolve(address.host)
@@ -108,7 +111,7 @@ class Links:
         if not link.ping_sent:
             link.ping_sent = self._machine.now
 
-    # Results.
+    # Connection events that the driver reports.
 
     def opened(self, link: InstanceLink, connection_type: ConnectionType) -> None:
         """Authenticate on a new connection, name it, and send PING or subscribe."""
@@ -125,7 +128,7 @@ class Links:
                 self._machine.request(instance, argv)
             self._machine.monitoring.ping(instance)
             if not isinstance(instance, Peer):
-                # The instance may have restarted, in another role.
+                # Request INFO at once, since the instance may have restarted in another role.
                 self._machine.monitoring.request_info(instance)
             for user in list(link.users):
                 self._machine.monitoring.send_periodic(user)
@@ -166,7 +169,8 @@ class Links:
         if connection_type == "commands":
             was_open = link.commands_open
             self._forget_commands(link)
-            # A proxy, such as Docker's for a published port, accepts first and then disconnects.
+            # A connection that closes before any reply also counts as refused. A proxy, such as
+            # Docker's for a published port, accepts first and then disconnects.
             is_refused = not link.has_reply if was_open else any(t in reason for t in REFUSALS)
             if is_refused and not link.refused_at:
                 link.refused_at = self._machine.now
@@ -198,13 +202,13 @@ class Links:
         link.last_attempt = 0
 
     def drop_commands(self, link: InstanceLink) -> None:
-        """Close the connection for commands."""
+        """Close the link's command connection."""
         if link.commands_open or link.commands_opening:
             self._driver.close(link, "commands")
             self._forget_commands(link)
 
     def drop_messages(self, link: InstanceLink) -> None:
-        """Close the connection for messages."""
+        """Close the link's pub/sub connection."""
         if link.messages_open or link.messages_opening:
             self._driver.close(link, "messages")
             link.messages_open = link.messages_opening = False
@@ -220,7 +224,7 @@ class Links:
     def renew(self, link: InstanceLink) -> None:
         """Reconnect if the credentials have changed since the link was opened.
 
-        If it is not open, allow the next attempt at once.
+        If the link is not open, allow the next connection attempt at once.
         """
         if link.commands_open and link.auth_request != self._auth_request(link.users[0]):
             self.drop(link)
@@ -261,5 +265,8 @@ class Links:
 
 
 def _is_without_hellos(instance: Instance) -> bool:
-    """Return whether an instance is the master of a shard at which no hellos are expected."""
+    """Return whether an instance is a cluster master with synchronous replication.
+
+    No hellos are expected on the pub/sub connection to such a master.
+    """
     return isinstance(instance, Master) and bool(instance.cluster and instance.sync)

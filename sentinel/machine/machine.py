@@ -81,22 +81,26 @@ from sentrio.sentinel.machine.state import (
     SentinelState,
 )
 
-TICK_MS: Final = 100  # the longest time between two ticks, unless all instances are healthy
-MAX_MASTERS_PER_TICK: Final = 8  # of more, the healthy ones are looked at only once per TICK
-STALL_THRESHOLD_MS: Final = 100  # a tick that is later than this marks no instance as down
-TICK_AFTER_STALL_MS: Final = 20  # from such a tick to the next
+TICK_MS: Final = 100  # the maximum interval between ticks, unless all instances are healthy
+# With more masters than this, the healthy masters are checked only once per TICK_MS.
+MAX_MASTERS_PER_TICK: Final = 8
+# A tick that is overdue by more than this means that the sentinel itself was stalled. Instances
+# that seem silent are then not marked as down yet.
+STALL_THRESHOLD_MS: Final = 100
+TICK_AFTER_STALL_MS: Final = 20  # the delay from an overdue tick to the next tick
 
 ConnectionType = Literal["commands", "messages"]
 ReplyHandler = Callable[[Reply], None]
 
 
 class InstanceRequest:
-    """A request on a link's connection for commands.
+    """A request on a link's command connection.
 
-    ``instance`` is the record for which it was sent, since several records may share a link.
-    ``on_reply`` is called with the reply. If ``follows`` is set, the request must stay behind those
-    sent before it, even if it reveals no unsaved state. If ``is_urgent`` is set, it need not wait
-    for unsaved state: what it does depends on a shard's record alone.
+    ``instance`` is the instance for which the request was sent, since several instances may share a
+    link. ``on_reply`` is called with the reply. If ``follows`` is set, the request must not
+    overtake earlier requests, even if it reveals no unsaved state. If ``is_urgent`` is set, the
+    request need not wait until the state is saved, because its effect depends only on a shard's
+    record.
     """
 
     __slots__ = ("argv", "follows", "instance", "is_urgent", "on_reply")
@@ -143,14 +147,14 @@ class Driver(Protocol):
         """
 
     def subscribe(self, link: InstanceLink, argv: Sequence[bytes]) -> None:
-        """Send AUTH, CLIENT or SUBSCRIBE on the connection for messages.
+        """Send AUTH, CLIENT or SUBSCRIBE on the link's pub/sub connection.
 
         The driver drops the replies. It passes published messages to
         `SentinelMachine.process_message`.
         """
 
     def local_ip(self, link: InstanceLink) -> str:
-        """Return our own IP on the link's connection for commands, or "" if it is not open."""
+        """Return the local IP of the link's command connection, or "" if it is not open."""
 
     def resolve(self, host: str) -> str:
         """Return the IP last found for a host name, or "" if there is none. Never waits.
@@ -179,7 +183,7 @@ class Driver(Protocol):
 
 
 class CommandRefused(Exception):
-    """The operation is not possible. The text is the error for the client ("ERR ...")."""
+    """A SENTINEL command cannot be carried out. The message is the error reply ("ERR ...")."""
 
 
 class Timings:
@@ -201,7 +205,7 @@ class Timings:
         self.slave_reconf_timeout = 10_000
         self.min_link_reconnect_period = 15_000
         self.election_timeout = 10_000
-        self.election_turn = 100  # between two sentinels' turns to begin a failover
+        self.election_turn = 100  # the delay between two sentinels' turns to start an election
         self.script_max_runtime = 60_000
         self.script_retry_delay = 30_000
 
@@ -213,10 +217,10 @@ class SentinelMachine:
     greater than 0. The caller must call :meth:`tick` as soon as ``now`` reaches :attr:`deadline`.
     Every call may move the deadline.
 
-    A tick is due after ``TICK``, as in Redis, but an idle sentinel would spend most of its
-    processor time on waking up. So while the machine is *steady*, because all instances are
-    healthy, the next tick is due with the next PING. Requests that are due a little later are sent
-    with it.
+    A tick is normally due every ``TICK_MS``, as in Redis. At that rate, an idle sentinel would
+    spend most of its CPU time on waking up. So while all instances are healthy, the machine is
+    *steady*, and the next tick is not due until the next PING. Requests that are due a little later
+    are sent early, in the same tick.
 
     Example::
 
@@ -234,24 +238,24 @@ class SentinelMachine:
         self.timings = timings
         self.driver = driver
         self.random = random
-        self.now = 0  # of the last event
+        self.now = 0  # the time of the last event
         self.deadline = 0  # when the next tick is due
-        self._planned = 0  # when it would be due if all outstanding PINGs were answered
-        # Set by every change that must survive a crash (rule 1). The driver clears it before it
+        self._planned = 0  # when the next tick would be due if all pending PINGs were answered
+        # Set by every change that must survive a crash. The driver clears this flag before it
         # formats the state for the config file.
         self.unsaved = False
         self.tilt = False
         self.tilt_since = 0  # when TILT last began; valid while ``tilt`` is set
-        # Set by an event that comes more than STALL after the deadline, until the next punctual
-        # tick. Replies may have arrived that the caller has not passed on yet, so a missing reply
-        # does not mean that an instance is down.
+        # Set when an event comes more than STALL_THRESHOLD_MS after the deadline, and cleared by
+        # the next tick that is on time. After a stall, replies may be waiting that the caller has
+        # not passed on yet, so a missing reply does not mean that an instance is down.
         self.stalled = False
         self.steady = False  # all instances were healthy at the last tick
         # SENTINEL SIMULATE-FAILURE: crash at these points of a failover that this sentinel leads.
         self.crash_after_election = False
         self.crash_after_promotion = False
         self._ticked = 0  # when the last tick ran; 0 before the first
-        self._scanned = 0  # when the last one ran that has looked at all masters
+        self._scanned = 0  # when the last tick that checked all masters ran
         self.links = Links(self)
         self.monitoring = Monitoring(self)
         self.roles = Roles(self)
@@ -278,7 +282,8 @@ class SentinelMachine:
         self._ticked = now
         masters = list(self.state.masters.values())
         if len(masters) > MAX_MASTERS_PER_TICK and 0 <= now - self._scanned < TICK_MS:
-            # A failover asks for ticks every few milliseconds, which the other masters do not need.
+            # A failover requests ticks every few milliseconds. Skip the healthy masters in these
+            # extra ticks.
             masters = [each for each in masters if each.flags or not each.link.commands_open]
             self.wake_at(self._scanned + TICK_MS)
         else:
@@ -414,7 +419,7 @@ class SentinelMachine:
             request.on_reply(reply)
 
     def process_message(self, link: InstanceLink, channel: bytes, payload: bytes, now: int) -> None:
-        """Process a message that was published on a link's connection for messages."""
+        """Process a message that arrived on a link's pub/sub connection."""
         self._enter(now)
         link.last_message = now
         if channel == HELLO_CHANNEL:
@@ -426,14 +431,14 @@ class SentinelMachine:
         self.hello.process(payload)
 
     def admit_ballot(self, request: VoteRequest, now: int) -> bool:
-        """Return whether ``state.acceptor`` is to see the ballot of a node's request, if any."""
+        """Return whether to vote on the ballot in a node's SYNC-VOTE request, or to ignore it."""
         self._enter(now)
         return self.records.admit_ballot(request)
 
     def process_vote(self, shard: str, now: int, *, is_new_client: bool = False) -> None:
-        """Note that ``state.acceptor`` has handled a request of one of a shard's nodes.
+        """React to a SYNC-VOTE request from a shard's node, after the acceptor has handled it.
 
-        ``is_new_client``: it is the first request on its connection.
+        ``is_new_client`` says whether this was the first request on the node's connection.
         """
         self._enter(now)
         self.records.process_vote(shard, is_new_client=is_new_client)
@@ -441,7 +446,10 @@ class SentinelMachine:
     def process_catalog_request(
         self, request: CatalogRequest, has_changed: bool, now: int
     ) -> tuple[str, ...]:
-        """Note that a catalog's acceptor has handled a request. Return the down nodes' IDs."""
+        """React to a SYNC-CATALOG request, after the catalog's acceptor has handled it.
+
+        Return the IDs of the cluster's nodes that are down.
+        """
         self._enter(now)
         return self.cluster_monitor.process_catalog_request(request, has_changed)
 
@@ -455,7 +463,7 @@ class SentinelMachine:
                 master.runaway = runaway
                 self.emit_event("warning", "+runaway-request", master)
 
-    # Commands of operators and of other sentinels.
+    # Commands from operators and from other sentinels.
 
     def monitor(self, name: str, address: InstanceAddress, quorum: int, now: int) -> Master:
         """Start to monitor a master (SENTINEL MONITOR); emits +monitor, sets ``unsaved``.
@@ -473,8 +481,8 @@ class SentinelMachine:
             raise CommandRefused(f"ERR {error}") from None
         master.options.down_after = self.timings.default_down_after
         master.options.failover_timeout = self.timings.default_failover_timeout
-        # The master may have been monitored before, and removed. This sentinel may have voted for
-        # it in any epoch up to the current one, and must not vote in those again.
+        # The master may have been monitored before and then removed. This sentinel may have voted
+        # on its failover in any epoch up to the current epoch, and must not vote twice.
         master.leader_epoch = self.state.current_epoch
         self.emit_event("warning", "+monitor", master, f" quorum {quorum}")
         self.save()
@@ -535,7 +543,8 @@ class SentinelMachine:
         for master in self.state.masters.values():
             if matches(pattern.encode(), master.name.encode(), nocase=True):
                 if not master.current_address.is_same(master.address):
-                    # This sentinel has already announced the new master, with its config epoch.
+                    # Complete the failover first, because this sentinel has already announced the
+                    # new master and its config epoch.
                     self.failover.end(master)
                 for peer in list(master.peers.values()):
                     self.discovery.forget_peer(peer)
@@ -552,7 +561,7 @@ class SentinelMachine:
     def force_failover(self, name: str, now: int, *, coordinated: bool = False) -> None:
         """Begin a failover without the agreement of other sentinels (SENTINEL FAILOVER).
 
-        If it is ``coordinated``, it is aborted rather than done without the master's help. Raises
+        A ``coordinated`` failover is aborted if the master cannot hand its role over. Raises
         :exc:`CommandRefused` if a failover is in progress or impossible, and KeyError if there is
         no such master.
         """
@@ -575,9 +584,9 @@ class SentinelMachine:
     ) -> tuple[bool, str, int]:
         """Answer another sentinel's SENTINEL IS-MASTER-DOWN-BY-ADDR.
 
-        Unless ``run_id`` is "*", it is a candidate that asks for this sentinel's vote. Return
-        whether the master is down, the run ID of the sentinel that this one voted for ("*": none),
-        and the epoch of that vote. The reply must not be sent before unsaved state has been saved.
+        Unless ``run_id`` is "*", the sender is a candidate that asks for a vote. Return whether the
+        master is down, the run ID that this sentinel voted for ("*" if none), and the epoch of that
+        vote. The reply must not be sent until the state has been saved.
         """
         self._enter(now)
         place = InstanceAddress(ip, port)
@@ -628,7 +637,7 @@ class SentinelMachine:
         self.wake()
 
     def _masters_of(self, link: InstanceLink) -> list[Master]:
-        """Return the monitored masters to which the users of a link belong."""
+        """Return the monitored masters of the instances that share a link."""
         masters: dict[Master, None] = {}
         for instance in link.users:
             master = instance if isinstance(instance, Master) else None
@@ -638,7 +647,7 @@ class SentinelMachine:
                 masters[master] = None
         return list(masters)
 
-    # For the machine's parts.
+    # Helpers for the machine's components, such as links, elections and failovers.
 
     def save(self) -> None:
         """Mark the state as unsaved: it has changed in a way that must survive a crash."""
@@ -649,7 +658,7 @@ class SentinelMachine:
         self._plan(self.now)
 
     def wake_soon(self) -> None:
-        """Request a tick within ``TICK``, since an event may need attention."""
+        """Request a tick within ``TICK_MS``, since an event may need attention."""
         self._plan(self.now + TICK_MS)
 
     def wake_at(self, when: int) -> None:
@@ -665,7 +674,7 @@ class SentinelMachine:
         self.deadline = min(self.deadline, max(when, self.now + 1))
 
     def end_checks(self) -> None:
-        """Withdraw the requests of :meth:`check_at` if no PING is outstanding."""
+        """Cancel the ticks that :meth:`check_at` requested, if no PING is awaiting a reply."""
         if self.deadline < self._planned and not any(
             instance.link.ping_sent
             for master in self.state.masters.values()
@@ -703,7 +712,7 @@ class SentinelMachine:
             self.emit_raw_event("warning", "+new-epoch", master, f"{epoch}")
 
     def command(self, instance: Instance, name: str) -> bytes:
-        """Return an instance's name for a command (``sentinelInstanceMapCommand``)."""
+        """Return the command name after rename-command (``sentinelInstanceMapCommand``)."""
         if isinstance(instance, Peer):
             return name.encode()
         assert isinstance(instance, Master | ReplicaInstance)
@@ -718,7 +727,7 @@ class SentinelMachine:
         *,
         is_urgent: bool = False,
     ) -> None:
-        """Send a request to an instance, whose connection for commands must be open."""
+        """Send a request to an instance. Its command connection must be open."""
         instance.link.pending += 1
         self.driver.send(
             instance.link, InstanceRequest(instance, argv, on_reply, is_urgent=is_urgent)
@@ -733,9 +742,9 @@ class SentinelMachine:
         follows: bool = False,
         is_urgent: bool = False,
     ) -> None:
-        """Send a request whose reply may allow the next step for the instance's master.
+        """Send a request, and after its reply advance the failure handling of the master.
 
-        The reply is ignored if the instance no longer uses the link when it arrives.
+        The reply is ignored if the instance no longer uses the link by the time it arrives.
         """
         link = instance.link
 
@@ -745,13 +754,14 @@ class SentinelMachine:
                 if not isinstance(instance, Peer):
                     self.advance_masters(link)
                 elif self.state.masters.get(instance.master.name) is instance.master:
-                    self._advance(instance.master)  # all masters share a peer's link
+                    # Advance only this master, since all masters share the link to a peer.
+                    self._advance(instance.master)
 
         link.pending += 1
         self.driver.send(link, InstanceRequest(instance, argv, process, follows, is_urgent))
 
     def advance_masters(self, link: InstanceLink) -> None:
-        """Take every step that a new event on a link allows for its masters."""
+        """Advance failure detection and failover for all masters that use a link."""
         for master in self._masters_of(link):
             self._advance(master)
 

@@ -1,4 +1,4 @@
-"""Changes of a master's address, and what they mean for its replicas and its other state."""
+"""Switches a master to a new address, and resets its replicas and other state accordingly."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ class MasterSwitch:
     def switch(self, master: Master, address: InstanceAddress) -> None:
         """Monitor a master at another address (``sentinelResetMasterAndChangeAddress``).
 
-        The old master is recorded as a replica, and is made one as soon as it can be reached. The
+        The old master is recorded as a replica, and is demoted as soon as it can be reached. The
         other sentinels are kept.
         """
         machine = self._machine
         old = master.address
-        # Back to the master's own address: clients were already given the promoted replica's, so
-        # that one is reported as the old address.
+        # When switching back to the master's own address, report the promoted replica's address as
+        # the old address, because clients have already been given it.
         left = master.current_address if old.is_same(address) else old
         text = (
             f"{master.name} {self._state.announced_host(left)} {left.port} "
@@ -50,14 +50,16 @@ class MasterSwitch:
         if has_in_sync_set(master):
             machine.records.persist_roles_soon(master)
             if master.cluster is None:
-                # Their connections stay open, so that they are pointed to the master at once.
+                # Keep the replicas' connections open, so that they can be pointed to the new master
+                # at once.
                 kept = [r for r in master.replicas.values() if not r.address.is_same(address)]
         self.forget(master, kept)
         master.address = master.link.address = address
         master.o_down_since = 0
         master.s_down_since = 0
         for peer in master.peers.values():
-            # Redis keeps these reports for five seconds, although they concern the old master.
+            # Drop the peers' down reports, which concern the old master. Redis keeps them for five
+            # seconds.
             peer.flags &= ~MASTER_DOWN
         for replica in kept:
             replica.flags &= S_DOWN

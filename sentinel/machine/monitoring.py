@@ -42,16 +42,17 @@ from sentrio.sentinel.machine.state import (
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
 
-MAX_PENDING_COMMANDS: Final = 100  # requests without a reply, for each user of a link
-BUSY_PING_PERIOD_MS: Final = 100  # while a script keeps an instance busy
-FAST_INFO_PERIOD_MS: Final = 1_000  # while an instance's role or master may change
-PROMOTION_INFO_PERIOD_MS: Final = 100  # for the replica that is being promoted
-RECONF_INFO_PERIOD_MS: Final = 200  # for replicas that are being pointed to the new master
-# With synchronous replication: while a promotion is being recorded or a master refuses connections,
-# at first. The period then grows.
+MAX_PENDING_COMMANDS: Final = 100  # the limit for unanswered requests, per instance on a link
+BUSY_PING_PERIOD_MS: Final = 100  # the PING period while an instance replies BUSY
+FAST_INFO_PERIOD_MS: Final = 1_000  # the INFO period while a role or master may change
+PROMOTION_INFO_PERIOD_MS: Final = 100  # the INFO period for the replica being promoted
+RECONF_INFO_PERIOD_MS: Final = 200  # the INFO period for replicas being repointed
+# With synchronous replication, the initial INFO period while a promotion is being recorded or a
+# master refuses connections. The period then backs off.
 MIN_INFO_PERIOD_MS: Final = 10
 
-# All that a sentinel reads. A master with an in-sync set is asked so often that the cost matters.
+# The only INFO sections that a sentinel needs. A master with an in-sync set is polled so often that
+# the cost of a full INFO matters.
 SYNC_INFO_SECTIONS: Final = (b"server", b"replication", b"keyspace")
 
 
@@ -65,7 +66,7 @@ class Monitoring:
     # Requests.
 
     def send_periodic(self, instance: Instance) -> None:
-        """Send PING, INFO and a hello, each if it is due."""
+        """Send whichever of PING, INFO and the hello are due for an instance."""
         link = instance.link
         if not link.commands_open or link.pending >= MAX_PENDING_COMMANDS * len(link.users):
             return
@@ -88,7 +89,7 @@ class Monitoring:
         self._machine.hello.publish_if_due(instance)
 
     def has_default_info_period(self, instance: Instance) -> bool:
-        """Return whether INFO is due at its usual period."""
+        """Return whether an instance is polled with INFO at the normal rate, not a faster one."""
         if isinstance(instance, Peer):
             return True
         period = self._info_period(instance)
@@ -120,7 +121,7 @@ class Monitoring:
         if instance.has(HANDOVER):
             return PROMOTION_INFO_PERIOD_MS
         if not isinstance(instance, ReplicaInstance):
-            # A master that reports another role is asked more often, too.
+            # A master that reports the replica role is polled more often.
             return (
                 min(period, FAST_INFO_PERIOD_MS) if instance.role_reported != "master" else period
             )
@@ -140,9 +141,10 @@ class Monitoring:
     def request_info(
         self, instance: Instance, *, behind: bool = False, even_if_pending: bool = False
     ) -> None:
-        """Send INFO, unless a reply is outstanding.
+        """Send INFO, unless an earlier INFO is still awaiting its reply.
 
-        With ``behind``, send it in any case, and after all requests that were sent before.
+        With ``behind``, always send it, and keep it behind all earlier requests. With
+        ``even_if_pending``, send it unless the link has too many unanswered requests.
         """
         link = instance.link
         is_repeated = even_if_pending and link.pending < MAX_PENDING_COMMANDS
@@ -166,7 +168,8 @@ class Monitoring:
         if not link.ping_sent:
             link.ping_sent = self._machine.now
         argv = [self._machine.command(instance, "PING")]
-        # The reply counts for all users of the link, even if this instance has left it.
+        # The reply applies to all instances that share the link, even if this instance has been
+        # removed by then.
         self._machine.request(instance, argv, partial(self._process_ping_reply, link))
 
     # Replies.

@@ -1,23 +1,23 @@
-"""Requests for the nodes' views of a monitored cluster, and how often they are sent.
+"""Polls the nodes of a monitored cluster for their *views*: their replies to CLUSTER NODES.
 
-Theory of operation.  The sentinel sends CLUSTER NODES
+The sentinel sends CLUSTER NODES
 
-- to every node that can be reached, every ten seconds;
-- to one of them in turn, every second, since every node soon learns of a change;
-- to all of them every second while the topology may be changing: while a master is down, slots have
+- to every reachable node, every ten seconds;
+- to one node in turn, every second, since every node soon learns of a change;
+- to all nodes every second while the topology may be changing: while a master is down, slots have
   no owner or views differ, and for a while after an INFO or a hello has contradicted the topology;
-- to all of them five times a second while this sentinel leads a failover.
+- to all nodes five times a second while this sentinel leads a failover.
 
-A cluster whose catalog lists all nodes needs far less. One node in turn is asked every few seconds,
-which reveals any other nodes, and a replica is asked while it is being promoted.
+A cluster whose catalog lists all nodes needs far less polling. One node is polled every few seconds
+to detect nodes that the catalog lacks, and a replica is polled while it is being promoted.
 
 CLUSTER MYSHARDID is sent once to each node, and again after the node has changed its role or
 master.
 
-A node's view counts while the node can be reached. Nodes that are not monitored as a master or
-replica are asked through a connection of their own, a probe. These are the entry node (the one
-named in SENTINEL MONITOR-CLUSTER), while no monitored node can be reached, and the nodes of shards
-that have no name yet.
+A node's view is valid while the node can be reached. A node that is not monitored as a master or
+replica is polled through a separate connection, called a *probe*. Probes are used for the entry
+node (the node named in SENTINEL MONITOR-CLUSTER) while no monitored node can be reached, and for
+the nodes of shards that have no name yet.
 """
 
 from __future__ import annotations
@@ -53,11 +53,11 @@ PERIOD_MS: Final = 1_000
 CATALOGED_PERIOD_MS: Final = 2_000
 FAILOVER_PERIOD_MS: Final = 200
 FAST_POLLING_MS: Final = 5_000  # how long all nodes are asked every second after a change
-REPLY_TIMEOUT_MS: Final = 5_000  # how long to wait for a reply
-VIEW_VALIDITY_MS: Final = 15_000  # how long a view counts without being confirmed
+REPLY_TIMEOUT_MS: Final = 5_000  # how long to wait for a reply to CLUSTER NODES
+VIEW_VALIDITY_MS: Final = 15_000  # how long a node's view stays valid without a new reply
 NEVER: Final = 1 << 62
 
-ENTRY: Final = ""  # the key of the entry's probe, whose node ID is not known yet
+ENTRY: Final = ""  # the key of the probe to the entry node, whose ID is not known yet
 SHARD_ID_LENGTH: Final = 40
 
 # The times of the last PING and PONG in CLUSTER NODES. They always change, and are removed before
@@ -73,17 +73,17 @@ def cluster_of(instance: Instance) -> MonitoredCluster | None:
 
 
 class ViewPoller:
-    """Asks the nodes of all clusters for their views, and records the replies."""
+    """Polls the nodes of all clusters with CLUSTER NODES, and records their views."""
 
     def __init__(self, machine: SentinelMachine, monitor: ClusterMonitor) -> None:
         self._machine = machine
         self._monitor = monitor
-        self._serial = 0  # the number of the last request
+        self._serial = 0  # the serial number of the last CLUSTER NODES request
 
     # Requests.
 
     def advance(self, cluster: MonitoredCluster) -> None:
-        """Send requests that are due, and discard views that no longer count."""
+        """Send the CLUSTER NODES requests that are due, and discard stale views."""
         machine = self._machine
         now = machine.now
         self._forget_old_views(cluster)
@@ -96,7 +96,8 @@ class ViewPoller:
             return
         period = self._period(cluster)
         early_send_ms = machine.early_send_ms
-        # Nodes with a catalog soon need no polling, and must not be slowed down until then.
+        # Poll a large cluster less often if it has a catalog. The catalog will soon replace
+        # polling, and until then polling must not slow the nodes down.
         factor = max(1, len(reachable) // MAX_GOSSIP_VIEWS * 2) if cluster.catalog else 1
         for instance in reachable:
             wait = min(period * factor, SLOW_PERIOD_MS) if not instance.has(PROMOTED) else period
@@ -121,13 +122,13 @@ class ViewPoller:
             self.ask(cluster, machine.random.choice(reachable))
 
     def ask(self, cluster: MonitoredCluster, instance: Instance) -> None:
-        """Ask a node now, unless a reply is outstanding."""
+        """Send CLUSTER NODES to a node now, unless an earlier request is still pending."""
         self._ask_if_due(cluster, instance, 0)
 
     def ask_again(self, cluster: MonitoredCluster, instance: Instance) -> int:
-        """Ask a node now, even if a reply is outstanding, since that may be out of date.
+        """Send CLUSTER NODES to a node now, even if a request is pending: its reply may be stale.
 
-        Return the number of the request, for :meth:`is_newer`.
+        Return the serial number of the new request, for :meth:`is_newer`.
         """
         self.poll_of(cluster, instance).pending = 0
         self._ask_if_due(cluster, instance, 0)
@@ -141,21 +142,21 @@ class ViewPoller:
         )
 
     def ask_all(self, cluster: MonitoredCluster) -> None:
-        """Ask all nodes of a cluster now."""
+        """Send CLUSTER NODES to all nodes of a cluster now."""
         for instance in self._instances(cluster):
             self.ask(cluster, instance)
 
     def refresh_soon(self, cluster: MonitoredCluster) -> None:
-        """Ask all nodes every second for a while, since the topology may be changing."""
+        """Poll all nodes every second for a while, since the topology may be changing."""
         cluster.fast_polling_until = self._machine.now + FAST_POLLING_MS
         self._machine.wake_soon()
 
     def poll_of(self, cluster: MonitoredCluster, instance: Instance) -> Poll:
-        """Return the record of a node's requests."""
+        """Return a node's polling state, creating it if necessary."""
         return cluster.polls.setdefault(instance.node_id or str(instance.address), Poll())
 
     def is_steady(self, cluster: MonitoredCluster) -> bool:
-        """Return whether the topology is known, and only one node in turn is asked for its view."""
+        """Return whether a cluster's topology is stable, so that slow polling is enough."""
         if cluster.dirty or cluster.probes:
             return False
         return cluster.is_cataloged or self._period(cluster) == SLOW_PERIOD_MS
@@ -183,7 +184,8 @@ class ViewPoller:
         link = instance.link
         poll = self.poll_of(cluster, instance)
         if poll.link is not link or poll.link_since != link.commands_since:
-            # Requests on a former connection get no reply.
+            # The connection is new. Requests sent on the previous connection will never be
+            # answered.
             poll.link = link
             poll.link_since = link.commands_since
             poll.pending = 0
@@ -215,7 +217,7 @@ class ViewPoller:
         return cluster if cluster is not None and cluster.name in known else None
 
     def _process_nodes_reply(self, instance: Instance, number: int, reply: Reply) -> None:
-        """Process the reply to CLUSTER NODES. ``number`` is that of the request."""
+        """Process the reply to CLUSTER NODES. ``number`` is the request's serial number."""
         cluster = self._find_cluster(instance)
         if cluster is None:
             return
@@ -229,7 +231,7 @@ class ViewPoller:
         text = _TIMES.sub(rb" \1", bytes(reply))
         known = cluster.views.get(instance.node_id)
         if known is not None and known.text == text and known.link is instance.link:
-            # Usually the view has not changed.
+            # Fast path: the view has not changed, so it need not be parsed.
             self._put(cluster, known)
             if cluster.dirty:
                 self._follow(cluster, instance)
@@ -255,9 +257,9 @@ class ViewPoller:
         self._follow(cluster, instance)
 
     def _follow(self, cluster: MonitoredCluster, instance: Instance) -> None:
-        """Merge the views. In a large cluster, the next tick does that for all replies at once."""
+        """Update the topology after a reply. In a large cluster, defer this to the next tick."""
         if cluster.is_cataloged and len(cluster.topology.nodes) > MAX_GOSSIP_VIEWS:
-            self._monitor.advance_takeovers(cluster)  # the topology does not come from views
+            self._monitor.advance_takeovers(cluster)  # the topology comes from the catalog
         elif len(cluster.views) <= MAX_GOSSIP_VIEWS or instance.has(PROMOTED):
             self._monitor.follow(cluster)
             return
@@ -283,7 +285,7 @@ class ViewPoller:
     ) -> None:
         """Check that the view comes from the node that is expected at the address.
 
-        If another node answers there, the expected one cannot be reached.
+        If another node answers there, the expected node counts as unreachable.
         """
         link = instance.link
         is_other = view.own.id != instance.node_id
@@ -321,7 +323,7 @@ class ViewPoller:
                 self._follow(cluster, instance)
 
     def lost(self, link: InstanceLink) -> None:
-        """Discard the views of a link's nodes, since its connection for commands was lost."""
+        """Discard the views of a link's nodes after its command connection was lost."""
         for instance in link.users:
             cluster = cluster_of(instance)
             if cluster is not None:
@@ -343,7 +345,7 @@ class ViewPoller:
             if instance.has(S_DOWN):
                 self._forget(cluster, instance.node_id)
 
-    # Probes.
+    # Probes: connections to nodes that are not monitored as a master or replica.
 
     def _update_probes(self, cluster: MonitoredCluster) -> None:
         """Add the probes that are needed now, and remove all others."""

@@ -1,4 +1,4 @@
-"""The promotion of a plain master's replica. For shards of a cluster see :mod:`.takeover`."""
+"""The promotion of a replica outside of a cluster. For cluster shards, see :mod:`.takeover`."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ if TYPE_CHECKING:
 class Promotion:
     """Promotes replicas by SLAVEOF, and points other replicas to a master in the same way."""
 
-    # Whether the sentinels assign roles and masters to the replicas: they correct wrong ones, and
-    # point the other replicas to the promoted one.
+    # Whether the sentinel reconfigures replicas itself: it corrects a wrong role or master, and
+    # points the other replicas to the promoted replica. In a cluster, the nodes do this.
     repairs = True
 
     def __init__(self, machine: SentinelMachine) -> None:
@@ -31,7 +31,8 @@ class Promotion:
 
     def propose(self, server: Master | ReplicaInstance) -> None:
         """Ask a node with synchronous replication to propose itself as the master."""
-        # Outside a transaction, the reply would wait for the outcome, and so would PING and INFO.
+        # Send SLAVEOF in a transaction. Otherwise the node would not reply until the outcome is
+        # known, which would also hold up PING and INFO.
         self._transact(server, [[self._machine.command(server, "SLAVEOF"), b"NO", b"ONE"]])
 
     def is_done(self, replica: ReplicaInstance) -> bool:
@@ -50,8 +51,8 @@ class Promotion:
         promoted = master.promoted
         assert promoted is not None
         # Ending the failover closes the links. That would drop the old master's demotion and the
-        # new master's CONFIG REWRITE if they are still waiting for the state to be saved. The hello
-        # sent after them stays pending for as long, so `pending` reveals this.
+        # new master's CONFIG REWRITE if these requests are still waiting for the state to be saved.
+        # A hello is queued behind them, so `link.pending` stays above 0 until they are done.
         is_unconfirmed = master.awaits_replies and promoted.link.pending > 0
         return not left and not is_unconfirmed
 
@@ -62,7 +63,8 @@ class Promotion:
         if replica.sync is None:
             self._configure(replica, target)
             return
-        # The node disconnects its other clients itself, once they have the replies it owes them.
+        # Normal clients need no CLIENT KILL. The node disconnects them itself, after sending their
+        # pending replies.
         requests = [[machine.command(replica, "SLAVEOF"), *target]]
         if replica.role_reported == "master":
             requests.append([machine.command(replica, "CLIENT"), b"KILL", b"TYPE", b"pubsub"])
@@ -87,13 +89,14 @@ class Promotion:
         self._transact(replica, requests)
 
     def _transact(self, replica: Master | ReplicaInstance, requests: list[list[bytes]]) -> None:
-        """Send requests as a transaction. INFO follows, to learn the result."""
+        """Send requests in a MULTI/EXEC transaction, followed by INFO to learn the result."""
         machine = self._machine
         is_urgent = replica.sync is not None
         send = partial(machine.request, replica, is_urgent=is_urgent)
 
         def on_reply(reply: Reply) -> None:
-            # Redis 7.0 queues no command while its memory is full, and would stay a master.
+            # Redis 7.0 refuses to queue commands while it is out of memory, and would stay a
+            # master. In that case, resend the requests without a transaction.
             is_full = isinstance(reply, Error) and reply.text.startswith(b"OOM")
             if is_full and replica in replica.link.users:
                 for argv in requests:

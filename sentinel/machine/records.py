@@ -1,24 +1,29 @@
-"""The monitored master follows the record of a shard with synchronous replication.
+"""Keeps a monitored master in line with its shard's record, under synchronous replication.
 
-Theory of operation.  Nodes become masters without a sentinel's failover, too: after a power cut, a
-clean restart or FAILOVER, or when the leader of a failover has died. So the record decides, and not
-the sentinels' election: the server that acts as the master with the greatest ``sync_master_epoch``
-is the master.
+The *record*, which the sentinels store, names the shard's master and the members of its in-sync
+set. A node can become the master without a sentinel's failover: after a power cut, a clean restart
+or FAILOVER, or when the leader of a failover has died. So the record decides who the master is, not
+the sentinels' election. The master is the server that acts as master with the greatest
+``sync_master_epoch``.
 
 - Each sentinel switches to that server as soon as it sees it, with a new config epoch so that
-  Redis's sentinels follow. In a cluster it asks that node for its view instead.
-- Since the master is certain, all other servers are pointed to it at once, whatever
-  ``parallel-syncs``. Its first write waits for the members.
-- Nodes tell the sentinels of each new record, which then ask all servers of the shard for INFO.
-- Roles are persisted a moment later, since a node executes nothing while it writes its config file.
+  Redis's sentinels follow. In a cluster, the sentinel asks that node for its view instead.
+- Since the master is certain, all other servers are pointed to it at once, regardless of
+  ``parallel-syncs``. The master's first write has to wait for the members.
+- Nodes notify the sentinels of each new record, and the sentinels then send INFO to all servers of
+  the shard.
+- CONFIG REWRITE is sent a moment later, since a node executes nothing while it writes its config
+  file.
 
-The one exception is a monitored master that is up and takes no part, as after Redis's sentinels
-have promoted a Redis replica. It may have any number of writes that the record knows nothing of.
+The one exception is a monitored master that is up and does not use synchronous replication, for
+example after Redis's sentinels have promoted a Redis replica. Such a master may have any number of
+writes that the record does not cover.
 
-A master that nothing can reach may still reach the sentinels, as behind a firewall. Its members
-seem to lag, and once it has removed them, none can replace it. So a sentinel ignores the ballots of
-a master that does not answer its PING, until a failover has had its time. Paxos allows that.
-Before it lets a master remove its last replica, it wants a reply on a new connection.
+A master that accepts no connections, for example behind a firewall, may still reach the sentinels.
+Its members then seem to lag, and once it has removed them from the set, no replica can replace it.
+So a sentinel ignores the ballots of a master that does not answer PING, until a failover has had
+time to complete. Paxos allows an acceptor to ignore ballots. Before a sentinel lets a master remove
+its last replica, it requires a reply on a new connection.
 """
 
 from __future__ import annotations
@@ -47,23 +52,30 @@ if TYPE_CHECKING:
     from sentrio.node.replication.sync.machine.messages import VoteRequest
     from sentrio.sentinel.machine.machine import SentinelMachine
 
-REWRITE_DELAY_MS: Final = 500  # from a change of roles to CONFIG REWRITE
-SUCCESSOR_TIMEOUT_MS: Final = 1_000  # for a node whose promotion is recorded to report that
-PROBE_TIMEOUT_MS: Final = 250  # for a master that has sent a request to answer PING
-REPLACEMENT_TIMEOUT_MS: Final = 10_000  # from a master's SDOWN until its ballots count again
+REWRITE_DELAY_MS: Final = 500  # the delay between a role change and CONFIG REWRITE
+# How long a node has to report itself as the master, after its promotion has been recorded.
+SUCCESSOR_TIMEOUT_MS: Final = 1_000
+# How long a master that has sent a ballot has to answer PING, before its ballots are ignored.
+PROBE_TIMEOUT_MS: Final = 250
+# How long after a master's SDOWN its ballots are still ignored, to give a failover time.
+REPLACEMENT_TIMEOUT_MS: Final = 10_000
 
 
 class RecordFollower:
-    """Keeps the monitored masters and the servers' roles equal to the records of their shards."""
+    """Keeps the monitored masters and the servers' roles in line with their shards' records."""
 
     def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
         self._state = machine.state
 
-    # Sources.
+    # Inputs: the nodes' vote requests and INFO replies.
 
     def admit_ballot(self, request: VoteRequest) -> bool:
-        """Return whether to vote on a node's request. If that is a master, send it PING."""
+        """Return whether to vote on a node's ballot, pinging the sender if it is a master.
+
+        The ballots of an unreachable master are ignored for a while if a replica could replace it.
+        Otherwise the master could remove that replica from the in-sync set.
+        """
         machine = self._machine
         master = self._find_sender(request)
         if master is None:
@@ -83,14 +95,17 @@ class RecordFollower:
         return link.is_busy or is_overdue or not (is_unreached and has_candidate)
 
     def _probe_again(self, master: Master, epoch: int) -> None:
-        """Reconnect to a master, once per epoch. A firewall may spare the open connections."""
+        """Test a master's reachability with a new connection, once per epoch.
+
+        A firewall may block new connections while the established ones keep working.
+        """
         if master.probed_epoch != epoch:
             master.probed_epoch, master.probed_at = epoch, self._machine.now
             self._machine.links.drop_commands(master.link)
             self._machine.links.connect_now(master)
 
     def _find_sender(self, request: VoteRequest) -> Master | None:
-        """Return the monitored master that has sent a request, if its set has other members."""
+        """Return the monitored master that sent a request, if its in-sync set has replicas."""
         record = request.record
         if record is None or len(record.members) < 2 or record.members[0].run != request.report.run:
             return None
@@ -101,20 +116,21 @@ class RecordFollower:
         return None
 
     def process_vote(self, shard: str, *, is_new_client: bool) -> None:
-        """React to a node's request, which the acceptor has handled."""
+        """Reload a shard's record after the acceptor has handled a node's SYNC-VOTE request."""
         machine = self._machine
         for master in list(self._state.masters.values()):
             if self._find_shard(master) != shard:
                 continue
             if self.load_record(master) or is_new_client:
-                # A node has just started or changed, so the next periodic request is too late.
+                # The record has changed or a node has just started. Request INFO now instead of
+                # waiting for the next period.
                 for server in (master, *master.replicas.values()):
                     machine.links.connect_now(server)
                     machine.monitoring.request_info(server, even_if_pending=True)
                 machine.wake_soon()
 
     def load_record(self, master: Master) -> bool:
-        """Give a master the record that this sentinel stores. Return whether it has changed."""
+        """Update ``master.record`` from this sentinel's votes. Return whether it has changed."""
         master.sync_shard = self._find_shard(master)
         vote = self._state.acceptor.votes.get(master.sync_shard)
         old, new = master.record, None if vote is None else vote.record
@@ -128,7 +144,7 @@ class RecordFollower:
     def _find_shard(self, master: Master) -> str:
         if master.sync_shard or master.cluster is None:
             return master.sync_shard or master.name
-        digits = master.name.partition(SEPARATOR)[2]  # the first ones of the shard's ID
+        digits = master.name.partition(SEPARATOR)[2]  # a prefix of the shard's ID
         return next((name for name in self._state.acceptor.votes if name.startswith(digits)), "")
 
     def note_status(self, server: Master | ReplicaInstance, status: SyncStatus | None) -> None:
@@ -146,10 +162,10 @@ class RecordFollower:
         self.load_record(master)
         master.has_served |= status.is_recorded_master
 
-    # Decisions.
+    # Acting on the record: switching masters and correcting roles.
 
     def decides_roles(self, master: Master) -> bool:
-        """Return whether the record says which of a master's servers is the master."""
+        """Return whether the shard's record, not the sentinels' election, determines the master."""
         if is_async(master) and master.role_reported == "master" and not master.has(S_DOWN):
             return False
         return has_in_sync_set(master)
@@ -197,7 +213,8 @@ class RecordFollower:
                 master, "-failover-abort-master-changed", election.MASTER_CHANGED
             )
         if master.leader_epoch > master.config_epoch:
-            master.config_epoch = master.leader_epoch  # as the leader of that failover announces
+            # Use the same epoch that the leader of the failover announces.
+            master.config_epoch = master.leader_epoch
         else:
             machine.learn_epoch(master, max(self._state.current_epoch, master.config_epoch) + 1)
             master.config_epoch = self._state.current_epoch
@@ -215,7 +232,9 @@ class RecordFollower:
                 continue
             replica.misdirected_since = replica.misdirected_since or machine.now
             if master.info_refreshed < replica.misdirected_since:
-                machine.monitoring.request_info(master)  # the replica may know better
+                # Confirm the master's role with a fresh INFO first. The replica may know of a newer
+                # master.
+                machine.monitoring.request_info(master)
             else:
                 machine.roles.point(replica)
 
@@ -230,13 +249,13 @@ class RecordFollower:
             return True
         status = find_status(master, replica)
         if status is not None and status.is_member and replica.master_link_up:
-            return False  # it knows the master by another address
+            return False  # the replica follows this master, but under another address
         return not self._machine.roles.follows(replica, master)
 
-    # Config files.
+    # Persisting roles in the servers' config files.
 
     def persist_roles_soon(self, master: Master) -> None:
-        """Have the servers of a plain master write their roles to their config files."""
+        """Schedule CONFIG REWRITE on a master and its replicas, unless they are in a cluster."""
         if master.cluster is None and not master.rewrite_at:
             master.rewrite_at = self._machine.now + REWRITE_DELAY_MS
             self._machine.wake_at(master.rewrite_at)

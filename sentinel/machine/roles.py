@@ -1,11 +1,11 @@
-"""The roles that instances report in INFO, and the correction of wrong ones.
+"""Tracks the roles that instances report in INFO, and corrects wrong roles.
 
-- A replica that reports the role of a master is either the one that this sentinel promotes, or it
-  became a master in another way: another sentinel promoted it, or it is the old master and has just
-  restarted. This sentinel may not know of that failover yet, so it waits before it makes the
-  instance a replica again.
-- A replica that follows another master is pointed to its own after ``failover-timeout``.
-- A master that reports the role of a replica is considered down after a while (:mod:`.failure`).
+- A replica that reports the master role is either being promoted by this sentinel, or it became a
+  master in another way: another sentinel promoted it, or it is the old master and has just
+  restarted. This sentinel may not know of the other sentinel's failover yet, so it waits before it
+  demotes the instance.
+- A replica that follows the wrong master is pointed to the right master after ``failover-timeout``.
+- A master that reports the replica role is considered down after a while (:mod:`.failure`).
 
 With an in-sync set there is no need to wait, and :mod:`.records` corrects the roles.
 
@@ -35,13 +35,18 @@ from sentrio.sentinel.machine.state import (
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
 
-CONVERT_DELAY_PERIODS: Final = 4  # publish periods before an unexpected master is made a replica
-MIN_REPAIR_INTERVAL_MS: Final = 900  # between two corrections; less than the period of INFO
-PROMOTION_DETECTION_MS: Final = 1_000  # for a leader to notice that its promotion succeeded
+# How many publish periods to wait before demoting a replica that unexpectedly reports the master
+# role.
+CONVERT_DELAY_PERIODS: Final = 4
+# The minimum interval between two corrections of a replica's role or master. It is shorter than the
+# INFO period.
+MIN_REPAIR_INTERVAL_MS: Final = 900
+# The time that a failover's leader may need to notice that its promotion has succeeded.
+PROMOTION_DETECTION_MS: Final = 1_000
 
 
 class Roles:
-    """Processes the reports of INFO."""
+    """Processes INFO replies, and corrects replicas that have a wrong role or master."""
 
     def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
@@ -104,7 +109,8 @@ class Roles:
         if instance.run_id:
             self._machine.emit_event("notice", "+reboot", instance)
             if isinstance(instance, Master):
-                self._machine.monitoring.request_replica_info(instance)  # they may have more data
+                # The replicas may have data that the restarted master has lost.
+                self._machine.monitoring.request_replica_info(instance)
             if isinstance(instance, Master) and instance.options.reboot_down_after:
                 instance.flags |= MASTER_REBOOT
                 instance.reboot_since = self._machine.now
@@ -149,7 +155,7 @@ class Roles:
                 machine.cluster_monitor.poller.ask(master.cluster, replica)
 
     def point(self, replica: ReplicaInstance) -> None:
-        """Point a replica to its master, at most once per pause."""
+        """Point a replica to its master, at most once per MIN_REPAIR_INTERVAL_MS."""
         machine = self._machine
         if replica.repaired_at and machine.now - replica.repaired_at < MIN_REPAIR_INTERVAL_MS:
             return
@@ -159,11 +165,11 @@ class Roles:
         machine.failover.promotion_of(replica.master).point(replica, replica.master.address)
 
     def _may_convert(self, replica: ReplicaInstance) -> bool:
-        """Return whether an unexpected master may be made a replica.
+        """Return whether a replica that unexpectedly reports the master role may be demoted.
 
-        It must not be the result of a failover that this sentinel has not learned of yet. Redis
-        waits for four publish periods. Here it is enough that all other sentinels have sent a hello
-        since, and that no epoch has begun after the master's config epoch.
+        Its role must not be the result of a failover that this sentinel has not learned of yet.
+        Redis waits for four publish periods. Here it is enough that all other sentinels have sent a
+        hello since the role changed, and that no epoch has begun after the master's config epoch.
         """
         now = self._machine.now
         master = replica.master
@@ -202,10 +208,10 @@ class Roles:
         since = max(instance.s_down_since, instance.o_down_since)
         return not since or self._machine.now - since > duration
 
-    # Replicas that report the role of a replica.
+    # Replicas that report the expected role, but may follow the wrong master.
 
     def _repair(self, replica: ReplicaInstance) -> None:
-        """Point a replica to its master, if it has followed another one for too long."""
+        """Point a replica to its master, if it has followed a different master for too long."""
         machine = self._machine
         master = replica.master
         if self.follows(replica, master):

@@ -18,24 +18,28 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
 
 PERIOD_MS: Final = 1_000
-DENIED_PERIOD_MS: Final = 60_000  # after a denial, each of which appears in the node's ACL LOG
-# Routers announce themselves every five seconds. One whose host has died closes no connection.
+# The polling period after a NOPERM error. It is long because each denial appears in the node's ACL
+# LOG.
+DENIED_PERIOD_MS: Final = 60_000
+# A router that has been silent for longer than this counts as down. Routers announce themselves
+# every five seconds, and if a router's host dies, its connections are not closed.
 MAX_SILENCE_MS: Final = 7_000
 
 
 class RouterPoller:
-    """Keeps ``MonitoredCluster.router`` current."""
+    """Polls each cluster for its live routers, and keeps ``MonitoredCluster.router`` up to date."""
 
     def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
 
     def advance(self, cluster: MonitoredCluster) -> None:
-        """Ask a node for its routers, if that is due. Nodes of Redis and Valkey know none."""
+        """Send CLUSTER ROUTERS to a node if it is due. Redis and Valkey nodes are skipped."""
         machine = self._machine
         if machine.now < cluster.routers_due - machine.early_send_ms:
             return
         cluster.routers_due = machine.now + PERIOD_MS
-        # Always the same node while it is healthy: two may see a router at different addresses.
+        # Always ask the first healthy node, since two nodes may see the same router at different
+        # addresses.
         for node in cluster.instances(machine.state):
             if node.link.commands_open and not node.has(S_DOWN) and "sentrio_version:" in node.info:
                 request = [machine.command(node, "CLUSTER"), b"ROUTERS"]

@@ -10,9 +10,14 @@ from sentrio.sentinel.machine.state import O_DOWN, S_DOWN, Master, ReplicaInstan
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import Timings
 
-PING_VALIDITY_PERIODS: Final = 5  # ping periods since the last valid reply to PING
-INFO_VALIDITY_PERIODS: Final = 3  # info periods since the last INFO, while the master is up
-MAX_LINK_DOWN_FACTOR: Final = 10  # of a replica from its master, in down-after-milliseconds
+# A replica can be promoted only if it has answered PING within this many ping periods.
+PING_VALIDITY_PERIODS: Final = 5
+# While the master is up, a replica can be promoted only if its last INFO is at most this many INFO
+# periods old.
+INFO_VALIDITY_PERIODS: Final = 3
+# A replica is not promoted if its link to the master has been down for longer than this multiple of
+# down-after-milliseconds.
+MAX_LINK_DOWN_FACTOR: Final = 10
 
 LAST_RUN_ID: Final = "~"  # sorts after all run IDs
 
@@ -33,7 +38,7 @@ def select_replica(master: Master, timings: Timings, now: int) -> ReplicaInstanc
 
 
 def may_have_candidate(master: Master, timings: Timings, now: int) -> bool:
-    """Return whether a replica can be promoted, or may turn out so with its next INFO."""
+    """Return whether a replica can be promoted now, or may qualify after its next INFO."""
     if select_replica(master, timings, now) is not None:
         return True
     record = master.record
@@ -49,11 +54,11 @@ def may_have_candidate(master: Master, timings: Timings, now: int) -> bool:
 
 
 def _is_willing(member: ReplicaInstance) -> bool:
-    return member.priority != 0 or member.role_reported == "master"  # which reports no priority
+    return member.priority != 0 or member.role_reported == "master"  # a master reports no priority
 
 
 def _rank_member(member: ReplicaInstance) -> tuple[int, int, tuple[int, int, str]]:
-    """Prefer a member whose promotion has not failed, then one that knows the newest record."""
+    """Return a sort key: members without a failed promotion first, then by the newest record."""
     assert member.sync is not None
     return member.promotion_failed_at, -member.sync.epoch, _rank(member)
 
@@ -119,8 +124,9 @@ def is_good(replica: ReplicaInstance, timings: Timings, now: int) -> bool:
     if now - replica.info_refreshed > validity:
         return False
     if master.has(S_DOWN) and master.role_reported == "slave":
-        # The master is a replica itself, so its replicas' links may have been down for any time.
-        # With Redis's sentinels, servers that follow each other in a circle stay without a master.
+        # The master has become a replica itself, so ignore how long its replicas' links have been
+        # down. Redis's sentinels do not, so servers that follow each other in a circle never get a
+        # master there.
         return True
     max_link_down_time = master.options.down_after * MAX_LINK_DOWN_FACTOR
     if master.has(S_DOWN):

@@ -4,16 +4,16 @@ A shard is a master that owns slots, with its replicas. It stays the same shard 
 becomes its master, and it ends when other shards own all of its slots.
 
 A shard's name is ``<cluster>/<twelve hex digits>``. All sentinels must use the same name, although
-each chooses it on its own:
+each chooses it independently:
 
-- If the nodes have shard IDs (Redis 7.2), the digits are the first ones of the shard ID.
-- Otherwise they are the first ones of the smallest node ID in the shard when it is discovered.
+- If the nodes have shard IDs (Redis 7.2), the digits are a prefix of the shard ID.
+- Otherwise they are a prefix of the smallest node ID in the shard when it is discovered.
 
 The name is kept in the config file, and does not change when those nodes leave the shard. A
 sentinel that discovers the shard later may therefore choose another name. Sentinels compare their
 names when they receive each other's hellos (:meth:`ShardRegistry.reconcile_name`). If a shard has
-two names, the smaller one is kept. If two shards have the same name, the one whose master has the
-smaller ID keeps it. Both rules depend only on what both sentinels know, so both get the same
+two names, the smaller name is kept. If two shards have the same name, the shard whose master has
+the smaller ID keeps it. Both rules depend only on what both sentinels know, so both get the same
 result.
 """
 
@@ -50,13 +50,13 @@ class MonitoredShard:
 
 
 class ShardChanges:
-    """The changes of an update. Shards in ``replaced`` have another node as master than before."""
+    """The shards that an update has changed. The shards in ``replaced`` have a new master."""
 
     def __init__(self) -> None:
         self.added: list[MonitoredShard] = []
         self.removed: list[MonitoredShard] = []
         self.replaced: list[MonitoredShard] = []
-        self.renamed: list[tuple[str, MonitoredShard]] = []  # with the old name
+        self.renamed: list[tuple[str, MonitoredShard]] = []  # pairs of (old name, shard)
 
     def __bool__(self) -> bool:
         return bool(self.added or self.removed or self.replaced or self.renamed)
@@ -90,9 +90,10 @@ class ShardRegistry:
         return shard
 
     def update(self, topology: MergedTopology, shard_ids: Mapping[str, str]) -> ShardChanges:
-        """Update the shards from a topology.
+        """Update the shards from a topology, and return the changes.
 
-        ``shard_ids`` are the shard IDs that nodes have reported, by node ID; "" if one has none.
+        ``shard_ids`` maps node IDs to the shard IDs that the nodes have reported, or to "" for a
+        node that has no shard ID.
         """
         changes = ShardChanges()
         self.unnamed = []
@@ -112,14 +113,16 @@ class ShardRegistry:
     ) -> dict[str, set[str]]:
         """Find the current master of each shard.
 
-        Return a new set of members for each master that is left, since it begins a shard.
+        Each master that belongs to no known shard starts a new shard. Return the initial member set
+        of each new shard, by its master's ID.
         """
         left = dict(owners)
         for shard in self.shards.values():
             candidates = [left[node_id] for node_id in shard.members if node_id in left]
             if not candidates:
                 continue
-            # After a split there are several. The one with most of the old slots keeps the shard.
+            # After a split, several members own slots. The member with most of the shard's old
+            # slots keeps the shard.
             best = max(
                 candidates,
                 key=lambda n: ((n.slots & shard.slots).bit_count(), n.id == shard.master, n.epoch),
@@ -142,7 +145,7 @@ class ShardRegistry:
             root = topology.root(node)
             place = sets.get(root.id) if root is not None else None
             if place is None and (root is None or not _is_empty_master(root)):
-                continue  # it stays in its shard
+                continue  # the node's new shard is unknown, so leave it where it is
             for members in sets.values():
                 if members is not place:
                     members.discard(node.id)
@@ -158,7 +161,7 @@ class ShardRegistry:
         shard_ids: Mapping[str, str],
         changes: ShardChanges,
     ) -> None:
-        """Add a new shard, if its name can be chosen already."""
+        """Add a new shard, or list it as unnamed until a node has answered CLUSTER MYSHARDID."""
         reported = [shard_ids[node_id] for node_id in members if node_id in shard_ids]
         if not reported:
             self.unnamed.append(master.id)
@@ -171,21 +174,22 @@ class ShardRegistry:
         changes.added.append(shard)
 
     def _choose(self, members: Iterable[str], shard_ids: Iterable[str]) -> str:
-        """Return the name made of the first of these IDs whose name is not taken."""
+        """Return the first unused shard name, trying the shard IDs and then the node IDs."""
         for text in [*sorted(shard_ids), *sorted(members)]:
             name = f"{self.cluster}/{text[:DIGITS]}"
             if name not in self.shards:
                 return name
-        # All names are taken: by shards to which the nodes had belonged, or because two IDs begin
-        # with the same digits.
+        # All short names are taken, so use a full node ID. This happens if the nodes' former shards
+        # have these names, or if two IDs begin with the same digits.
         return f"{self.cluster}/{min(members)}"
 
     def _has_ended(self, shard: MonitoredShard, topology: MergedTopology) -> bool:
         """Return whether a shard whose master owns no slots has ended.
 
-        It has if other shards own all of its slots, or if all of its nodes that still exist report
-        that they are masters without slots. Otherwise its nodes have only not agreed on the new
-        master yet. After a restart the shard's slots are unknown, and taken to be all.
+        The shard has ended if other shards own all of its slots, or if all of its remaining nodes
+        report that they are masters without slots. Otherwise its nodes just have not agreed on the
+        new master yet. After a restart of the sentinel, the shard's slots are unknown, so all slots
+        must have an owner.
         """
         if not (shard.slots or ALL_SLOTS) & ~topology.covered:
             return True
@@ -193,9 +197,10 @@ class ShardRegistry:
         return all(_is_empty_master(node) for node in here)
 
     def reconcile_name(self, name: str, master: str, shard_ids: Mapping[str, str]) -> ShardChanges:
-        """Compare names: another sentinel has ``name`` for the shard that a node is master of.
+        """Reconcile a shard's name with the ``name`` that another sentinel uses for it.
 
-        ``master`` is the node's ID. Rename shards if necessary, and return the changes.
+        ``master`` is the node ID of the shard's master. Rename shards if necessary, and return the
+        changes.
         """
         changes = ShardChanges()
         shard = self.led_by(master)

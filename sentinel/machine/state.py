@@ -25,7 +25,7 @@ from sentrio.sentinel.machine.translation import Translation
 S_DOWN: Final = 1 << 0  # subjectively down: this sentinel considers the instance down
 O_DOWN: Final = 1 << 1  # objectively down: a quorum of sentinels agrees (masters only)
 MASTER_DOWN: Final = 1 << 2  # the peer reports that the master is down (peers only)
-FAILOVER_IN_PROGRESS: Final = 1 << 3  # this sentinel fails the master over (masters only)
+FAILOVER_IN_PROGRESS: Final = 1 << 3  # this sentinel is running a failover (masters only)
 PROMOTED: Final = 1 << 4  # the replica that was selected to become the master
 RECONF_SENT: Final = 1 << 5  # the replica was sent SLAVEOF with the new master's address
 RECONF_INPROG: Final = 1 << 6  # the replica follows the new master, but has not synchronized
@@ -59,7 +59,7 @@ DEFAULT_FAILOVER_TIMEOUT_MS: Final = 180_000
 DEFAULT_PARALLEL_SYNCS: Final = 1
 DEFAULT_REPLICA_PRIORITY: Final = 100
 RUN_ID_LENGTH: Final = 40
-SEPARATOR: Final = "/"  # between a cluster's name and a shard's
+SEPARATOR: Final = "/"  # separates the cluster's name from the shard's ID in a shard name
 
 
 class InstanceAddress:
@@ -96,7 +96,7 @@ class InstanceAddress:
         return f"[{host}]:{self.port}" if ":" in host else f"{host}:{self.port}"
 
     def host_for_display(self, by_host: bool) -> str:
-        """Return the host as other processes are given it, by name if ``by_host``."""
+        """Return the host to announce to other processes: its name if ``by_host``, else its IP."""
         return self.host if by_host else self.ip or self.host
 
     def __repr__(self) -> str:
@@ -113,34 +113,35 @@ class InstanceLink:
 
     def __init__(self, address: InstanceAddress, now: int, *, listens: bool) -> None:
         self.address = address
-        self.listens = listens  # whether it has a connection for messages; peers have none
-        self.users: list[Instance] = []  # the records that share the link; empty once released
+        self.listens = listens  # whether the link has a pub/sub connection; peers have none
+        self.users: list[Instance] = []  # the instances that share the link; empty once released
         # At most one of "open" and "opening" is set for each connection.
         self.commands_open = False
         self.messages_open = False
         self.commands_opening = False
         self.messages_opening = False
-        # The AUTH request sent on the connection for commands, if any: shows whether it was made
-        # with the current credentials.
+        # The AUTH request sent on the command connection, if any. It is kept to detect whether the
+        # credentials have changed since.
         self.auth_request: tuple[tuple[bytes, ...], ...] = ()
-        self.pending = 0  # requests without a reply, on the connection for commands
-        self.commands_since = 0  # when the connection began to open, then when it was open
+        self.pending = 0  # the number of unanswered requests on the command connection
+        # When the command connection was opened, or, while it is opening, when the attempt began.
+        self.commands_since = 0
         self.messages_since = 0
         self.last_message = 0  # when the last message of the hello channel arrived
         self.last_available = now  # when the last valid reply to PING arrived
-        # Since when a valid reply to PING is missing, or 0 if none is. This is when the first PING
-        # without such a reply was sent, or when the connection was lost. An instance is down when
-        # this is more than down-after-milliseconds ago. It is set from the start, since a new
-        # instance has not been reached yet.
+        # The start of the wait for a valid reply to PING, or 0 if no reply is missing. The wait
+        # starts with the first PING that gets no valid reply, or when the connection is lost. The
+        # instance is down once the wait exceeds down-after-milliseconds. A new link starts out
+        # waiting, since the instance has not been reached yet.
         self.ping_sent = now
         self.last_ping = now  # when the last PING was sent
         self.last_pong = now  # when the last reply to PING arrived, valid or not
-        self.is_busy = False  # that reply was BUSY
-        self.last_attempt = 0  # when a connection was last begun; 0 allows the next one at once
-        self.has_reply = False  # any has arrived on the connection for commands
-        self.refused_at = 0  # since when connections are refused; 0 once INFO has a reply again
-        # Another node of a cluster, or a foreign server, answers at the address. Its replies to
-        # PING are not valid.
+        self.is_busy = False  # whether the last reply to PING was BUSY
+        self.last_attempt = 0  # the time of the last attempt to connect; 0 allows a retry at once
+        self.has_reply = False  # whether any reply has arrived on the current command connection
+        self.refused_at = 0  # when connections were first refused; reset to 0 by a reply to INFO
+        # Whether a different cluster node or a foreign server answers at the address. If so, its
+        # replies to PING are not valid.
         self.reaches_other_node = False
 
     @property
@@ -159,11 +160,11 @@ class MonitorOptions:
         self.quorum = quorum  # the number of sentinels that must consider a master down
         self.down_after = DEFAULT_DOWN_AFTER_MS
         self.failover_timeout = DEFAULT_FAILOVER_TIMEOUT_MS
-        self.parallel_syncs = DEFAULT_PARALLEL_SYNCS  # replicas at a time
+        self.parallel_syncs = DEFAULT_PARALLEL_SYNCS  # replicas to repoint at a time in a failover
         self.reboot_down_after = 0  # milliseconds; master-reboot-down-after-period
         self.auth_user = ""
         self.auth_pass = ""  # "" if the servers need no password
-        # rename-command: a command's original name, in upper case, to its name on the servers.
+        # rename-command: maps a command's original name, in upper case, to its name on the servers.
         self.renamed_commands: dict[str, str] = {}
         self.notification_script = ""
         self.client_reconfig_script = ""
@@ -186,7 +187,7 @@ class Instance:
     has a record for each of them.
     """
 
-    kind = ""  # as events name it: "master", "slave" or "sentinel"
+    kind = ""  # the instance type in events: "master", "slave" or "sentinel"
 
     def __init__(
         self,
@@ -202,7 +203,7 @@ class Instance:
         self.link = link
         link.users.append(self)
         self.run_id = ""  # 40 characters; "" until INFO has reported it
-        self.node_id = ""  # of a cluster's node, 40 characters; "" outside clusters
+        self.node_id = ""  # the cluster node ID, 40 characters; "" outside clusters
         self.flags = 0
         self.s_down_since = 0  # when SDOWN last began; kept when it ends
         self.o_down_since = 0  # when ODOWN last began; kept when it ends
@@ -210,14 +211,14 @@ class Instance:
         self.hello_pending = False  # a PUBLISH of a hello has no reply yet
         self.last_hello_received = now  # when the peer's last hello arrived (peers only)
         self.info = ""  # the last reply to INFO
-        self.info_refreshed = 0  # when that arrived
+        self.info_refreshed = 0  # when the last reply to INFO arrived
         self.info_pending = False  # an INFO has no reply yet
         # The role that INFO reports ("master" or "slave"), and since when. Until the first INFO it
         # is the role that the instance should have.
         self.role_reported = "master" if self.kind == "master" else "slave"
         self.role_reported_since = now
-        # What INFO reports about synchronous replication, and since when it has reported that
-        # state. None if the instance takes no part, or has not answered yet.
+        # The synchronous replication status from INFO, and when its state last changed. The status
+        # is None if the instance does not use synchronous replication, or has not answered yet.
         self.sync: SyncStatus | None = None
         self.sync_state_since = 0
 
@@ -245,10 +246,10 @@ class ReplicaInstance(Instance):
         self.priority = DEFAULT_REPLICA_PRIORITY
         self.announced = True  # replica-announced: whether SENTINEL REPLICAS lists it
         self.reconf_sent_at = 0  # when RECONF_SENT was set
-        self.promotion_sent_at = 0  # when its promotion was last begun, or begun again
+        self.promotion_sent_at = 0  # when the request to promote this replica was last sent
         self.repaired_at = 0  # when its wrong role or master was last corrected
-        # With an in-sync set: since when it is known to need that correction, and when its
-        # promotion has last failed.
+        # With an in-sync set: when the replica was found to have a wrong role or master, and when
+        # its promotion last failed.
         self.misdirected_since = 0
         self.promotion_failed_at = 0
         # From its INFO: the master that it follows, the state of its link to that master, and its
@@ -256,14 +257,16 @@ class ReplicaInstance(Instance):
         self.master_host = ""
         self.master_port = 0
         self.master_link_up = False
-        self.master_link_down_time = 0  # how long; negative if the link has never been up
-        self.master_lacks_history = False  # its master has restarted without its data
-        # A shard's former master, which still has the clients that found it through sentinels.
+        self.master_link_down_time = 0  # milliseconds; negative if the link has never been up
+        self.master_lacks_history = False  # its master restarted and lacks the replica's data
+        # Whether this is a shard's former master whose sentinel-aware clients have yet to be
+        # disconnected.
         self.is_deposed = False
-        self.is_outdated = False  # it was the master, and has not synchronized with its successor
+        # Whether this is a former master that has not yet synchronized with the new master.
+        self.is_outdated = False
         self.has_keys = False
         self.never_synced = False  # it has never synchronized, and holds no keys
-        self.offset = 0  # bytes of the replication stream
+        self.offset = 0  # the replication offset, in bytes
         self.conf_changed = now  # when it last changed its master or became a replica
 
 
@@ -284,8 +287,8 @@ class Peer(Instance):
         self.leader = ""  # the run ID of the sentinel that it voted for; "" if unknown
         self.leader_epoch = 0  # the epoch of that vote
         self.last_master_down_reply = now  # when it last reported whether the master is down
-        self.asked_at = 0  # when it was last asked for that
-        self.ask_pending = False  # that request has no reply yet
+        self.asked_at = 0  # when it was last asked whether the master is down
+        self.ask_pending = False  # an IS-MASTER-DOWN-BY-ADDR request has no reply yet
         self.refused_epoch = 0  # the last epoch in which it refused this sentinel its vote
 
 
@@ -314,46 +317,54 @@ class Master(Instance):
         super().__init__(name, address, link, now, MonitorOptions(quorum))
         self.replicas: dict[str, ReplicaInstance] = {}  # by name
         self.peers: dict[str, Peer] = {}  # by run ID
-        # Run IDs and replication IDs of the master and its replicas, the last reported one last.
+        # The run IDs and replication IDs of the master and its replicas, from least to most
+        # recently reported.
         self.known_ids: dict[str, None] = {}
         self.reboot_since = 0  # when MASTER_REBOOT was last set
-        # The epoch of the failover that made the current address the master's. Of two sentinels'
-        # configurations, the one with the greater epoch holds.
+        # The epoch of the failover that produced the current master address. If two sentinels
+        # disagree, the configuration with the greater epoch wins.
         self.config_epoch = 0
-        # The last vote of this sentinel for this master. It votes only in an epoch greater than
-        # ``leader_epoch``. ``leader`` is the run ID that it voted for, "" if that was discarded.
+        # This sentinel's last vote on a failover of this master. ``leader`` is the run ID that it
+        # voted for, or "" after a reset. The next vote requires an epoch above ``leader_epoch``.
         self.leader = ""
         self.leader_epoch = 0
-        # The failover that this sentinel has last tried to lead.
+        # The epoch of the last failover that this sentinel tried to lead.
         self.failover_epoch = 0
-        self.failover_epoch_since = 0  # when its election began
+        self.failover_epoch_since = 0  # when the election for that epoch began
         self.failover_state = NONE  # other than NONE only while FAILOVER_IN_PROGRESS is set
         self.failover_state_since = 0
-        # When that failover began, or, if it is later, when this sentinel voted for another one. It
-        # delays the next attempt; 0 allows one at any time.
+        # When this sentinel last began a failover or voted for another sentinel. The next attempt
+        # is delayed from this time; 0 allows an attempt at any time.
         self.failover_start = 0
         self.failover_delay_logged = 0  # the ``failover_start`` for which the delay was logged
         self.promoted: ReplicaInstance | None = None  # the replica with the flag PROMOTED
-        self.handover_state = ""  # master_failover_state of its INFO; "" if it has no FAILOVER
-        self.handover_accepted = False  # it has answered FAILOVER with OK; valid with HANDOVER
-        self.awaits_replies = False  # requests were sent after the promotion
-        self.handover_ended_at = 0  # when INFO showed that the handover had failed; 0: it has not
+        self.handover_state = ""  # master_failover_state from INFO; "" if FAILOVER is unsupported
+        self.handover_accepted = False  # FAILOVER was answered with OK; valid during HANDOVER
+        # Whether requests were sent after the promotion, whose replies must arrive before the
+        # failover ends.
+        self.awaits_replies = False
+        self.handover_ended_at = 0  # when INFO showed that the handover had failed, or 0
         self.cluster: MonitoredCluster | None = None  # the cluster whose shard the master leads
-        # For the next attempt: when it is this sentinel's turn (0: not decided yet), the number of
-        # lost elections in a row, and why the last attempt ended (a constant of the election).
+        # The state for the next failover attempt: when it is this sentinel's turn (0 if not decided
+        # yet), the number of consecutive lost elections, and why the last attempt ended (a constant
+        # of :mod:`.election`).
         self.turn_at = 0
         self.lost_elections = 0
         self.abort_reason = ""
-        # Synchronous replication (:mod:`.records`). These stay when the master's address changes.
+        # The state for synchronous replication (:mod:`.records`). These fields are kept when the
+        # master's address changes.
         self.sync_shard = ""  # the name of the shard's record; "" if it is unknown
-        self.record: Record | None = None  # as this sentinel stores it
-        self.has_served = False  # this process has seen a recorded master of the shard
-        self.promotion_recorded_at = 0  # when ``record`` got a master that has not been seen yet
-        self.rewrite_at = 0  # when the servers are to be sent CONFIG REWRITE
-        # The epoch in which the master has last proposed to be the only member, and when.
+        self.record: Record | None = None  # this sentinel's copy of the shard's record
+        # Whether any node has acted as the shard's recorded master since this sentinel started.
+        self.has_served = False
+        # When ``record`` changed to a new master that INFO has not confirmed yet; otherwise 0.
+        self.promotion_recorded_at = 0
+        self.rewrite_at = 0  # when to send CONFIG REWRITE to the master and its replicas
+        # The epoch and the time of the last reachability probe. The master is probed when it
+        # proposes to be the only member of the in-sync set.
         self.probed_epoch = 0
         self.probed_at = 0
-        self.executing_at = 0  # when it last reported that a long request keeps it from answering
+        self.executing_at = 0  # when the master last reported being busy with a long request
         self.runaway: Runaway | None = None  # the last request in which a master was stuck
 
     @property
@@ -378,7 +389,7 @@ class Master(Instance):
 
 
 class Poll:
-    """The requests for a node's view of its cluster (CLUSTER NODES)."""
+    """The state of polling one cluster node with CLUSTER NODES."""
 
     __slots__ = ("requested_at", "last_error", "last_answered", "link", "link_since", "pending")
 
@@ -387,7 +398,8 @@ class Poll:
         self.pending = 0  # requests without a reply
         self.last_answered = 0  # the serial number of the last request that has a reply
         self.last_error = ""  # the last error in a reply, to be logged once; "" if there was none
-        # The connection on which the node was asked: its link, and ``commands_since`` of that.
+        # Identifies the connection on which the node was polled: the link, and the link's
+        # ``commands_since`` at that time.
         self.link: InstanceLink | None = None
         self.link_since = 0
 
@@ -423,31 +435,32 @@ class MonitoredCluster:
         self.options = MonitorOptions(quorum)
         self.registry = ShardRegistry(name)
         self.topology = MergedTopology()
-        self.catalog = ""  # the ID of the catalog that its nodes follow, as they last said
-        self.announced_epoch = 0  # of that catalog, as the nodes were last told
+        self.catalog = ""  # the ID of the catalog that the nodes last reported using
+        self.announced_epoch = 0  # the last catalog epoch that was announced to the nodes
         self.announced_at = 0
-        self.is_cataloged = False  # that catalog lists all nodes, so ``topology`` comes from it
+        self.is_cataloged = False  # whether the catalog lists all nodes and supplies ``topology``
         # The last views of the nodes that can be reached, by node ID, oldest first; and when each
         # was last confirmed. Both have the same keys.
         self.views: dict[str, ReceivedView] = {}
         self.view_confirmed_at: dict[str, int] = {}
-        self.shard_ids: dict[str, str] = {}  # by node ID, as reported; "" if the node has none
-        self.polls: dict[str, Poll] = {}  # by node ID, or by address while that is unknown
-        # Connections to nodes that are not monitored as a master or replica: to the entry while no
-        # monitored node can be reached, and to nodes of shards that have no name yet. By node ID,
-        # "" for the entry.
+        self.shard_ids: dict[str, str] = {}  # the reported shard ID by node ID; "" if none
+        self.polls: dict[str, Poll] = {}  # by node ID, or by address while the ID is unknown
+        # Connections to nodes that are not monitored as a master or replica: to the entry node
+        # while no monitored node can be reached, and to nodes of shards that have no name yet. The
+        # key is the node ID, or "" for the entry node.
         self.probes: dict[str, Master] = {}
         self.failovers: dict[
             str, FailoverRecord
         ] = {}  # the last failover of each shard, by shard name
-        self.fast_polling_until = 0  # until then all nodes are asked every second
-        self.polled_one_at = 0  # when a single node was last asked between two rounds
+        self.fast_polling_until = 0  # until this time, all nodes are polled every second
+        self.polled_one_at = 0  # when a single node was last polled, between the polls of all nodes
         self.hellos_sent = 0  # when the shards' hellos were last published at one of the nodes
         # Set when the monitored masters and replicas may differ from the topology. The next reply
         # of a node is then evaluated even if its view has not changed.
         self.dirty = False
         self.suspected_at = 0  # when ``ClusterMonitor.suspect`` last asked all nodes
-        self.router: InstanceAddress | None = None  # given to clients that ask for ``name``
+        # The router address that clients get when they ask for a master with the cluster's name.
+        self.router: InstanceAddress | None = None
         self.routers_due = 0  # when a node is next asked for the cluster's routers
 
     def shard(self, master: Master) -> MonitoredShard | None:
@@ -481,14 +494,15 @@ class SentinelState:
     def __init__(self, my_id: str) -> None:
         self.my_id = my_id  # this sentinel's run ID, 40 characters, the same after a restart
         self.port = 0  # the port on which this sentinel listens
-        self.uses_tls = False  # it connects to other processes with TLS
+        self.uses_tls = False  # whether outgoing connections use TLS
         self.current_epoch = 0  # the greatest epoch seen; it never decreases
         self.masters: dict[str, Master] = {}  # by name, the masters of shards included
         self.clusters: dict[str, MonitoredCluster] = {}  # by name; no master has the same name
         self.acceptor = Acceptor()  # the in-sync sets of shards with synchronous replication
-        self.catalogs: dict[str, CatalogAcceptor] = {}  # of clusters with that, by ID
-        # SENTINEL CONFIG. If announce_ip is "" or announce_port 0, hellos contain the local IP of
-        # the connection, or the port above.
+        # The catalogs of clusters with synchronous replication, by catalog ID.
+        self.catalogs: dict[str, CatalogAcceptor] = {}
+        # Options of SENTINEL CONFIG. If announce_ip is "", hellos contain the local IP of the
+        # connection. If announce_port is 0, they contain ``port``.
         self.announce_ip = ""
         self.announce_port = 0
         self.resolve_hostnames = False
@@ -499,10 +513,10 @@ class SentinelState:
         self.requirepass = ""
         self.control_secret = ""  # if set, the password for all servers and sentinels
         self.deny_scripts_reconfig = True
-        self.translations: list[Translation] = []  # announce-for, the most specific ones first
+        self.translations: list[Translation] = []  # the announce-for rules, most specific first
 
     def announced_host(self, address: InstanceAddress) -> str:
-        """Return the host of an address as other processes are given it."""
+        """Return the host to announce for an address: its name or IP, per announce-hostnames."""
         return address.host_for_display(self.announce_hostnames)
 
     def announced_address_for(self, client: bytes, address: InstanceAddress) -> tuple[str, int]:
@@ -516,7 +530,7 @@ class SentinelState:
         return shown, address.port
 
     def translate(self, translations: Iterable[Translation]) -> None:
-        """Set what the clients of other networks are given."""
+        """Set the announce-for rules, which translate addresses for clients in other networks."""
         latest = {" ".join(each.words[:3]): each for each in translations}
         self.translations = sorted(latest.values(), key=lambda each: each.rank)
 
@@ -556,9 +570,9 @@ class SentinelState:
         return replica
 
     def add_peer(self, master: Master, run_id: str, address: InstanceAddress, now: int) -> Peer:
-        """Add another sentinel to a master; share the link of that sentinel's other records.
+        """Add another sentinel to a master, reusing any existing link to that sentinel.
 
-        Raises ValueError if the master has it already, or if ``run_id`` is our own.
+        Raises ValueError if the master already has that sentinel, or if ``run_id`` is our own.
         """
         if run_id in master.peers or run_id == self.my_id:
             raise ValueError("Duplicate runid for sentinel.")

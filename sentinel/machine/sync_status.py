@@ -17,9 +17,10 @@ RECORDED_STATES: Final = ("serving", "handing-over", "read-only", STALLED)
 
 @dataclass(frozen=True, slots=True)
 class SyncStatus:
-    """A node's state, and its view of the shard's record. Only ``state`` is known while it loads.
+    """A node's synchronous replication state and its view of the shard's record, from INFO.
 
-    ``has_set`` says whether the record has members, and the node's master takes part.
+    Only ``state`` is known while the node is loading. ``has_set`` says whether the record has
+    members and the node's master uses synchronous replication.
     """
 
     state: str
@@ -37,7 +38,7 @@ class SyncStatus:
 
 
 def parse_sync_status(fields: Mapping[str, str]) -> SyncStatus | None:
-    """Read the fields of INFO. Return None if the node takes no part."""
+    """Parse the fields of INFO. Return None if the node does not use synchronous replication."""
     if fields.get("sync_replication") != "yes":
         return None
     return SyncStatus(

@@ -46,9 +46,10 @@ from sentrio.sentinel.machine.topology import ReceivedView, count_agreeing, form
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
 
-RETRY_INTERVAL_MS: Final = 1_000  # before a request without effect is sent again
-HANDOVER_TIMEOUT_MS: Final = 6_000  # for a manual failover; Redis aborts it after five seconds
-DISPUTE_TIMEOUT_MS: Final = 5_000  # for the nodes to settle which of them owns a slot
+RETRY_INTERVAL_MS: Final = 1_000  # the delay before retrying a request that had no effect
+# How long to wait for a manual failover (CLUSTER FAILOVER). Redis aborts it after five seconds.
+HANDOVER_TIMEOUT_MS: Final = 6_000
+DISPUTE_TIMEOUT_MS: Final = 5_000  # how long the nodes get to settle who owns a disputed slot
 
 MAX_SLOTS_PER_BATCH: Final = 64  # slots that are assigned to the new master at a time
 
@@ -70,9 +71,9 @@ class Takeover:
     def __init__(self, old: str, new: str, epoch: int) -> None:
         self.old = old  # the node IDs of the old and the new master
         self.new = new
-        self.epoch = epoch  # the sentinels' epoch
+        self.epoch = epoch  # the sentinels' failover epoch, not the cluster's config epoch
         self.request_number = (
-            0  # the request whose view is needed before anything is sent, by number
+            0  # the serial number of the CLUSTER NODES request to await before sending more
         )
         self.began_at = 0
         self.sent_at = 0  # when a request was last sent
@@ -92,7 +93,7 @@ class ClusterPromotion(Promotion):
     # Before the takeover.
 
     def begin(self, replica: ReplicaInstance) -> None:
-        """Ask the replica for its view. :meth:`advance` continues when that has arrived."""
+        """Ask the replica for its view of the cluster. :meth:`advance` continues on the reply."""
         master = replica.master
         cluster = master.cluster
         assert cluster is not None
@@ -109,7 +110,8 @@ class ClusterPromotion(Promotion):
     def disconnect_clients(self, replica: ReplicaInstance) -> None:
         """Disconnect the clients of a former master, so that they ask the sentinels again.
 
-        Such clients do not follow MOVED. Cluster clients have switched to the new master by now.
+        Clients that use sentinels do not follow MOVED. Cluster clients have switched to the new
+        master by now.
         """
         argv = [self._machine.command(replica, "CLIENT"), b"KILL", b"TYPE", b"normal"]
         self._machine.request(replica, argv)
@@ -208,9 +210,9 @@ class ClusterPromotion(Promotion):
     def _find_disputed(self, cluster: MonitoredCluster, view: ReceivedView) -> int:
         """Return the slots that a replica assigns to its master, but other masters claim, too.
 
-        The claims have smaller epochs. Either those masters do not know yet that they have lost the
-        slots, or the replica does not know that its master gave them away before it took its last
-        epoch. The nodes settle that soon.
+        The other masters' claims have smaller epochs. Either those masters do not know yet that
+        they have lost the slots, or the replica does not know that its master gave the slots away
+        before taking its last epoch. The nodes soon settle the conflict.
         """
         line = view.lines.get(view.own.master)
         if line is None:
@@ -222,7 +224,7 @@ class ClusterPromotion(Promotion):
         return disputed
 
     def _process_failover_reply(self, replica: ReplicaInstance, reply: Reply) -> None:
-        """Log an error reply to CLUSTER FAILOVER. OK does not mean yet that it has succeeded."""
+        """Log an error reply to CLUSTER FAILOVER. An OK reply does not yet mean success."""
         if isinstance(reply, Error):
             text = reply.text.decode("utf-8", "replace")
             self._machine.log("warning", f"CLUSTER FAILOVER failed at {replica.address}: {text}")

@@ -49,7 +49,8 @@ class ReceivedView(View):
             if line.host in ("", "?"):
                 line.host = line.hostname
         self.reached: tuple[str, int] | None = None  # the IP and port at which the node answered
-        # The reply, and the link on which it arrived, so that an equal one need not be parsed.
+        # The reply and the link on which it arrived, kept so that an identical reply need not be
+        # parsed again.
         self.text = b""
         self.link: object = None
 
@@ -66,10 +67,10 @@ def format_slots(slots: int) -> str:
 class MergedNode:
     """A node of a topology. Sets of slots are integers, with bit n set for slot n.
 
-    ``claimed`` are the slots that the node claims, and ``slots`` those that it owns, because no
-    other node has a better claim. ``own`` says whether its state was taken from its own line: it
-    can be reached, and no other node has newer information. ``failing`` says whether most of the
-    other nodes flag it as failing.
+    ``claimed`` holds the slots that the node claims. ``slots`` holds the claimed slots that it
+    owns, because no other node has a better claim. ``own`` says whether the node's state comes from
+    its own line in CLUSTER NODES, which means that it is reachable and that no other node has newer
+    information. ``failing`` says whether most of the other nodes flag it as failing.
     """
 
     __slots__ = (
@@ -128,13 +129,13 @@ class MergedTopology:
     def at(self, host: str, port: int) -> MergedNode | None:
         """Return the node at an address, or None.
 
-        If several nodes are known at that address, it is the one that can be reached.
+        If several nodes are known at that address, prefer the reachable node.
         """
         found = [n for n in self.nodes.values() if n.port == port and n.host == host]
         return max(found, key=lambda node: node.own, default=None)
 
     def root(self, node: MergedNode) -> MergedNode | None:
-        """Return the master at the end of a chain of replicas; None if it has no end."""
+        """Follow a node's chain of masters to the top. Return None if it is broken or circular."""
         for _ in range(len(self.nodes)):
             if not node.master:
                 return node
@@ -183,7 +184,7 @@ def merge(
 
 
 def convert_catalog(catalog: CatalogTopology, *, is_tls: bool) -> MergedTopology:
-    """Return the topology that a catalog describes, with the nodes' ports for TLS or the others."""
+    """Return the topology that a catalog describes. ``is_tls`` prefers the nodes' TLS ports."""
     nodes = {}
     for name, entry in catalog.nodes.items():
         port = (entry.tls_port or entry.port) if is_tls else (entry.port or entry.tls_port)
@@ -194,7 +195,8 @@ def convert_catalog(catalog: CatalogTopology, *, is_tls: bool) -> MergedTopology
         node.master = catalog.find_master(name, entry)
         shard = catalog.shards.get(entry.shard)
         if shard is not None:
-            # A replaced master stays in its shard, and one that has stepped down keeps the slots.
+            # The shard's entry overrides the node's own role. A replaced master stays in its shard
+            # as a replica, and a master that has stepped down keeps the slots until it is replaced.
             node.master = "" if shard.master == name else shard.master
             node.epoch = shard.config_epoch
             node.slots = node.claimed = 0 if node.master else shard.slots
@@ -202,9 +204,9 @@ def convert_catalog(catalog: CatalogTopology, *, is_tls: bool) -> MergedTopology
 
 
 def find_outdated(views: Mapping[str, ReceivedView]) -> set[str]:
-    """Return the IDs of nodes about which another node has newer information than their own view.
+    """Return the IDs of the nodes whose own view is stale, judging by another node's view.
 
-    They are to be asked again.
+    These nodes should be polled again.
     """
     outdated: set[str] = set()
     for view in _gossip(views):
@@ -223,8 +225,9 @@ def _gossip(views: Mapping[str, ReceivedView]) -> list[ReceivedView]:
 def _is_newer(line: NodeLine, own: NodeLine) -> bool:
     """Return whether another node's line about a node is newer than the node's own line.
 
-    Only a node itself changes its epoch, so a greater one shows that it has changed since. But a
-    replica's line has its master's epoch, which may grow although the replica stays the same.
+    Only a node itself changes its epoch, so a greater epoch shows that the node has changed since
+    it sent its own line. But a replica's line has its master's epoch, which may grow although the
+    replica stays the same.
     """
     return line.epoch > own.epoch and (line.is_master or line.master != own.master)
 
@@ -253,9 +256,9 @@ def _merge_node(
 
 
 def _choose(lines: list[NodeLine]) -> NodeLine:
-    """Return the newest line about a node, and among several the content that most of them have.
+    """Return the newest CLUSTER NODES line about a node. Ties go to the most common content.
 
-    The others come from nodes that have not received the node's last changes of slots yet.
+    The minority lines come from nodes that have not yet learned of the node's latest slot changes.
     """
     newest = max((line.epoch, line.is_master) for line in lines)
     candidates = [line for line in lines if (line.epoch, line.is_master) == newest]
@@ -266,10 +269,10 @@ def _choose(lines: list[NodeLine]) -> NodeLine:
 
 
 def _outranks(old: MergedNode, line: NodeLine) -> bool:
-    """Return whether a node's last known state is newer than a line about it.
+    """Return whether a node's last known state is newer than a CLUSTER NODES line about it.
 
-    This is not so for a node without slots, since it may become the replica of a master that has a
-    smaller epoch.
+    The result is always False for a node without slots, since such a node may become the replica of
+    a master that has a smaller epoch.
     """
     return bool(old.claimed) and old.epoch > line.epoch
 
@@ -299,8 +302,8 @@ def _locate(
 def _is_forgotten(views: Mapping[str, ReceivedView], old: Mapping[str, MergedNode]) -> bool:
     """Return whether a node that no view contains has been removed from the cluster.
 
-    This is so if at least half of the masters with slots have a current view. Fewer views would be
-    no proof, since they may come from a part of the cluster that was cut off.
+    The node counts as removed if at least half of the masters with slots have a current view. Fewer
+    views would prove nothing, since they may all come from a minority partition.
     """
     owners = [node.id for node in old.values() if node.slots]
     return sum(node_id in views for node_id in owners) * 2 >= len(owners)
@@ -324,15 +327,18 @@ def _assign_slots(nodes: Collection[MergedNode]) -> None:
 
 
 class TopologyDiff:
-    """The changes between two topologies, as node IDs. Slots are given by node ID."""
+    """The changes between two topologies, as lists of node IDs.
+
+    ``gained`` and ``lost`` map node IDs to bitmasks of slots.
+    """
 
     def __init__(self) -> None:
         self.added: list[str] = []
         self.removed: list[str] = []
-        self.moved: list[str] = []  # to another address
+        self.moved: list[str] = []  # now at another address
         self.promoted: list[str] = []  # was a replica, is a master
         self.demoted: list[str] = []  # was a master, is a replica
-        self.repointed: list[str] = []  # is a replica of another master than before
+        self.repointed: list[str] = []  # replicas that now follow a different master
         self.gained: dict[str, int] = {}
         self.lost: dict[str, int] = {}
 

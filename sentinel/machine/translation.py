@@ -1,8 +1,8 @@
-"""Addresses for clients of other networks: ``sentinel announce-for``.
+"""Address translation for clients in other networks: ``sentinel announce-for``.
 
-A sentinel knows servers by the addresses at which it reaches them. Behind address translation, some
-clients reach them at others. A translation maps the address for the clients of one network, and for
-one server or for all.
+A sentinel knows each server by the address at which it reaches the server. Behind NAT, some clients
+need a different address. A translation maps the address of one server, or of all servers, for the
+clients in one network.
 """
 
 from __future__ import annotations
@@ -19,9 +19,10 @@ from sentrio.node.protocol.client_addresses import (
 
 
 class Translation:
-    """The address at which the clients of a network reach a server.
+    """An announce-for rule: the address at which the clients in a network reach a server.
 
-    Empty hosts and the port 0 are ``*`` in the statement: any server, or no change.
+    An empty host or the port 0 represents ``*`` in the statement. It means any server in ``server``
+    and ``server_port``, and no change in ``host`` and ``port``.
     """
 
     __slots__ = ("network", "server", "server_port", "host", "port")
@@ -37,17 +38,17 @@ class Translation:
 
     @property
     def words(self) -> list[str]:
-        """The arguments of the statement."""
+        """The arguments of this rule's ``sentinel announce-for`` statement."""
         subject = [self.network.text, self.server or SAME, str(self.server_port or SAME)]
         return [*subject, self.host or SAME, str(self.port or SAME)]
 
     @property
     def rank(self) -> tuple[int, bool, bool]:
-        """The order in which translations are tried: the most specific first."""
+        """The sort key that puts the most specific translation first."""
         return (-self.network.length, not self.server, not self.server_port)
 
     def applies(self, client: Subnet, hosts: Sequence[str], port: int) -> bool:
-        """Return whether it is for this client and a server with these names and this port."""
+        """Return whether this rule matches the client, and the server's host names and port."""
         return (
             self.network.contains(client)
             and self.server_port in (0, port)
@@ -73,6 +74,6 @@ def parse_translation(words: Sequence[str]) -> Translation:
 
 
 def parse_translations(text: str) -> list[Translation]:
-    """Parse several translations, separated by blanks like their words. Raises ValueError."""
+    """Parse a space-separated list of translations of five words each. Raises ValueError."""
     words = text.split()
     return [parse_translation(words[at : at + 5]) for at in range(0, len(words), 5)]

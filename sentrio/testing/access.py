@@ -29,14 +29,14 @@ class Access:
 
     @property
     def options(self) -> dict[str, Any]:
-        """The options that clients of redis-py need."""
+        """The keyword arguments that a redis-py client needs for the password and TLS."""
         options: dict[str, Any] = {"password": self.password or None}
         if self.authority is not None:
             options |= {"ssl": True, "ssl_ca_certs": str(self.authority)}
         return options
 
     def make_url(self, port: int) -> str:
-        """Return the URL of a server."""
+        """Return the URL of the server on ``port``, including the password and TLS options."""
         user = f":{quote(self.password, safe='')}@" if self.password else ""
         if self.authority is None:
             return f"redis://{user}{HOST}:{port}/0"

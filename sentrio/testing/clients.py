@@ -1,4 +1,4 @@
-"""The clients of redis-py that fixtures return."""
+"""Creates the redis-py clients that fixtures return."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class MasterConnection(redis.sentinel.SentinelManagedConnection):
     """
 
     def send_packed_command(self, command: Any, check_health: bool = True) -> None:
-        """Send a command, if necessary on a new connection."""
+        """Send a command. If disconnected, connect to the current master first."""
         self._connect_retry()  # type: ignore[no-untyped-call]
         super().send_packed_command(command, check_health)  # type: ignore[no-untyped-call]
 
@@ -47,7 +47,7 @@ class AsyncMasterConnection(redis.asyncio.sentinel.SentinelManagedConnection):
     """The asyncio version of :class:`MasterConnection`."""
 
     async def send_packed_command(self, command: Any, check_health: bool = True) -> None:
-        """Send a command, if necessary on a new connection."""
+        """Send a command. If disconnected, connect to the current master first."""
         if not self.is_connected:
             await self._connect_retry()  # type: ignore[no-untyped-call]
         await super().send_packed_command(command, check_health)
@@ -66,12 +66,12 @@ Options = Mapping[str, Any]
 
 
 def connect(port: int, access: Access, options: Options) -> redis.Redis:
-    """Return a client of one server."""
+    """Return a redis-py client for a single server."""
     return redis.Redis(**{"host": HOST, "port": port, **access.options, **options})
 
 
 def connect_async(port: int, access: Access, options: Options) -> redis.asyncio.Redis:
-    """Return a client of one server for asyncio."""
+    """Return an asyncio redis-py client for a single server."""
     given = {"host": HOST, "port": port, **access.options, **options}
     return redis.asyncio.Redis(**given)
 
@@ -79,7 +79,7 @@ def connect_async(port: int, access: Access, options: Options) -> redis.asyncio.
 def connect_to_master(
     sentinels: Addresses, service: str, access: Access, options: Options
 ) -> redis.Redis:
-    """Return a client of the master that sentinels name."""
+    """Return a redis-py client that asks the sentinels for the master of ``service``."""
     given = {
         **access.options,
         "retry": Retry(ConstantBackoff(PAUSE), ATTEMPTS),
@@ -93,7 +93,7 @@ def connect_to_master(
 def connect_to_master_async(
     sentinels: Addresses, service: str, access: Access, options: Options
 ) -> redis.asyncio.Redis:
-    """Return a client of the master that sentinels name, for asyncio."""
+    """Return an asyncio redis-py client that asks the sentinels for the master of ``service``."""
     retry = redis.asyncio.retry.Retry(ConstantBackoff(PAUSE), ATTEMPTS)
     given = {
         **access.options,
@@ -110,7 +110,7 @@ def connect_to_master_async(
 def connect_to_cluster(
     nodes: Addresses, access: Access, options: Options
 ) -> redis.cluster.RedisCluster:
-    """Return a client of a cluster."""
+    """Return a redis-py cluster client that retries long enough to survive a failover."""
     given = {
         "startup_nodes": [
             redis.cluster.ClusterNode(*address)  # type: ignore[no-untyped-call]
@@ -118,7 +118,7 @@ def connect_to_cluster(
         ],
         **access.options,
         "retry": Retry(ConstantBackoff(PAUSE), ATTEMPTS),
-        # Otherwise, the client may forget all nodes but a failed one.
+        # Keep the startup nodes. Otherwise, the client may end up knowing only a failed node.
         "dynamic_startup_nodes": False,
         **_OLDER,
     }
@@ -128,14 +128,14 @@ def connect_to_cluster(
 def connect_to_cluster_async(
     nodes: Addresses, access: Access, options: Options
 ) -> redis.asyncio.RedisCluster:
-    """Return a client of a cluster for asyncio."""
+    """Return an asyncio redis-py cluster client that retries long enough to survive a failover."""
     given: dict[str, Any] = {
         "startup_nodes": [redis.asyncio.cluster.ClusterNode(*address) for address in nodes],
         **access.options,
         "retry": redis.asyncio.retry.Retry(ConstantBackoff(PAUSE), ATTEMPTS),
         **_OLDER,
     }
-    # Only redis-py 6.2 and later have it for asyncio.
+    # The asyncio client has this option only in redis-py 6.2 and later.
     if "dynamic_startup_nodes" in signature(redis.asyncio.RedisCluster).parameters:
         given["dynamic_startup_nodes"] = False
     return redis.asyncio.RedisCluster(**{**given, **options})

@@ -60,15 +60,16 @@ class Shard(FaultTarget):
 
     @property
     def members(self) -> Sequence[ClusterNode]:
+        """The shard's master, followed by its replicas."""
         return [self.master, *self.replicas]
 
     def wait_until_whole(self, timeout: float = TIMEOUT) -> None:
-        """Wait until the cluster is whole. Raises NotWhole."""
+        """Wait until the cluster is healthy. Raises NotWhole after ``timeout`` seconds."""
         self._cluster.wait_until_whole(timeout)
 
 
 class Cluster(ServerGroup[ClusterNode]):
-    """Masters that share the keys, their replicas, and sentinels that replace failed masters.
+    """A cluster of masters and replicas, with sentinels that replace failed masters.
 
     Example::
 
@@ -77,9 +78,9 @@ class Cluster(ServerGroup[ClusterNode]):
             with cluster.master_of("order:1").killed():
                 client.set("order:1", "paid")  # as soon as the replica has taken over
 
-    ``replicas`` is the number for each shard. Without sentinels (``sentinels=0``), the nodes elect
-    new masters themselves. :class:`ServerGroup` describes the other arguments, and :meth:`of` how
-    to join nodes of any programs step by step.
+    ``replicas`` is the number of replicas per shard. Without sentinels (``sentinels=0``), the nodes
+    elect new masters themselves. :class:`ServerGroup` describes the other arguments. To build a
+    cluster step by step, from nodes that may run different programs, use :meth:`of`.
     """
 
     _node_type = ClusterNode
@@ -118,7 +119,10 @@ class Cluster(ServerGroup[ClusterNode]):
         return node
 
     def _close_bus(self, new: ClusterNode) -> None:
-        """Make the password the secret of the bus. Nodes of Redis and Valkey make it optional."""
+        """Use the password as the new node's `cluster-secret`.
+
+        If the cluster has Redis or Valkey nodes, make the secret optional on all Sentrio nodes.
+        """
         ours = [node for node in self.nodes if node.is_ours]
         if new.is_ours:
             new.directives[:0] = ["--cluster-secret", self.access.password]
@@ -137,14 +141,15 @@ class Cluster(ServerGroup[ClusterNode]):
         """
         directives = {
             "cluster-node-timeout": NODE_TIMEOUT_MS,
-            # A shard without a master does not stop the others, as in every shipped deployment.
+            # As in every shipped deployment, a shard without a master does not stop other shards.
             "cluster-require-full-coverage": False,
             # The sentinels decide when to fail over.
             "cluster-replica-no-failover": bool(self._sentinel_count),
             # Tests expect that a shard keeps its replicas.
             "cluster-allow-replica-migration": False,
         }
-        if is_sentrio(command) or tuple(command) == EMBEDDED:  # Redis has one database only
+        # A Redis cluster has only one database.
+        if is_sentrio(command) or tuple(command) == EMBEDDED:
             directives["cluster-databases"] = DATABASES
         for _ in range(self._shard_count * (self._replica_count + 1)):
             self._create_node(command, *format_directives(directives)).configure()
@@ -170,7 +175,7 @@ class Cluster(ServerGroup[ClusterNode]):
                 flags = f"myself,{flags}"
             address = f"{node.ip}:{node.port}@{node.bus_port}"
             if self.tls:
-                address += ",,tcp-port=0"  # so the port above is the one for TLS
+                address += ",,tcp-port=0"  # marks the port above as the TLS port
             epoch = shard + 1
             lines.append(f"{ids[index]} {address} {flags} {master} 0 0 {epoch} connected{slots}\n")
         return "".join([*lines, f"vars currentEpoch {len(ranges)} lastVoteEpoch 0\n"])
@@ -184,14 +189,15 @@ class Cluster(ServerGroup[ClusterNode]):
         *,
         stripes: int = 1,
     ) -> Self:
-        """Join the nodes of :meth:`of` by CLUSTER MEET, and wait until all agree that it works.
+        """Form a cluster from the nodes given to :meth:`of`, and wait until all report it as up.
 
-        masters    how many of the first nodes share the slots, or the number of slots of each
-        replicas   maps the index of each replica to that of its master
-        stripes    divides each share into this many ranges of equal width, which alternate with
-                   those of the other masters, as after rebalancing
+        masters    how many of the first nodes share the slots, or a slot count for each master
+        replicas   maps the index of each replica to the index of its master
+        stripes    splits each master's slots into this many ranges of equal width, which alternate
+                   with the ranges of the other masters, as after rebalancing
 
-        Other nodes become masters without slots. Raises TimeoutError.
+        The nodes are joined with CLUSTER MEET. Any remaining nodes become masters without slots.
+        Raises TimeoutError if the nodes do not agree in time.
 
         Example::
 
@@ -201,7 +207,7 @@ class Cluster(ServerGroup[ClusterNode]):
         if isinstance(masters, int):
             share = SLOTS // masters
             masters = [share] * (masters - 1) + [SLOTS - share * (masters - 1)]
-        assigned = 0  # slots of each stripe
+        assigned = 0  # the slots assigned so far within each stripe
         for node, share in zip(self.nodes, masters, strict=False):
             width = share // stripes
             firsts = range(assigned, SLOTS, SLOTS // stripes)
@@ -221,11 +227,14 @@ class Cluster(ServerGroup[ClusterNode]):
         return self
 
     def meet(self, node: ClusterNode) -> None:
-        """Introduce a node to the first one, without waiting for the handshake."""
+        """Send CLUSTER MEET for ``node`` to the first node, without waiting for the handshake."""
         self.nodes[0].call("CLUSTER", "MEET", node.ip, node.port, node.bus_port)
 
     def wait_for_members(self, count: int) -> None:
-        """Wait until each running node knows ``count`` nodes, none of them in handshake."""
+        """Wait until each running node knows exactly ``count`` nodes, with no pending handshake.
+
+        Raises TimeoutError.
+        """
 
         def knows_all(view: View) -> bool:
             return len(view.lines) == len(view.members()) == count
@@ -236,10 +245,10 @@ class Cluster(ServerGroup[ClusterNode]):
         )
 
     def wait_for_agreement(self, timeout: float = TIMEOUT) -> None:
-        """Wait until all running nodes report the same topology, and the cluster as up.
+        """Wait until all running nodes report the same topology and `cluster_state:ok`.
 
-        Unlike :meth:`wait_until_whole`, this includes epochs and which nodes have failed, and
-        ignores links and sentinels. Raises TimeoutError.
+        Unlike :meth:`wait_until_whole`, this method also compares epochs and failure flags, and it
+        ignores links and sentinels. Raises TimeoutError after ``timeout`` seconds.
         """
 
         def agree() -> bool:
@@ -288,7 +297,7 @@ class Cluster(ServerGroup[ClusterNode]):
         replicas: set[str],
         in_sync: set[str],
     ) -> None:
-        """Raise NotWhole unless a sentinel could replace each master."""
+        """Raise NotWhole unless the sentinel knows enough to fail over every master."""
         known = set()
         for shard in shards:
             master = shard["master"]
@@ -304,7 +313,7 @@ class Cluster(ServerGroup[ClusterNode]):
         for replica in (replica for shard in shards for replica in shard["replicas"]):
             if replica["id"] in in_sync and not replica["slave-priority"]:
                 raise NotWhole(f"{sentinel.name} does not know that {replica['port']} is in sync")
-            # A sentinel promotes no replica that it last saw before the first synchronization.
+            # A sentinel does not promote a replica that it has only seen before its first sync.
             if replica["id"] in replicas - in_sync and replica["master-link-status"] != "ok":
                 raise NotWhole(f"{sentinel.name} does not see {replica['port']} as connected")
 
@@ -326,7 +335,10 @@ class Cluster(ServerGroup[ClusterNode]):
 
     @property
     def shards(self) -> list[Shard]:
-        """All shards in the order of their slots, as the first available node sees them."""
+        """All shards in the order of their slots, as the first available node sees them.
+
+        Raises NotWhole if no node is available.
+        """
         return self._list_shards(self._find_node().view())
 
     def _list_shards(self, view: View) -> list[Shard]:
@@ -347,12 +359,12 @@ class Cluster(ServerGroup[ClusterNode]):
 
     @property
     def masters(self) -> list[ClusterNode]:
-        """The masters, in the order of their slots."""
+        """The masters, in the order of their slots. Raises NotWhole if no node is available."""
         return [shard.master for shard in self.shards]
 
     @property
     def replicas(self) -> list[ClusterNode]:
-        """All replicas."""
+        """The replicas of all shards. Raises NotWhole if no node is available."""
         return [node for shard in self.shards for node in shard.replicas]
 
     def shard_of(self, key: str | bytes) -> Shard:
@@ -372,14 +384,20 @@ class Cluster(ServerGroup[ClusterNode]):
         return self.shard_of(key).master
 
     def replica_of(self, key: str | bytes) -> ClusterNode:
-        """Return a replica of a key's shard. Raises LookupError if it has none."""
+        """Return the first replica of a key's shard.
+
+        Raises LookupError if the shard has no replica, and NotWhole if no node is available.
+        """
         replicas = self.shard_of(key).replicas
         if not replicas:
             raise LookupError(f"The shard of {key!r} has no replica. Start a Cluster(replicas=1).")
         return replicas[0]
 
     def owner_of(self, slot: int) -> ClusterNode:
-        """Return the first running master that claims a slot itself. Raises LookupError."""
+        """Return the first running master that reports itself as the owner of ``slot``.
+
+        Raises LookupError if no running master claims the slot.
+        """
         for node in self._list_running():
             line = node.myself()
             if line.is_master and line.slots >> slot & 1:
@@ -391,7 +409,7 @@ class Cluster(ServerGroup[ClusterNode]):
     def failover(self, key: str) -> None:
         """Promote a replica of a key's shard with CLUSTER FAILOVER, without losing writes.
 
-        Return when everything is whole.
+        Return once the cluster is healthy again.
 
         Raises LookupError if the shard has no replica, TimeoutError if the replica is not promoted,
         and NotWhole if the cluster does not recover.
@@ -406,9 +424,10 @@ class Cluster(ServerGroup[ClusterNode]):
         self.wait_until_whole()
 
     def reshard(self, slots: int | Iterable[int], to: ClusterNode) -> None:
-        """Move slots with their keys to another master, while clients use them.
+        """Move slots and their keys to the master ``to``, while clients keep using them.
 
-        ``slots`` is one slot, or several: ``range(0, 100)``. Return when everything is whole.
+        ``slots`` is one slot number or an iterable of slot numbers. Return once the cluster is
+        healthy again.
 
         Raises ToolError if a migration fails, and NotWhole if the cluster does not recover.
 
@@ -426,10 +445,10 @@ class Cluster(ServerGroup[ClusterNode]):
 
     @property
     def router(self) -> RouterProcess:
-        """A router, which serves the cluster as one server. It starts when it is first used.
+        """A router that presents the cluster as a single server. It starts on first use.
 
-        It has the cluster's password, TLS, modules and `router-*` directives, and in a
-        fixture allows the same faults as a node. Raises StartFailed.
+        The router has the cluster's password, TLS setup, modules and `router-*` directives. In a
+        fixture, it supports the same faults as a node. Raises StartFailed.
 
         Example::
 
@@ -454,10 +473,14 @@ class Cluster(ServerGroup[ClusterNode]):
 
     @property
     def url(self) -> str:
-        """The address of :attr:`router` as a URL, as Celery, Django and others expect it."""
+        """The URL of :attr:`router`, for Celery, Django and similar libraries.
+
+        Starts the router if necessary. Raises StartFailed.
+        """
         return self.access.make_url(self.router.port)
 
     def stop(self) -> None:
+        """Kill the router, if one was started, and then stop as :meth:`ServerGroup.stop` does."""
         router, self._router = self._router, None
         try:
             if router is not None:
@@ -467,12 +490,17 @@ class Cluster(ServerGroup[ClusterNode]):
             super().stop()
 
     def empty(self) -> None:
+        """Reset the cluster as :meth:`ServerGroup.empty` does, and also reset its router.
+
+        The router's faults end, and its scripts are flushed.
+        """
         if self._router is not None:
             for outage in [*self._router.outages]:
                 outage.repair()
             self._router.recover()
         super().empty()
-        if self.nodes[0].is_ours:  # or a node that restarts would get an earlier test's settings
+        # Clear the catalog's settings, or a restarted node would get those of an earlier test.
+        if self.nodes[0].is_ours:
             self._ask(self.nodes[:1], ("CLUSTER", "SETTINGS", "FORGET"))
             self._ask(
                 [node for node in self.nodes if node.is_ours], ("CLUSTER", "ROUTERS", "FORGET")
@@ -520,7 +548,10 @@ def summarize_topology(view: View) -> frozenset[tuple[object, ...]]:
 
 
 def _check_views(views: Mapping[ClusterNode, View]) -> set[str]:
-    """Return the IDs of the masters, on which these nodes must agree. Raises NotWhole."""
+    """Check that the nodes are connected and agree on an available owner for every slot.
+
+    Return the IDs of the masters. Raises NotWhole if a check fails.
+    """
     nodes = {view.own.id: node for node, view in views.items()}
     owners: dict[str, int] = {}
     for node, view in views.items():

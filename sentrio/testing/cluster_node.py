@@ -13,8 +13,8 @@ from sentrio.testing.programs import NODE, Command
 class ClusterNode(ServerProcess):
     """A server in cluster mode. See :class:`ServerProcess`.
 
-    ``bus_port`` is where other nodes connect. The members below query the node each time,
-    and raise OSError if it does not answer.
+    ``bus_port`` is the port of the cluster bus. The methods and properties below query the node on
+    every use, and raise OSError if it does not answer.
 
     Example::
 
@@ -44,12 +44,15 @@ class ClusterNode(ServerProcess):
 
     @property
     def id(self) -> str:
-        """The node's ID in the cluster."""
+        """The node's ID, as returned by CLUSTER MYID."""
         node_id: str = self.call("CLUSTER", "MYID")
         return node_id
 
     def view(self) -> View:
-        """Return the node's view of the cluster: the parsed reply to CLUSTER NODES."""
+        """Return the node's view of the cluster: the parsed reply to CLUSTER NODES.
+
+        The view's ``lines`` maps each node ID to its line, and ``own`` is this node's line.
+        """
         return parse_view(self.call("CLUSTER", "NODES"))
 
     def myself(self) -> NodeLine:
@@ -57,7 +60,7 @@ class ClusterNode(ServerProcess):
         return self.view().own
 
     def cluster_info(self) -> dict[str, str]:
-        """Return the fields of CLUSTER INFO."""
+        """Return the fields of CLUSTER INFO as strings: ``{"cluster_state": "ok", ...}``."""
         return parse_info(self.call("CLUSTER", "INFO"))
 
     @property

@@ -1,20 +1,21 @@
-"""Our node in the test's process: a thread with an event loop of its own.
+"""Runs a Sentrio node inside the test's process, in a thread with its own event loop.
 
-It is ready in a few hundredths of a second, and the test can debug it. It leaves process-wide state
-alone: the working directory, signals, the process title, the environment, limits, the settings of
-the cyclic collector. Any number of nodes may run, beside trio or asyncio in the main thread.
+An embedded node is ready in a few hundredths of a second, and the test can debug it. The node does
+not touch process-wide state: the working directory, signals, the process title, the environment,
+resource limits and the settings of the cyclic garbage collector. Any number of nodes may run at
+once, even while the main thread runs trio or asyncio.
 
 Example::
 
     with EmbeddedNode(folder, ["--appendonly", "yes"]) as node:
         client = redis.Redis(port=node.port)
 
-What differs from a node in a process of its own:
+An embedded node differs from a node in its own process as follows:
 
-- A fork of a process with several threads may hang, and macOS may end it. So BGSAVE and
-  BGREWRITEAOF write their file synchronously, which blocks clients.
-- With `appendfsync always`, a full disk ends the node, but not the process.
-  :meth:`EmbeddedNode.stop` reports it.
+- BGSAVE and BGREWRITEAOF write their file synchronously, which blocks clients. They do not fork,
+  because the fork of a multithreaded process may hang, and macOS may terminate it.
+- With `appendfsync always`, a full disk stops the node, but not the process.
+  :meth:`EmbeddedNode.stop` reports the failure.
 - All threads share the GIL, so a node waits while the test computes.
 """
 
@@ -55,16 +56,16 @@ CLOCK_NAME: Final = "clock"
 
 
 class EmbeddedError(Exception):
-    """A node in the test's process could not start, or has failed. The message has its log."""
+    """An embedded node could not start, or has failed. The message includes the node's log."""
 
 
 class EmbeddedNode:
-    """A node in a thread.
+    """A Sentrio node that runs in a thread of the current process.
 
-    folder   its data and its `log`; relative paths of directives start there. It must exist
+    folder   an existing folder for the data and the `log` file; the base of relative paths
     words    directives, as on the command line: ``["--appendonly", "yes"]``
-    port     where it listens on 127.0.0.1; 0: a free port, which it keeps
-    files    its file system; set ``files.full`` to make all writes fail
+    port     the port on 127.0.0.1; 0 picks a free port, which is kept across restarts
+    files    the node's file system; set ``files.full`` to make all writes fail
     """
 
     def __init__(self, folder: Path, words: Sequence[str] = (), port: int = 0) -> None:
@@ -73,9 +74,9 @@ class EmbeddedNode:
         self.port = port
         self.files = FolderFiles(str(self.folder))
         self._thread: threading.Thread | None = None
-        self._started = threading.Event()  # or failed
+        self._started = threading.Event()  # set when the node is ready or has failed
         self._error: BaseException | None = None
-        self._stop: Callable[[], None] | None = None  # set once its event loop runs
+        self._stop: Callable[[], None] | None = None  # set once the node's event loop runs
 
     def __enter__(self) -> Self:
         self.start()
@@ -92,11 +93,14 @@ class EmbeddedNode:
 
     @property
     def is_running(self) -> bool:
-        """Whether the node runs. A client may have ended it with SHUTDOWN."""
+        """Whether the node is running. A client may have stopped it with SHUTDOWN."""
         return self._thread is not None and self._thread.is_alive()
 
     def start(self) -> None:
-        """Start the node, and return when its data are loaded. Raises EmbeddedError."""
+        """Start the node, and wait until it has loaded its data.
+
+        Raises EmbeddedError if the node cannot start or is already running.
+        """
         if self.is_running:
             raise EmbeddedError(f"The node on port {self.port} is running already. Stop it first.")
         self._started.clear()
@@ -134,7 +138,7 @@ class EmbeddedNode:
             f"The node on port {self.port} {what}: {_describe(error)}\n{self.log}"
         ) from error
 
-    # In the thread.
+    # The methods below run in the node's thread.
 
     def _run(self) -> None:
         try:
@@ -202,11 +206,11 @@ class ThreadChild(ForkChild):
         done: Callable[[ChildExit], None],
         total: int = 0,
     ) -> int:
-        """Do the work. ``done`` is called in a later tick, as if a process had ended."""
+        """Run ``work`` now. ``done`` is called in a later tick, as if a child had exited."""
         assert not self.pid
         began = self.last_report_ns = self._clock.monotonic_ns()
         self.kind = kind
-        self.pid = os.getpid()  # as in the names of the files
+        self.pid = os.getpid()  # the names of the child's files contain this PID
         self.total = total
         code = 1
         with self._files.as_child():
@@ -214,7 +218,7 @@ class ThreadChild(ForkChild):
                 work()
                 code = 0
             except OSError:
-                pass  # has been logged
+                pass  # the error has already been logged
             except Exception:
                 self.engine.log.unexpected_error("the child's work", traceback.format_exc())
         seconds = (self._clock.monotonic_ns() - began) / 1e9
@@ -222,11 +226,11 @@ class ThreadChild(ForkChild):
         return self.pid
 
     def tick(self, now_ns: int) -> None:
-        """Report the end of the work."""
+        """Call the ``done`` callback of finished work, if there is any."""
         self.kill()
 
     def kill(self) -> None:
-        """Report the end of the work. It is complete already."""
+        """Call the pending ``done`` callback. There is nothing to kill: the work has finished."""
         if self._end is None:
             return
         end, done = self._end
@@ -238,15 +242,15 @@ class ThreadChild(ForkChild):
         done(end)
 
     def report(self, processed: int) -> None:
-        """Note the progress."""
+        """Record the progress of the work."""
         self.processed = processed
 
     def check_parent(self) -> None:
-        """Do nothing: there is only one process."""
+        """Do nothing, since there is no separate parent process to check."""
 
 
 class ThreadNetwork(SystemNetwork):
-    """The machine's network, with a client socket that is already listening."""
+    """The real network, except that the listening socket for clients is opened in advance."""
 
     def __init__(self, listener: socket.socket) -> None:
         self._listener: socket.socket | None = listener
@@ -260,9 +264,10 @@ class ThreadNetwork(SystemNetwork):
 
 
 class FolderFiles(DiskFullFiles):
-    """Files whose relative paths resolve against the node's folder, not the working directory.
+    """A file system that resolves relative paths against the node's folder.
 
-    full   the disk is full: all writes fail
+    The working directory is not used. Set ``full`` to simulate a full disk, so that all writes
+    fail.
     """
 
     __slots__ = ("full", "_folder", "_pipes", "_in_child")
@@ -271,7 +276,7 @@ class FolderFiles(DiskFullFiles):
         super().__init__(Path(folder))
         self.full = False
         self._folder = folder
-        self._pipes: set[int] = set()  # both ends
+        self._pipes: set[int] = set()  # the descriptors of both ends of all pipes
         self._in_child = False
 
     def _place(self, path: str) -> str:
@@ -319,12 +324,12 @@ class FolderFiles(DiskFullFiles):
     def is_folder(self, path: str) -> bool:
         return super().is_folder(self._place(path))
 
-    # A snapshot for replicas is written into a pipe by a child, and read by its parent. Here the
-    # same thread does both, one after the other. So the pipe is a file, which is never full.
+    # Normally, a child writes the snapshot for replicas into a pipe, and its parent reads it. Here
+    # one thread writes and then reads, so the pipe is emulated by a file, which never fills up.
 
     @contextmanager
     def as_child(self) -> Iterator[None]:
-        """Act as a forked child within the block. Closing a pipe has no effect there."""
+        """Act as a forked child within the block, where closing a pipe has no effect."""
         self._in_child = True
         try:
             yield
@@ -332,6 +337,7 @@ class FolderFiles(DiskFullFiles):
             self._in_child = False
 
     def pipe(self) -> tuple[int, int]:
+        """Return the reading and the writing descriptor of an unlinked file that acts as a pipe."""
         path = f"pipe-{os.urandom(8).hex()}"
         writing = self.create_new(path)
         try:
@@ -357,7 +363,7 @@ class FatalError(BaseException):
 
 
 def _end(server: Server, code: int) -> NoReturn:
-    """End the node without any further reply, as if the process exited."""
+    """Stop the node without sending any pending replies, as if its process had exited."""
     for connection in server.hub.connections.values():
         connection.unsent.clear()
         connection.session.out.clear()

@@ -1,10 +1,10 @@
-"""The errors that servers for tests raise."""
+"""The exceptions that the test fixtures raise."""
 
 from __future__ import annotations
 
 
 class StartFailed(Exception):
-    """A server did not start. The message has the end of its log."""
+    """A server did not start. The message gives the reason or the server's log."""
 
 
 class NotWhole(Exception):
@@ -12,8 +12,8 @@ class NotWhole(Exception):
 
 
 class ConditionNotMet(TimeoutError):
-    """A wait has ended with its condition still false, rather than for lack of an answer."""
+    """A wait timed out because its condition stayed false, not because of a connection error."""
 
 
 class Unsupported(Exception):
-    """A fault is not possible with this server. The message says what it requires."""
+    """A fault cannot be injected into this server. The message says what the fault requires."""

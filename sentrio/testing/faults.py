@@ -1,15 +1,15 @@
 """Faults of a server's machine: a full disk, and a clock that jumps.
 
-Both can be switched on and off while the server runs. For our nodes and sentinels, both are
-possible everywhere, if they are started with the variables that `prepare_clock` returns. For a
-redis-server or valkey-server:
+Both faults can be switched on and off while the server runs. Sentrio nodes and sentinels support
+both on every platform, if they are started with the environment variables that `prepare_clock`
+returns. A redis-server or valkey-server has further requirements:
 
-- A full disk needs Linux, and a process that ignores SIGXFSZ. Python ignores it, and whatever
-  Python forks inherits that; only `subprocess` restores the signal, unless it is called with
-  `restore_signals=False`. The process cannot write to a log file either, though it can write to a
-  pipe.
+- A full disk needs Linux, and a process that ignores SIGXFSZ. Python ignores the signal, and its
+  forks inherit that. Only `subprocess` restores the signal, unless it is called with
+  `restore_signals=False`. While the disk is full, the process cannot write to a log file either,
+  though it can write to a pipe.
 - A shifted clock needs libfaketime, and the variables that `prepare_clock` returns. Debian's
-  redis-server 7.0 does not start with it, because it shares its jemalloc.
+  redis-server 7.0 does not start with libfaketime, because it uses jemalloc as a shared library.
 """
 
 from __future__ import annotations
@@ -66,12 +66,12 @@ def free_disk(pid: int, folder: Path | None = None) -> None:
 
 
 def prepare_clock(folder: Path, *, ours: bool) -> dict[str, str]:
-    """Return the environment variables with which a server's clock can be shifted.
+    """Return the environment variables that a server needs so that its clock can be shifted.
 
     For Sentrio servers, the variables also enable `fill_disk`.
 
-    ``folder`` is the server's own, and ``ours`` is true for our nodes and sentinels. Raises
-    NotPossible if another server would need libfaketime, which is not installed.
+    ``folder`` is the server's folder, and ``ours`` is true for Sentrio nodes and sentinels. Any
+    other server needs libfaketime. Raises NotPossible if the library is needed and not installed.
     """
     file = folder / CLOCK_NAME
     shift_clock(folder, 0, wait=False)
@@ -88,21 +88,22 @@ def prepare_clock(folder: Path, *, ours: bool) -> dict[str, str]:
     return {
         loader: str(library),
         "FAKETIME_TIMESTAMP_FILE": str(file),
-        "FAKETIME_NO_CACHE": "1",  # or a shift would take effect ten seconds later
+        "FAKETIME_NO_CACHE": "1",  # otherwise a shift would take effect ten seconds later
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
     }
 
 
 def is_prepared(variables: Mapping[str, str]) -> bool:
-    """Return whether these include the variables that `prepare_clock` returns for our servers."""
+    """Return whether ``variables`` include what `prepare_clock` returns for Sentrio servers."""
     return SHIFT_VARIABLE in variables
 
 
 def shift_clock(folder: Path, seconds: float, *, wait: bool = True) -> None:
-    """Shift the clock of a prepared server to the future, or, if negative, to the past.
+    """Shift a server's clock forward by ``seconds``, or back if negative.
 
-    A shift of 0 seconds restores the clock. The shift has taken effect on return, unless ``wait``
-    is false: so a caller that shifts several clocks has to wait only for the last one.
+    The server must have been started with the variables of `prepare_clock`. A shift of 0 restores
+    the clock. The shift has taken effect on return, unless ``wait`` is false. A caller that shifts
+    several clocks needs to wait only for the last clock.
     """
     file = folder / CLOCK_NAME
     aside = file.with_suffix(".new")

@@ -1,13 +1,14 @@
-"""The fork server: a process that starts the servers of a test process, and ends them with it.
+"""The fork server: a process that starts a test process's servers, and kills them when it exits.
 
-It ends when its connection to the test process is closed, or when that process is no longer its
-parent. The kernel takes care of both, even after SIGKILL, on Linux as on macOS. Then it kills all
-servers and removes their folders.
+The fork server exits when its connection to the test process is closed, or when that process is no
+longer its parent. The kernel guarantees both signs, even after SIGKILL, on Linux and on macOS.
+Before it exits, the fork server kills all servers and removes their folders.
 
-It imports Sentrio once, and our servers can be forks of it. So they start in a tenth of the time
-that a new Python needs. For that, it has a single thread and no event loop.
+The fork server imports Sentrio once, so Sentrio servers can be forked from it. They then start in a
+tenth of the time that a new Python interpreter needs. To be able to fork, it has a single thread
+and no event loop.
 
-Requests are lines of JSON, ``[method, arguments]``, and so are the answers, ``[result, error]``.
+Each request is a line of JSON, ``[method, arguments]``, and so is each reply, ``[result, error]``.
 The test process's side is :mod:`.launcher`.
 """
 
@@ -29,7 +30,8 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 if not __package__:
-    # Run as a file, Python searches the file's folder first. Imports need the package's parent.
+    # When this file runs as a script, its own folder comes first in `sys.path`. The imports need
+    # the parent folder of the `sentrio` package instead.
     sys.path[0] = str(Path(__file__).parents[2])
 
 from sentrio.node.system.parent import die_with_parent
@@ -40,10 +42,10 @@ RECEIVE_BYTES: Final = 65536
 
 
 class ForkServer:
-    """Starts and ends processes. Its public methods are the requests of the protocol.
+    """Starts and kills processes on request. Each request calls a public method.
 
-    ``folder`` and all folders passed to :meth:`adopt` are removed on exit. Exit codes are those of
-    `subprocess`: minus the signal for a killed process.
+    ``folder`` and all folders passed to :meth:`adopt` are removed on exit. As in `subprocess`, the
+    exit code of a killed process is the negated signal number.
     """
 
     def __init__(self, channel: socket.socket, folder: Path) -> None:
@@ -54,7 +56,7 @@ class ForkServer:
         self._exit_codes: dict[int, int] = {}
 
     def serve(self) -> None:
-        """Answer requests until the test process ends. Then end all processes."""
+        """Answer requests until the test process exits, and then kill all child processes."""
         try:
             pending = b""
             while os.getppid() == self._parent:
@@ -71,7 +73,7 @@ class ForkServer:
             self._clean_up()
 
     def preload(self) -> None:
-        """Import our node now, so that the first fork need not."""
+        """Import the node's modules now, so that the first fork does not wait for them."""
         _import_program("node")
 
     def adopt(self, folder: str) -> None:
@@ -83,7 +85,8 @@ class ForkServer:
     ) -> int:
         """Run a command in ``folder``, and return its process ID. Raises OSError.
 
-        Its output is appended to the file ``log``. ``variables`` are its whole environment.
+        The output is appended to the file ``log``. ``variables`` is the command's entire
+        environment.
         """
         return self._start(partial(_execute, command, variables), folder, log)
 
@@ -109,7 +112,7 @@ class ForkServer:
         if self.poll(pid) is not None:
             return
         if to_children:
-            # This fails if it was forked a moment ago and has no group of its own yet.
+            # `killpg` fails if the process was just forked and has no process group of its own yet.
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.killpg(pid, number)
                 return
@@ -144,10 +147,10 @@ class ForkServer:
 
 @cache
 def _import_program(name: str) -> Callable[[Sequence[str]], int]:
-    """Return the main function of one of our servers, imported so that forks share its memory."""
+    """Import a Sentrio server, so that forks share its memory, and return its main function."""
     from sentrio import programs
 
-    # The main functions would import these in each fork.
+    # Otherwise, the main functions would import these modules again in each fork.
     if name == "sentinel":
         import sentrio.sentinel.composition
     if name == "router":
@@ -162,11 +165,11 @@ def _import_program(name: str) -> Callable[[Sequence[str]], int]:
 
 
 def _run_child(main: Callable[[], int], folder: str, log: str) -> NoReturn:
-    """Detach this new process from the fork server, and end it with the result of ``main``."""
+    """Detach a newly forked child from the fork server, run ``main``, and exit with its result."""
     code = 1
     try:
         os.setsid()
-        # If the fork server is killed, nothing else ends the server.
+        # Without this, the server would keep running if the fork server were killed.
         die_with_parent(signal.SIGKILL)
         null = os.open(os.devnull, os.O_RDONLY)
         output = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
@@ -189,8 +192,8 @@ def _run_child(main: Callable[[], int], folder: str, log: str) -> NoReturn:
 
 
 def _execute(command: Sequence[str], variables: Mapping[str, str]) -> NoReturn:
-    # Python also ignores SIGXFSZ. Keep it ignored, or a full disk (`.faults`) would kill the
-    # server.
+    # Restore SIGPIPE, which Python ignores. Python also ignores SIGXFSZ, but that signal must stay
+    # ignored, or a simulated full disk (`.faults`) would kill the server.
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     os.execvpe(command[0], [*command], variables)
 
@@ -201,7 +204,7 @@ def _run_program(
     # Set only the changed variables: setproctitle finds the command line from the variables'
     # addresses.
     os.environ.update(variables.items() - os.environ.items())
-    # DEBUG RESTART starts a new Python with these words.
+    # DEBUG RESTART starts a new Python interpreter with these arguments.
     sys.argv = [str(Path(__file__).parents[1] / "__main__.py"), *words]
     sys.orig_argv = [sys.executable, *sys.argv]
     return run(words[1:])

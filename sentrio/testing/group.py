@@ -1,6 +1,4 @@
-"""Servers that are started, emptied and stopped together: what `Server`, `Sentinels` and `Cluster`
-have in common.
-"""
+"""The base class of `Server`, `Sentinels` and `Cluster`: servers that are managed together."""
 
 from __future__ import annotations
 
@@ -73,25 +71,25 @@ VARYING: Final = frozenset(("slaveof", "replicaof"))
 class ServerGroup(FaultTarget, Generic[N]):
     """A context manager that starts servers, and stops them at the end of the block.
 
-    In trio and asyncio, use `async with`. ``nodes`` are the data servers, and ``sentinels`` those
-    that monitor them. A group is made in one of two ways:
+    In trio and asyncio, use `async with`. ``nodes`` lists the data servers, and ``sentinels`` lists
+    the sentinels that monitor them. There are two ways to create a group:
 
-    - The constructor describes a *fixture*. It is ready for use once started, keeps its data in
-      append-only files, allows all faults because it is behind a proxy, and can be emptied.
+    - The constructor creates a *fixture*. A fixture is ready for use once started, keeps its data
+      in append-only files, supports all faults because it is behind a proxy, and can be emptied.
     - :meth:`of` takes the command of each server. The servers start unconnected, as configured. Use
       this to test cluster formation or mixed programs, and for benchmarks.
 
     The constructor's arguments:
 
-    directives   for the configuration of all data servers: ``{"maxmemory": "10mb"}``
+    directives   configuration directives for all data servers: ``{"maxmemory": "10mb"}``
     password     `requirepass` of all servers
     tls          whether all connections are encrypted, with certificates that the fixture generates
     engine       `sentrio`, `embedded` (in a thread of this process), the name or path of a
                  redis-server or valkey-server, or a whole command: ``[sys.executable, "mine.py"]``
 
     `Sentinels` and `Cluster` also accept ``sync_replication``: whether a master replies to a write
-    only when its in-sync replicas have it. By default it does, unless the fixture has no sentinels,
-    no append-only files, or another engine than `sentrio` and `embedded`.
+    only once its in-sync replicas have the write. This is on by default, unless the fixture has no
+    sentinels, no append-only files, or an engine other than `sentrio` and `embedded`.
     """
 
     service = SERVICE
@@ -122,9 +120,9 @@ class ServerGroup(FaultTarget, Generic[N]):
         self._name = "node"
         self._common_words: Sequence[str] = ()  # arguments for all data servers
         self._folder: Path | None = None  # set when a fixture starts
-        self._encryption: Directives = {}  # for nodes and sentinels with TLS
+        self._encryption: Directives = {}  # the TLS directives for nodes and sentinels
         self._replica_count = 0  # replicas per master in a fixture
-        self._settings: dict[N, dict[str, str]] = {}  # as they were at the start
+        self._settings: dict[N, dict[str, str]] = {}  # each node's initial configuration
         self._users: dict[N, str] = {}
         self._first_members: Sequence[ServerProcess] = ()
 
@@ -138,12 +136,13 @@ class ServerGroup(FaultTarget, Generic[N]):
         graceful: bool = False,
         sync_replication: bool = False,
     ) -> Self:
-        """Return a group with a server for each command, none of which has started.
+        """Return a group with one server for each command. The servers are not started yet.
 
-        ``directives`` are command-line arguments for all servers, including any added later. They
-        must configure the ``password``, with which the group logs in. If ``graceful``, :meth:`stop`
-        terminates the servers instead of killing them. With ``sync_replication``, Sentrio's nodes
-        have append-only files, and :meth:`monitor` switches synchronous replication on.
+        ``directives`` are command-line arguments for all servers, including any added later. The
+        group logs in with ``password``, but does not configure it, so the directives must. With
+        ``graceful``, :meth:`stop` terminates the servers instead of killing them. With
+        ``sync_replication``, Sentrio nodes have append-only files, and :meth:`monitor` enables
+        synchronous replication.
 
         Example::
 
@@ -180,14 +179,14 @@ class ServerGroup(FaultTarget, Generic[N]):
         return [*self.nodes, *self.sentinels]
 
     def node_at(self, port: int) -> N:
-        """Return the data server with this port. Raises KeyError."""
+        """Return the data server whose ``port`` this is. Raises KeyError if there is none."""
         return {node.port: node for node in self.nodes}[port]
 
     # Hooks for subclasses.
 
     @abc.abstractmethod
     def _prepare_fixture(self, command: Command) -> None:
-        """Create the servers, with files as if they had worked together before."""
+        """Create a fixture's servers, with config files that already connect them to each other."""
 
     @abc.abstractmethod
     def _check_whole(self, nodes: Sequence[N], sentinels: Sequence[SentinelProcess]) -> None:
@@ -197,12 +196,14 @@ class ServerGroup(FaultTarget, Generic[N]):
         """Return whether a healthy fixture still has its initial topology."""
         return True
 
-    # Start and end.
+    # Starting and stopping.
 
     def start(self) -> Self:
-        """Start all servers, and wait until they answer and a fixture is whole.
+        """Start all servers, wait until they answer, and return the group.
 
-        Raises StartFailed, NotWhole.
+        A fixture also waits until it is healthy. Raises StartFailed if a server does not start,
+        NotWhole if a fixture does not become healthy, and ValueError if a fixture has
+        ``sync_replication=True`` but no sentinels.
         """
         try:
             if self._is_fixture:
@@ -232,7 +233,7 @@ class ServerGroup(FaultTarget, Generic[N]):
             raise ValueError("sync_replication=True needs sentinels, which store the in-sync sets.")
         for node in self.nodes:
             self._configure_sync(node)
-        # This takes long, and the fork server is importing our node meanwhile.
+        # This import is slow, so do it while the fork server is importing the node's modules.
         import sentrio.testing.clients  # noqa: F401
 
         start_all(self.members)
@@ -246,12 +247,12 @@ class ServerGroup(FaultTarget, Generic[N]):
     def stop(self) -> None:
         """Kill all servers and remove their data. A fixture can start again, with new servers.
 
-        If an exception is being raised, the ends of the logs are added to it as notes.
+        If an exception is propagating, the tail of each server's log is added to it as a note.
         """
         attach_logs(sys.exception(), self.members)
         servers = self.members
         self.nodes, self.sentinels = [], []
-        with ExitStack() as steps:  # in reverse order
+        with ExitStack() as steps:  # the callbacks run in reverse order
             if self._folder:
                 steps.callback(shutil.rmtree, self._folder, ignore_errors=True)
             for server in servers:
@@ -263,7 +264,15 @@ class ServerGroup(FaultTarget, Generic[N]):
     # Members.
 
     def add(self, command: Command, *directives: str) -> N:
-        """Start another data server, which does not know the others. Raises StartFailed."""
+        """Start and return another data server, which is not yet joined to the other servers.
+
+        ``directives`` are further command-line arguments. Raises StartFailed.
+
+        Example::
+
+            node = cluster.add(NODE)
+            cluster.meet(node)
+        """
         node = self._create_node(command, *directives)
         self._configure_sync(node)
         return node.start()
@@ -291,15 +300,18 @@ class ServerGroup(FaultTarget, Generic[N]):
         return node
 
     def _takes_part(self, node: N) -> bool:
-        """Return whether a node is to replicate synchronously, once the group has sentinels."""
+        """Return whether a node should use synchronous replication once the group has sentinels."""
         if self.sync_replication is None:
             return node.is_ours and self.directives.get("appendonly") not in (False, "no")
-        # A fixture's own command may well start a node of ours.
+        # A fixture's custom engine command may also start a Sentrio node.
         is_engine = self._is_fixture and node.command == self.nodes[0].command
         return self.sync_replication and (node.is_ours or is_engine)
 
     def _configure_sync(self, node: N) -> None:
-        """Name the current sentinels to a node that takes part, for now and for its next start."""
+        """Enable synchronous replication on a node with the current sentinels, if it applies.
+
+        The settings go into the node's config file, and are also applied if the node is running.
+        """
         voters = [sentinel for sentinel in self.sentinels if sentinel.is_ours]
         if not voters or not self._takes_part(node):
             return
@@ -309,14 +321,15 @@ class ServerGroup(FaultTarget, Generic[N]):
             node.call("CONFIG", "SET", *(word for pair in directives for word in pair))
 
     def _adopt(self, server: ServerProcess) -> None:
-        """Make a new server a member. In a fixture, also prepare it for all faults."""
+        """Attach a new server to this group. In a fixture, also prepare it for fault injection."""
         server.group, server.access = self, self.access
         if not self._is_fixture:
             return
         server.directives += format_directives(self._encryption)
         if server.is_ours:
             server.variables = prepare_clock(server.folder, ours=True)
-        # The proxy could not tell an embedded node from its clients.
+        # An embedded node shares its process with its clients, so the proxy could not tell their
+        # connections apart.
         if not server.is_embedded:
             server.use_proxy(get_launcher().proxy)
 
@@ -329,12 +342,21 @@ class ServerGroup(FaultTarget, Generic[N]):
         statements: Sequence[str] = (),
         periods: Mapping[str, int] | None = None,
     ) -> Self:
-        """Start a sentinel for each command, and wait until the formed group is whole with them.
+        """Start a sentinel for each command, and wait until the group is healthy with them.
 
-        The quorum is their majority. They find the servers and each other by themselves. If the
-        servers are behind a proxy, so are they. With synchronous replication, Sentrio's sentinels
-        store the in-sync sets, together with any that the group has already. The other arguments
-        are those of :class:`SentinelProcess`. Raises StartFailed, NotWhole.
+        The group must already be formed. The quorum is a majority of the sentinels, which discover
+        the servers and each other by themselves. If the servers are behind a proxy, so are the
+        sentinels. With synchronous replication, the new Sentrio sentinels store the in-sync sets
+        together with any existing ones.
+
+        ``down_after_ms`` and ``failover_timeout_ms`` set `down-after-milliseconds` and
+        `failover-timeout`. :class:`SentinelProcess` describes the other arguments. Return the
+        group. Raises StartFailed and NotWhole.
+
+        Example::
+
+            with Cluster.of([NODE] * 2) as cluster:
+                cluster.form(1, {1: 0}).monitor(down_after_ms=500)
         """
         added = self._create_sentinels(commands, down_after_ms, failover_timeout_ms)
         for sentinel in added:
@@ -346,7 +368,8 @@ class ServerGroup(FaultTarget, Generic[N]):
         start_all(added)
         nodes = [node for node in self.nodes if self._takes_part(node)]
         masters = self._list_masters(list_available(nodes))
-        for node in sorted(nodes, key=masters.__contains__):  # the replicas must be ready first
+        # Configure the masters last, because their replicas must be ready first.
+        for node in sorted(nodes, key=masters.__contains__):
             self._configure_sync(node)
         self.wait_until_whole()
         return self
@@ -360,7 +383,7 @@ class ServerGroup(FaultTarget, Generic[N]):
         down_after_ms: int = DOWN_AFTER_MS,
         failover_timeout_ms: int = FAILOVER_TIMEOUT_MS,
     ) -> list[SentinelProcess]:
-        """Return new sentinels, which have not started."""
+        """Add a sentinel for each command, without starting it, and return the new sentinels."""
         existing = len(self.sentinels)
         first = self._list_masters(list_available(self.nodes))[0] if existing else self.nodes[0]
         quorum = (existing + len(commands)) // 2 + 1
@@ -401,8 +424,9 @@ class ServerGroup(FaultTarget, Generic[N]):
                 if not (problem := self._find_problem()):
                     return
         finally:
-            # Tests count the clients of servers, and move servers to other ports. A fixture's
-            # connections stay: they can restore a password that a test has changed.
+            # Close the polling connections, because tests count a server's clients and move servers
+            # to other ports. A fixture keeps its connections, so that it can restore a password
+            # that a test has changed.
             for server in () if self._is_fixture else self.members:
                 server.disconnect()
         raise NotWhole(f"Not whole after {timeout:g} s: {problem}")
@@ -410,10 +434,15 @@ class ServerGroup(FaultTarget, Generic[N]):
     def wait_until(
         self, condition: Callable[..., object], what: str = "it", timeout: float = TIMEOUT
     ) -> None:
-        """Wait as :func:`.wait_until` does. Raises TimeoutError.
+        """Wait until ``condition()`` is true, as :func:`.wait_until` does.
 
-        ``timeout`` is in seconds. The condition also counts as false if it raises OSError (a server
-        does not reply) or LookupError (a server lacks the information so far).
+        The condition also counts as false if it raises OSError (a server does not reply) or
+        LookupError (a server does not have the information yet). After ``timeout`` seconds, raises
+        TimeoutError, which names ``what`` and describes the state of the group.
+
+        Example::
+
+            cluster.wait_until(lambda: node.is_master, "the node's promotion")
         """
 
         def holds() -> object:
@@ -432,7 +461,7 @@ class ServerGroup(FaultTarget, Generic[N]):
         return self._find_problem() or "The servers work together."
 
     def _find_problem(self) -> str:
-        """Return why the group is not whole, or an empty text if it is."""
+        """Return why the group is unhealthy, or an empty string if it is healthy."""
         try:
             self._check_whole(list_available(self.nodes), list_available(self.sentinels))
         except (NotWhole, ErrorReply) as problem:
@@ -468,8 +497,8 @@ class ServerGroup(FaultTarget, Generic[N]):
 
         Data, functions and scripts are flushed, the configuration is restored, and all faults end.
         Roles are not restored. If a test has changed slots or users, or added servers, all servers
-        restart. Raises NotWhole, StartFailed, ErrorReply and OSError if the test has left them
-        beyond repair.
+        are replaced. Raises NotWhole, StartFailed, ErrorReply or OSError if the test has left the
+        servers beyond repair.
         """
         if self.members != self._first_members:
             self.stop()
@@ -483,13 +512,14 @@ class ServerGroup(FaultTarget, Generic[N]):
         for _ in range(MAX_DISCONNECTIONS):
             if self._find_problem():
                 self.wait_until_whole()
-            # After a failover, each sentinel disconnects the clients of the former master.
+            # Retry if a connection is closed: after a failover, each sentinel disconnects the
+            # clients of the former master.
             with suppress(NotWhole, ConnectionError):
                 return self._reset()
         return self._reset()
 
     def _reset(self) -> None:
-        # Some settings would make the commands below fail.
+        # Restore the settings first, because some of them would make the commands below fail.
         found = self._ask(self.nodes, ("CLIENT", "UNPAUSE"), SETTINGS, USERS, ("ROLE",))
         is_as_new = self._has_first_shape()
         masters, restored = [], []
@@ -499,8 +529,9 @@ class ServerGroup(FaultTarget, Generic[N]):
             if raise_if_error(role)[0] == "master":
                 masters.append(node)
         if any("sync" in name or name.endswith("-priority") for name in restored):
-            self.wait_until_whole()  # the in-sync sets change
-        # Replicas receive the flush from their masters. They may disconnect a client that writes.
+            self.wait_until_whole()  # restoring these settings changes the in-sync sets
+        # Flush only the masters, which propagate the flush. A replica may disconnect a client that
+        # writes to it.
         wait = ("WAIT", self._replica_count, REPLICA_TIMEOUT_MS)
         for flushed, _, _ in self._ask(
             masters, ("FLUSHALL",), ("FUNCTION", "FLUSH"), wait
@@ -514,16 +545,17 @@ class ServerGroup(FaultTarget, Generic[N]):
             server.mark_log()
 
     def _restore_settings(self, node: N, found: dict[str, str]) -> list[str]:
-        """Give a node its first settings again, and return the names of those that had changed."""
+        """Restore a node's initial settings, and return the names of the settings that differed."""
         restored = []
         for name, value in self._settings[node].items():
             if found.get(name) != value and name not in VARYING:
-                # One at a time: some have two names, and may be set only once in a request.
+                # Set one at a time: some settings have two names, and a CONFIG SET request may set
+                # each setting only once.
                 node.connection.call("CONFIG", "SET", name, value)
                 restored.append(name)
         return restored
 
 
 def list_available(servers: Iterable[P]) -> list[P]:
-    """Return those servers that are not killed, paused or cut off."""
+    """Return the servers that are not killed, paused or cut off."""
     return [server for server in servers if server.is_available]

@@ -1,4 +1,4 @@
-"""Synchronous replication in a group: its directives, and when an in-sync set is complete."""
+"""Configures synchronous replication in a group, and checks that in-sync sets are complete."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from sentrio.testing.process import ServerProcess
 
 
 class SyncStatus:
-    """What a node says about its part, in its reply to INFO replication."""
+    """A node's synchronous replication status, parsed from its reply to INFO replication."""
 
     def __init__(self, node: ServerProcess, info: Reply) -> None:
         self.node = node
@@ -20,14 +20,17 @@ class SyncStatus:
 
     @property
     def is_eligible(self) -> bool:
-        """Whether the node belongs in the set. One that is slow or cannot write may leave it."""
+        """Whether the node should be in the in-sync set.
+
+        A node with an injected fault, such as a delay or a full disk, may leave the set.
+        """
         return self.fields.get("sync_eligible") == "1" and not self.node.outages
 
 
 def make_directives(
     sentinels: Sequence[ServerProcess], service: str, password: str
 ) -> Mapping[str, str]:
-    """Return the directives with which a node keeps its in-sync set at these sentinels."""
+    """Return the directives that make a node store its in-sync set on these sentinels."""
     return {
         "sync-sentinels": " ".join(f"{sentinel.ip}:{sentinel.port}" for sentinel in sentinels),
         "sync-master-name": service,
@@ -39,10 +42,11 @@ def make_directives(
 def check_in_sync(
     master: SyncStatus, replicas: Sequence[SyncStatus], sentinels: Sequence[ServerProcess]
 ) -> list[ServerProcess]:
-    """Raise NotWhole unless a master serves, and its set has all eligible replicas and all voters.
+    """Check that a master is serving and its in-sync set is complete. Raises NotWhole.
 
-    Return those replicas. ``sentinels`` are all of the group's. Without a majority of them the set
-    cannot change, so nothing is expected of it.
+    The set must contain all eligible replicas, which are returned. If all Sentrio sentinels are
+    available, all of them must store the set. ``sentinels`` lists all sentinels of the group.
+    Without a majority of them the set cannot change, so nothing is checked.
     """
     voters = [sentinel for sentinel in sentinels if sentinel.is_ours]
     available = sum(sentinel.is_available and not sentinel.outages for sentinel in voters)

@@ -24,7 +24,7 @@ EXIT_TIMEOUT: Final = 30.0
 
 
 class Launcher:
-    """A fork server, and the connection to it. Any thread may call its methods."""
+    """Starts a fork server and sends it requests. The methods are thread-safe."""
 
     def __init__(self) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="sentrio-testing-"))
@@ -39,7 +39,7 @@ class Launcher:
                 stdout=log,
                 stderr=subprocess.STDOUT,
                 pass_fds=[theirs.fileno()],
-                # Ctrl-C ends the tests, and only then the servers.
+                # Keep Ctrl-C from reaching the servers, so that they stop only after the tests.
                 start_new_session=True,
             )
         self.pid = self._process.pid
@@ -49,7 +49,7 @@ class Launcher:
 
     @cached_property
     def proxy(self) -> Proxy:
-        """The proxy between the servers of all fixtures and their clients."""
+        """The shared proxy in front of the servers of all fixtures. It starts on first use."""
         proxy = Proxy()
         self._notify("adopt", str(Path(proxy.address).parent))
         return proxy
@@ -63,7 +63,7 @@ class Launcher:
     ) -> ProcessHandle:
         """Start a process (see `ForkServer.spawn`). Raises OSError.
 
-        With ``fork``, our own servers start without a new Python.
+        With ``fork``, Sentrio servers are forked instead of starting a new Python interpreter.
         """
         method, words = "spawn", command
         if fork and is_sentrio(command):
@@ -80,7 +80,7 @@ class Launcher:
             return self._receive()
 
     def close(self) -> None:
-        """End the fork server, and with it all processes. Does nothing in a fork of the tests."""
+        """Stop the fork server and its processes. Does nothing in a forked test process."""
         if os.getpid() != self._owner:
             return
         if "proxy" in self.__dict__:
@@ -88,7 +88,7 @@ class Launcher:
         self._channel.shutdown(socket.SHUT_RDWR)
         self._channel.close()
         self._process.wait(EXIT_TIMEOUT)
-        shutil.rmtree(self.folder, ignore_errors=True)  # if the fork server was killed
+        shutil.rmtree(self.folder, ignore_errors=True)  # in case the fork server was killed
 
     def _notify(self, method: str, *arguments: object) -> None:
         """Send a request without waiting for the fork server, which may be busy."""
@@ -134,8 +134,8 @@ _lock = threading.Lock()
 
 
 def get_launcher(index: int = 0) -> Launcher:
-    """Return one of this process's launchers. Its fork server starts with the first call."""
-    key = os.getpid(), index  # a fork of the test process needs its own
+    """Return this process's launcher with the given index, starting it on first use."""
+    key = os.getpid(), index  # a fork of the test process needs its own launchers
     with _lock:
         if key not in _launchers:
             _launchers[key] = Launcher()

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 class Outage(abc.ABC):
     """A fault of one or several servers.
 
-    It lasts as long as a `with` block, or in trio and asyncio an `async with` block, or from
-    :meth:`begin` to :meth:`end`. If a test does not end it, the fixture does.
+    The fault lasts for a `with` block, for an `async with` block in trio and asyncio, or from
+    :meth:`begin` to :meth:`end`. If a test does not end the fault, the fixture does.
 
     Example::
 
@@ -51,7 +51,7 @@ class Outage(abc.ABC):
         await run_in_thread(self.end)
 
     def begin(self) -> None:
-        """Cause the fault. Raises Unsupported if that is impossible here."""
+        """Inject the fault. Raises Unsupported if a server or the platform does not support it."""
         for server in self.servers:
             server.outages.append(self)
         try:
@@ -82,7 +82,7 @@ class Outage(abc.ABC):
 
 
 class Kill(Outage):
-    """The processes do not run."""
+    """Kills the servers with SIGKILL, and starts them again when the fault ends."""
 
     def _cause(self) -> None:
         kill_all(self.servers)
@@ -92,7 +92,7 @@ class Kill(Outage):
 
 
 class Freeze(Outage):
-    """The processes are suspended."""
+    """Suspends the servers with SIGSTOP, and resumes them when the fault ends."""
 
     def _cause(self) -> None:
         for server in self.servers:
@@ -128,7 +128,7 @@ class Cut(Outage):
 
 
 class Delay(Cut):
-    """Requests between the servers and others take longer."""
+    """Adds latency to each round trip between the servers and ``others``."""
 
     isolates = False
 
@@ -139,14 +139,14 @@ class Delay(Cut):
         self._milliseconds = milliseconds
 
     def _cause(self) -> None:
-        # The proxy delays the request and the reply.
+        # The proxy delays both the request and the reply, so each gets half of the delay.
         self._number = self._proxy.slow(
             self._routes, self._milliseconds / 2, self._others, clients=not self._others
         )
 
 
 class FullDisk(Outage):
-    """All writes to files fail."""
+    """Makes all file writes of the servers fail, as on a full disk."""
 
     isolates = False
 
@@ -157,7 +157,7 @@ class FullDisk(Outage):
     def _remove(self) -> None:
         for server in self.servers:
             server.set_disk_full(False)
-        # Servers try again every second.
+        # Servers retry a failed write to the append-only file once a second.
         wait_until(
             lambda: all(
                 server.info("persistence").get("aof_last_write_status") != "err"
@@ -168,7 +168,7 @@ class FullDisk(Outage):
 
 
 class ClockShift(Outage):
-    """The wall clocks of the servers are wrong."""
+    """Shifts the wall clocks of the servers by a number of seconds."""
 
     isolates = False
 
@@ -208,7 +208,7 @@ class ClockShift(Outage):
 
 
 def kill_all(servers: Iterable[ServerProcess]) -> None:
-    """Kill servers and their children at the same time, and wait for their end."""
+    """Kill servers and their children at the same time, and wait until the servers have exited."""
     running = [server for server in servers if server.is_running]
     for server in running:
         server.send_signal(signal.SIGKILL, to_children=True)

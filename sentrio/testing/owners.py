@@ -1,16 +1,17 @@
-"""Which server a connection comes from: the process that owns its other end.
+"""Finds out which server opened a connection, by looking up the process that owns the socket.
 
-The proxy has to know the sender of each connection. The protocols do not identify it reliably: a
-replica names its port only after a few requests, a sentinel names only its run ID, MIGRATE names
-nothing, and TLS hides the rest. `bind-source-addr` would identify it by address, but macOS has
-only one loopback address, and MIGRATE ignores the directive. The operating system always knows, and
-so this works alike for our servers, Redis and Valkey.
+The proxy has to know the sender of each connection. The protocols do not identify the sender
+reliably: a replica announces its port only after a few requests, a sentinel announces only its run
+ID, MIGRATE announces nothing, and TLS hides everything. `bind-source-addr` would identify the
+sender by address, but macOS has only one loopback address, and MIGRATE ignores the directive. The
+operating system always knows the owner, so this method works for Sentrio, Redis and Valkey alike.
 
-A server is the process that listens on its port. So restarts need not be reported. If a test runs a
-server in its own process (`embedded.py`), connections between the two come from the same process
-that they lead to, and count as a client's.
+A server is identified as the process that listens on its port, so restarts need not be reported to
+the proxy. If a server is embedded in the test's process (`embedded.py`), the test's connections to
+it begin and end in the same process, and count as client connections.
 
-Only the standard library may be imported here: the proxy starts without the package.
+Only the standard library may be imported here, because the proxy starts without importing the
+`sentrio` package.
 """
 
 from __future__ import annotations
@@ -42,9 +43,10 @@ class NoOwners(Exception):
 
 
 class LinuxOwners:
-    """Asks the kernel: sock_diag for the inode of a socket, /proc for the files of a process.
+    """Finds the owners of connections on Linux.
 
-    Reading /proc/net/tcp would take 9 ms on a large machine, this takes well under one.
+    sock_diag gives the inode of a socket, and /proc gives the open files of a process. This takes
+    well under 1 ms, whereas reading /proc/net/tcp would take 9 ms on a large machine.
     """
 
     def __init__(self) -> None:
@@ -52,14 +54,15 @@ class LinuxOwners:
             socket.AF_NETLINK, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC, _NETLINK_SOCK_DIAG
         )
         self._netlink.settimeout(1)
-        self._processes: dict[int, str] = {}  # by listening inode
+        self._processes: dict[int, str] = {}  # process IDs by the inode of a listening socket
 
     def find(
         self, peers: Sequence[tuple[int, int]], servers: Mapping[str, Iterable[int]]
     ) -> dict[tuple[int, int], set[str]]:
-        """Return the servers of the process that owns each connection; others are missing.
+        """Map each connection to the names of the servers in the process that opened it.
 
-        A connection is its local port at the sender, and the port that it leads to.
+        Each item of ``peers`` is a connection: (source port, destination port). ``servers`` maps
+        server names to their listening ports. Connections that no server opened are left out.
         """
         wanted = {
             inode: peer for peer in peers if (inode := self._find_inode(peer[0], peer[1])) != 0
@@ -73,9 +76,12 @@ class LinuxOwners:
         return found
 
     def _find_inode(self, port: int, other: int) -> int:
-        """Return the inode of a socket on the loopback address, or 0 if there is none."""
+        """Return the inode of the loopback socket from ``port`` to ``other``, or 0 if not found.
+
+        If ``other`` is 0, look for the socket that listens on ``port``.
+        """
         home = socket.inet_aton("127.0.0.1")
-        tcp = (socket.AF_INET, socket.IPPROTO_TCP, 0, 0, 2**32 - 1)  # in any state
+        tcp = (socket.AF_INET, socket.IPPROTO_TCP, 0, 0, 2**32 - 1)  # in any TCP state
         request = b"".join(
             (
                 _REQUEST.pack(72, _SOCK_DIAG_BY_FAMILY, 1, 0, 0, *tcp),
@@ -92,7 +98,7 @@ class LinuxOwners:
         return int.from_bytes(answer[_INODE_AT : _INODE_AT + 4], sys.byteorder)
 
     def _list_sockets(self, listening: int) -> set[int]:
-        """Return the sockets of the process that owns the ``listening`` inode."""
+        """Return the socket inodes of the process that owns the ``listening`` inode."""
         sockets = _read_sockets(self._processes.get(listening, ""))
         if listening in sockets:
             return sockets
@@ -105,7 +111,7 @@ class LinuxOwners:
 
 
 def _read_sockets(process: str) -> set[int]:
-    """Return the inodes of the process's sockets; none if it has ended or is another user's."""
+    """Return a process's socket inodes, or an empty set if it has exited or is not accessible."""
     found: set[int] = set()
     folder = f"/proc/{process}/fd"
     with suppress(OSError):
@@ -118,9 +124,10 @@ def _read_sockets(process: str) -> set[int]:
 
 
 def start_lsof() -> subprocess.Popen[bytes]:
-    """Start `lsof`, which macOS has, and which needs no root for a user's own processes.
+    """Start `lsof` to list the user's TCP sockets. It ships with macOS and needs no root for this.
 
-    It takes a few tenths of a second. Pass its output to `read_lsof`. Raises NoOwners.
+    `lsof` takes a few tenths of a second. Pass its output to `read_lsof`. Raises NoOwners if `lsof`
+    is not installed.
     """
     try:
         return subprocess.Popen(
@@ -133,7 +140,10 @@ def start_lsof() -> subprocess.Popen[bytes]:
 def read_lsof(
     text: str, peers: Sequence[tuple[int, int]], servers: Mapping[str, Iterable[int]]
 ) -> dict[tuple[int, int], set[str]]:
-    """Return the same as `LinuxOwners.find`, from the output of `lsof`."""
+    """Map each connection to the servers that opened it, given the output of `lsof`.
+
+    The other arguments and the result are as in `LinuxOwners.find`.
+    """
     process = ""
     listening: dict[int, str] = {}
     connected: dict[tuple[int, int], str] = {}
@@ -156,7 +166,7 @@ def read_lsof(
 
 
 def open_owners() -> LinuxOwners | None:
-    """Return the fast way to find owners, or None if there is only `lsof`."""
+    """Return a `LinuxOwners` if the system supports it, or None if `lsof` must be used."""
     if sys.platform == "linux":
         with suppress(OSError):  # a sandbox may have no netlink
             return LinuxOwners()

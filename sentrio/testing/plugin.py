@@ -21,7 +21,7 @@ _PROCESS_MODULE = "sentrio.testing.process"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the choice of the engine and of modules."""
+    """Register the pytest options that choose the engine and the modules to load."""
     text = "what runs the data servers of Sentrio's fixtures: sentrio, embedded (in the process of "
     text += "the tests), or the name or path of a redis-server or valkey-server"
     parser.getgroup("sentrio").addoption("--sentrio-engine", metavar="PROGRAM", help=text)
@@ -37,7 +37,7 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
     if report.failed and _PROCESS_MODULE in sys.modules:
         from sentrio.testing.process import launched, list_logs
 
-        # Shared servers were launched first, and come last.
+        # List the newest servers first, so that the shared servers come last.
         report.sections += list_logs(server for server in launched[::-1] if server.is_reported)
     return report
 
@@ -60,7 +60,13 @@ def _sentrio_pool(pytestconfig: pytest.Config) -> Iterator[FixturePool]:
 
 @pytest.fixture
 def sentrio_server(_sentrio_pool: FixturePool) -> Iterator[Server]:
-    """An empty server (`sentrio.testing.Server`), the same process for all tests."""
+    """An empty server (`sentrio.testing.Server`). All tests share the same process.
+
+    Example::
+
+        def test_greeting(sentrio_server):
+            assert sentrio_server.client().set("greeting", "hello")
+    """
     from sentrio.testing import Server
 
     with _sentrio_pool.acquire(Server) as server:
@@ -78,8 +84,16 @@ def sentrio_sentinels(_sentrio_pool: FixturePool) -> Iterator[Sentinels]:
 
 @pytest.fixture
 def sentrio_cluster(_sentrio_pool: FixturePool) -> Iterator[Cluster]:
-    """An empty cluster of three masters with a replica each, and three sentinels
-    (`sentrio.testing.Cluster`).
+    """An empty cluster (`sentrio.testing.Cluster`) that is reset between tests.
+
+    It has three masters with one replica each, and three sentinels.
+
+    Example::
+
+        def test_failover(sentrio_cluster):
+            client = sentrio_cluster.client()
+            with sentrio_cluster.master_of("order:1").killed():
+                client.set("order:1", "paid")
     """
     from sentrio.testing import Cluster
 
@@ -91,8 +105,13 @@ def sentrio_cluster(_sentrio_pool: FixturePool) -> Iterator[Cluster]:
 def start_sentrio_server(_sentrio_pool: FixturePool) -> Iterator[Callable[..., Server]]:
     """A function that starts a server for this test alone.
 
-    Its arguments are those of `sentrio.testing.Server`: ``directives``, ``password``,
-    ``tls``, ``engine``.
+    The function takes the keyword arguments of `sentrio.testing.Server`, such as ``directives``,
+    ``password``, ``tls`` and ``engine``. It raises StartFailed if the server does not start.
+
+    Example::
+
+        def test_eviction(start_sentrio_server):
+            server = start_sentrio_server(directives={"maxmemory": "10mb"})
     """
     from sentrio.testing import Server
 
@@ -104,7 +123,13 @@ def start_sentrio_server(_sentrio_pool: FixturePool) -> Iterator[Callable[..., S
 def start_sentrio_sentinels(_sentrio_pool: FixturePool) -> Iterator[Callable[..., Sentinels]]:
     """A function that starts a master, replicas and sentinels for this test alone.
 
-    Its arguments are those of `sentrio.testing.Sentinels`: ``replicas``, ``sentinels`` ...
+    The function takes the keyword arguments of `sentrio.testing.Sentinels`, such as ``replicas``
+    and ``sentinels``. It raises StartFailed or NotWhole if the servers do not come up.
+
+    Example::
+
+        def test_one_replica(start_sentrio_sentinels):
+            shop = start_sentrio_sentinels(replicas=1)
     """
     from sentrio.testing import Sentinels
 
@@ -116,7 +141,13 @@ def start_sentrio_sentinels(_sentrio_pool: FixturePool) -> Iterator[Callable[...
 def start_sentrio_cluster(_sentrio_pool: FixturePool) -> Iterator[Callable[..., Cluster]]:
     """A function that starts a cluster for this test alone.
 
-    Its arguments are those of `sentrio.testing.Cluster`: ``shards``, ``replicas`` ...
+    The function takes the keyword arguments of `sentrio.testing.Cluster`, such as ``shards`` and
+    ``replicas``. It raises StartFailed or NotWhole if the cluster does not come up.
+
+    Example::
+
+        def test_five_shards(start_sentrio_cluster):
+            cluster = start_sentrio_cluster(shards=5)
     """
     from sentrio.testing import Cluster
 

@@ -20,7 +20,7 @@ MAX_ERROR_CHARACTERS: Final = 200
 class FixturePool:
     """Holds one fixture of each kind, which starts when a test first needs it.
 
-    All get these ``directives``.
+    ``directives`` are passed to every fixture.
     """
 
     def __init__(self, directives: Directives | None = None) -> None:
@@ -29,7 +29,7 @@ class FixturePool:
 
     @contextmanager
     def acquire(self, kind: type[G]) -> Iterator[G]:
-        """Provide a fixture to one test, as if it were new.
+        """Provide the shared fixture of this kind to one test, reset to its initial state.
 
         If an earlier test has broken the fixture beyond repair, a new fixture replaces it.
         """

@@ -1,11 +1,13 @@
-"""Picks free ports of the loopback interface.
+"""Picks free ports on the loopback interface.
 
-The ports are below those that the kernel assigns to outgoing connections (32768 and higher on
-Linux). Such a connection could take a port before the server listens on it.
+The ports are below the ephemeral range that the kernel uses for outgoing connections (32768 and
+higher on Linux). Otherwise, an outgoing connection could take a port before the server listens on
+it.
 
-A reservation keeps a port while its server is down. It is a socket that is bound to the port and
-does not listen: a server can still listen there, but other test processes find the port in use.
-That needs Linux. On all systems, each pytest-xdist worker picks from its own subset of ports.
+A reservation protects a port while its server is down. It is a socket that is bound to the port but
+does not listen: a server can still listen on the port, but other test processes find it in use.
+Reservations work only on Linux. On all systems, each pytest-xdist worker picks from its own subset
+of ports.
 """
 
 from __future__ import annotations
@@ -33,14 +35,17 @@ _lock = threading.Lock()
 
 
 def free_port() -> int:
-    """Return a free port. Ports are handed out round-robin. Raises OSError."""
+    """Return a free loopback port, without reserving it.
+
+    Ports are handed out round-robin. Raises OSError if no port is free.
+    """
     port = reserve_port()
     release_port(port)
     return port
 
 
 def reserve_port() -> int:
-    """Return a free port, and keep it until :func:`release_port`. Raises OSError."""
+    """Return a free port, reserved until :func:`release_port`. Raises OSError if none is free."""
     with _lock:
         for port in itertools.islice(_cycle_ports(), len(SINGLE_PORTS)):
             if holder := _bind(port):
@@ -60,10 +65,15 @@ def release_port(port: int) -> None:
 
 
 def free_port_range(count: int, offsets: Sequence[int] = (0, 10_000, 20_000)) -> int:
-    """Return the first of up to 100 adjacent ports that are free at all ``offsets``.
+    """Return the first of ``count`` consecutive ports that are free at each of the ``offsets``.
 
-    By default these are what `sentrio up` needs for nodes, bus and sentinels. Ranges are handed
-    out round-robin, so a range that is not in use yet does not overlap the next. Raises OSError.
+    ``count`` may be up to 100. The default offsets are those that `sentrio up` uses for nodes, the
+    cluster bus and sentinels. Ranges are handed out round-robin, so the next range does not overlap
+    this one, even if this one is not in use yet. Raises OSError if no range is free.
+
+    Example::
+
+        first = free_port_range(6)  # first to first + 5, also plus 10,000 and plus 20,000
     """
     with _lock:
         ports = _cycle_range_ports()
@@ -78,7 +88,7 @@ def free_port_range(count: int, offsets: Sequence[int] = (0, 10_000, 20_000)) ->
 
 
 def is_free(port: int) -> bool:
-    """Return whether no socket has this port."""
+    """Return whether a socket can be bound to this loopback port."""
     if probe := _bind(port):
         probe.close()
     return probe is not None
@@ -97,7 +107,7 @@ def _bind(port: int) -> socket.socket | None:
 
 @cache
 def _cycle_ports() -> Iterator[int]:
-    """Return this process's share of the ports in random order, without end."""
+    """Return an endless cycle over this process's share of SINGLE_PORTS, in random order."""
     worker, workers = _identify_worker()
     ports = list(SINGLE_PORTS[worker % workers :: workers])
     random.Random().shuffle(ports)
@@ -106,13 +116,13 @@ def _cycle_ports() -> Iterator[int]:
 
 @cache
 def _cycle_range_ports() -> Iterator[int]:
-    """Return this process's share of RANGE_PORTS in order, from a random port on, without end."""
+    """Return an endless cycle over this process's share of RANGE_PORTS, from a random start."""
     share = _find_range_share()
     return itertools.islice(itertools.cycle(share), random.Random().randrange(len(share)), None)
 
 
 def _find_range_share() -> range:
-    """Return this process's share of RANGE_PORTS. Beyond 15 workers, several have the same."""
+    """Return this process's share of RANGE_PORTS. With over 15 workers, shares are reused."""
     worker, workers = _identify_worker()
     shares = min(workers, len(RANGE_PORTS) // MAX_RANGE)
     size = len(RANGE_PORTS) // shares
@@ -120,6 +130,6 @@ def _find_range_share() -> range:
 
 
 def _identify_worker() -> tuple[int, int]:
-    """Return the number of this pytest-xdist worker, and how many there are."""
+    """Return the index of this pytest-xdist worker, and the total number of workers."""
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     return worker, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))

@@ -1,4 +1,4 @@
-"""One server process, of any program."""
+"""Runs a single server process: Sentrio, Redis, Valkey or a compatible program."""
 
 from __future__ import annotations
 
@@ -50,9 +50,10 @@ _launch_numbers = itertools.count()
 class ServerProcess(FaultTarget):
     """A server on a free loopback port, in a folder of its own.
 
-    ``command`` is the program: by default our node, or a redis-server, a valkey-server, or anything
-    that accepts their arguments. ``directives`` are further words of its command line. Persistence
-    is off unless they configure it. The process does not outlive the test process.
+    ``command`` is the program, as a list of words: a Sentrio node by default, or a redis-server, a
+    valkey-server, or anything that accepts their arguments. A plain string raises TypeError.
+    ``directives`` are further command-line arguments. Persistence is off unless the directives
+    configure it. The process does not outlive the test process.
 
     Example::
 
@@ -65,7 +66,7 @@ class ServerProcess(FaultTarget):
     Changes to these attributes take effect at the next start:
 
     command, directives   see above
-    variables             added to the environment
+    variables             additional environment variables
     host, port            where clients connect
     ip                    the address by which other servers reach this one
     folder                the working directory, which :meth:`stop` removes
@@ -109,9 +110,9 @@ class ServerProcess(FaultTarget):
         self.is_paused = False
         self.is_reported = True
         """Whether the log belongs in the report of a failed test."""
-        self._reported_from = 0  # characters of the log
+        self._reported_from = 0  # the offset in the log, in characters, at which reports begin
         self._reserved_ports: list[int] = []
-        self._hidden_port = 0  # behind the proxy
+        self._hidden_port = 0  # the real port if the server is behind a proxy, otherwise 0
         self._handle: ProcessHandle | ThreadHandle | None = None
         self._connection: BlockingConnection | None = None
         self.port = self._reserve_port()
@@ -133,7 +134,7 @@ class ServerProcess(FaultTarget):
 
     @property
     def address(self) -> tuple[str, int]:
-        """The host and the port."""
+        """The ``(host, port)`` at which clients connect."""
         return (self.host, self.port)
 
     @property
@@ -152,9 +153,9 @@ class ServerProcess(FaultTarget):
         return self.folder.name
 
     def use_proxy(self, proxy: Proxy) -> None:
-        """Let clients and other servers connect through a proxy. Call this before the start.
+        """Make clients and other servers connect through a proxy. Call this before :meth:`start`.
 
-        ``port`` becomes that of the proxy. Network faults, such as :meth:`cut_off`, need this.
+        ``port`` becomes the proxy's port. Network faults, such as :meth:`cut_off`, need a proxy.
         """
         if self.proxy:
             return
@@ -176,7 +177,7 @@ class ServerProcess(FaultTarget):
 
     @property
     def is_ours(self) -> bool:
-        """Whether the program is one of Sentrio's."""
+        """Whether the server runs Sentrio, as opposed to Redis, Valkey or another program."""
         return is_sentrio(self.command) or self.is_embedded
 
     @property
@@ -187,7 +188,13 @@ class ServerProcess(FaultTarget):
     def configure(self, *lines: str) -> Path:
         """Append lines to the server's config file, creating it if needed, and return its path.
 
-        What the server saves there, as for CONFIG REWRITE, still applies after a restart.
+        The lines take effect at the next start. Changes that the server saves in the file, for
+        example with CONFIG REWRITE, survive a restart.
+
+        Example::
+
+            server.configure("maxmemory 10mb")
+            server.restart()
         """
         self.config_file = self.folder / "server.conf"
         with self.config_file.open("a") as file:
@@ -207,31 +214,34 @@ class ServerProcess(FaultTarget):
 
     @property
     def pid(self) -> int:
-        """The process ID, which changes with each start; 0 before the first."""
+        """The process ID, which changes with each start. It is 0 before the first start."""
         return self._handle.pid if self._handle else 0
 
     @property
     def exit_code(self) -> int | None:
-        """The exit code, or minus the signal that killed the process. None if it has not ended."""
+        """The exit code, or None if the process has not exited.
+
+        If a signal killed the process, the code is the negated signal number.
+        """
         return self._handle.poll() if self._handle else None
 
     @property
     def is_running(self) -> bool:
-        """Whether the process runs, or is paused."""
+        """Whether the process is alive. A paused process counts as running."""
         return self._handle is not None and self.exit_code is None
 
     @property
     def status(self) -> str:
-        """`runs`, or how the process ended, for messages."""
+        """The state for messages: `was not started`, `runs` or `ended with CODE`."""
         if self._handle is None:
             return "was not started"
         return "runs" if self.is_running else f"ended with {self.exit_code}"
 
     def start(self, timeout: float = TIMEOUT) -> Self:
-        """Start the process, and wait until it answers with its data loaded. Raises StartFailed.
+        """Start the process, wait until it has loaded its data and answers, and return the server.
 
-        ``timeout`` is in seconds. A server that has exited can start again, with the same port and
-        folder.
+        Raises StartFailed if the process exits, or does not answer within ``timeout`` seconds. A
+        server that has exited can start again, with the same port and folder.
         """
         # The default cluster bus port may be in use as an ephemeral port, so try other ports.
         may_move = self._handle is None and self.proxy is None
@@ -270,7 +280,10 @@ class ServerProcess(FaultTarget):
             raise StartFailed(f"{self.name} cannot be started: {error}") from None
 
     def wait_until_ready(self, timeout: float = TIMEOUT) -> None:
-        """Wait until a launched server answers, with its data loaded. Raises StartFailed."""
+        """Wait until a launched server has loaded its data and answers.
+
+        Raises StartFailed if the process exits, or does not answer within ``timeout`` seconds.
+        """
         for _ in poll(timeout, POLL_INTERVAL):
             if self._is_ready():
                 return
@@ -282,7 +295,7 @@ class ServerProcess(FaultTarget):
         try:
             self._call_once("PING")
         except ErrorReply as error:
-            return error.code != "LOADING"  # others, such as NOAUTH, are answers
+            return error.code != "LOADING"  # other errors, such as NOAUTH, mean that it is ready
         except OSError:
             return False
         return True
@@ -293,9 +306,9 @@ class ServerProcess(FaultTarget):
             self._handle.send_signal(number, to_children)
 
     def wait_for_exit(self, timeout: float = TIMEOUT) -> int:
-        """Wait until the process has ended, and return :attr:`exit_code`. Raises TimeoutError.
+        """Wait until the process has exited, and return :attr:`exit_code`.
 
-        ``timeout`` is in seconds.
+        Raises TimeoutError after ``timeout`` seconds.
         """
         for _ in poll(timeout, POLL_INTERVAL):
             if (code := self.exit_code) is not None:
@@ -303,12 +316,15 @@ class ServerProcess(FaultTarget):
         raise TimeoutError(f"{self.name} did not end in {timeout:g} s")
 
     def kill(self) -> None:
-        """Kill the process with SIGKILL, and wait for its end. It can be started again."""
+        """Kill the process with SIGKILL, and wait until it has exited. It can be started again."""
         self.send_signal(signal.SIGKILL)
         self.wait_for_exit()
 
     def pause(self) -> None:
-        """Suspend the process with SIGSTOP. It keeps its connections, and does not answer."""
+        """Suspend the process with SIGSTOP. It keeps its connections, but does not answer.
+
+        Raises Unsupported for an embedded node.
+        """
         self.send_signal(signal.SIGSTOP)
         self.is_paused = True
 
@@ -325,9 +341,9 @@ class ServerProcess(FaultTarget):
             self.resume()
 
     def terminate(self) -> None:
-        """End the process with SIGTERM, or with SIGKILL if that takes too long.
+        """Stop the process with SIGTERM, or with SIGKILL if it has not exited after 15 seconds.
 
-        Raises RuntimeError if one of our servers has logged a crash.
+        Raises RuntimeError if the log contains a Sentrio crash report.
         """
         if not self.is_running:
             return
@@ -342,14 +358,19 @@ class ServerProcess(FaultTarget):
             raise RuntimeError(f"{self.name} has crashed: {report[:MAX_LOG_CHARACTERS]}")
 
     def restart(self, timeout: float = TIMEOUT) -> None:
-        """Terminate the process, and start it again. Raises StartFailed."""
+        """Terminate the process, and start it again with the same port and folder.
+
+        ``timeout`` limits the start, in seconds. Raises StartFailed, or RuntimeError as
+        :meth:`terminate` does.
+        """
         self.terminate()
         self.start(timeout)
 
     def stop(self) -> None:
-        """Terminate the process, and give up its ports and its folder.
+        """Terminate the process, release its ports, and delete its folder.
 
-        If an exception is being raised, the end of the log is added to it as a note.
+        If an exception is propagating, the tail of the log is added to it as a note. Raises
+        RuntimeError as :meth:`terminate` does.
         """
         attach_logs(sys.exception(), [self])
         try:
@@ -358,7 +379,7 @@ class ServerProcess(FaultTarget):
             self.release()
 
     def release(self) -> None:
-        """Give up the ports and the folder of a server that has ended."""
+        """Release the ports and delete the folder of a server that has exited."""
         if self in launched:
             launched.remove(self)
         self.disconnect()
@@ -377,11 +398,11 @@ class ServerProcess(FaultTarget):
 
     @property
     def recent_log(self) -> str:
-        """The end of what the server has logged since :meth:`mark_log`."""
+        """The last 3000 characters, at most, that the server has logged since :meth:`mark_log`."""
         return self.log[self._reported_from :][-MAX_LOG_CHARACTERS:]
 
     def mark_log(self) -> None:
-        """Leave what has been logged so far out of reports."""
+        """Exclude everything logged so far from :attr:`recent_log` and from failure reports."""
         self._reported_from = len(self.log)
 
     # Requests.
@@ -400,7 +421,7 @@ class ServerProcess(FaultTarget):
 
     @property
     def connection(self) -> BlockingConnection:
-        """A connection for the server's group, which stays open until :meth:`disconnect`."""
+        """The connection that the server's group uses. It stays open until :meth:`disconnect`."""
         if self._connection is None:
             self._connection = self.access.connect(self.host, self.own_port)
         return self._connection
@@ -412,14 +433,14 @@ class ServerProcess(FaultTarget):
             self._connection = None
 
     def call(self, *words: Word) -> Reply:
-        """Send a request on a new connection, and return its reply, with strings as str.
+        """Send a request on a new connection, and return its reply, with strings decoded to str.
 
         The request bypasses the proxy, and waits while the server is starting or loading its data.
-        Raises ErrorReply, and OSError if the server does not answer.
+        Raises ErrorReply if the server replies with an error, and OSError if it does not answer.
 
         Example::
 
-            assert server.call("SET", "greeting", "hello") == "OK"
+            server.call("SET", "greeting", "hello")  # returns "OK" as a str
         """
         for _ in poll(TIMEOUT, POLL_INTERVAL):
             try:
@@ -438,13 +459,18 @@ class ServerProcess(FaultTarget):
             return connection.call(*words)
 
     def info(self, *sections: str) -> dict[str, str]:
-        """Return the fields of INFO. Raises as :meth:`call` does."""
+        """Return the fields of INFO as strings. Raises the same errors as :meth:`call`.
+
+        Example::
+
+            role = server.info("replication")["role"]
+        """
         return parse_info(self.call("INFO", *sections))
 
     def wait_until_synchronized(self, timeout: float = TIMEOUT) -> None:
-        """Wait until this replica has its master's data. Raises TimeoutError.
+        """Wait until this replica has synced with its master (`master_link_status:up`).
 
-        ``timeout`` is in seconds.
+        Raises TimeoutError after ``timeout`` seconds.
         """
         wait_until(
             lambda: self.info("replication").get("master_link_status") == "up",
@@ -456,21 +482,28 @@ class ServerProcess(FaultTarget):
 
     @property
     def members(self) -> Sequence[ServerProcess]:
+        """A list with only this server, since a fault of this target affects no other server."""
         return [self]
 
     @property
     def is_available(self) -> bool:
-        """Whether the server runs, and no fault keeps it from working with the others."""
+        """Whether the server is running, and is neither paused nor cut off by a fault."""
         is_isolated = any(outage.isolates for outage in self.outages)
         return not is_isolated and not self.is_paused and self.is_running
 
     def wait_until_whole(self, timeout: float = TIMEOUT) -> None:
-        """Wait until the server's group, if it has one, works together. Raises NotWhole."""
+        """Wait until the server's group, if it has one, is healthy.
+
+        Raises NotWhole after ``timeout`` seconds.
+        """
         if self.group:
             self.group.wait_until_whole(timeout)
 
     def set_disk_full(self, is_full: bool) -> None:
-        """Make all file writes fail, or succeed again. Raises NotPossible."""
+        """Make all of the server's file writes fail, or succeed again.
+
+        Raises NotPossible if a full disk cannot be simulated for this server on this platform.
+        """
         if self._handle is None or isinstance(self._handle, ProcessHandle):
             change = faults.fill_disk if is_full else faults.free_disk
             change(self.pid, self.folder if faults.is_prepared(self.variables) else None)
@@ -479,7 +512,7 @@ class ServerProcess(FaultTarget):
 
 
 class RouterProcess(ServerProcess):
-    """`sentrio router` in front of the cluster of these nodes. See :class:`ServerProcess`.
+    """A `sentrio router` process for the cluster of ``nodes``. See :class:`ServerProcess`.
 
     Example::
 
@@ -507,8 +540,8 @@ class RouterProcess(ServerProcess):
 def list_logs(servers: Iterable[ServerProcess]) -> list[tuple[str, str]]:
     """Return a title and the recent log of each server, for the report of a failure.
 
-    Servers that have ended may be the cause, and come first. Running servers with no output share
-    one entry.
+    Servers that have exited come first, since they may have caused the failure. Running servers
+    with no output share one entry.
     """
     silent, found = [], []
     for server in sorted(servers, key=lambda server: server.is_running):
@@ -523,7 +556,7 @@ def list_logs(servers: Iterable[ServerProcess]) -> list[tuple[str, str]]:
 
 
 def attach_logs(error: BaseException | None, servers: Iterable[ServerProcess]) -> None:
-    """Add the logs of servers to an error as notes, unless it has a log already."""
+    """Add the servers' logs to an error as notes. Skip StartFailed, which already has a log."""
     if error is not None and not isinstance(error, StartFailed):
         for title, text in list_logs(servers):
             error.add_note(f"--- {title}\n{text.rstrip()}")

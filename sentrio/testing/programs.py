@@ -1,4 +1,4 @@
-"""The programs that servers run: ours, redis-server, valkey-server, or any other command."""
+"""The commands that start servers: Sentrio, redis-server, valkey-server or any other program."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Final
 
 from sentrio.testing.errors import StartFailed
 
-# -P: the installed program, even if the working directory has a folder of that name.
+# With -P, Python runs the installed package even if the working directory has a `sentrio` folder.
 SENTRIO: Final = (sys.executable, "-P", "-m", "sentrio")
 NODE: Final = (*SENTRIO, "node")
 SENTINEL: Final = (*SENTRIO, "sentinel")
@@ -34,10 +34,10 @@ def set_default_engine(engine: str) -> None:
 
 
 def resolve_engine(engine: str | Command) -> Command:
-    """Return the command that starts an engine's data servers. Raises StartFailed.
+    """Return the command that starts an engine's data servers.
 
     An engine is `sentrio`, `embedded`, the name or path of a program, or a whole command. An empty
-    one means the default.
+    value selects the default engine. Raises StartFailed if the program is not found.
     """
     engine = engine or _default_engine or os.environ.get(ENGINE_VARIABLE, "sentrio")
     if not isinstance(engine, str):
@@ -56,12 +56,12 @@ def resolve_engine(engine: str | Command) -> Command:
 
 
 def is_sentrio(command: Command) -> bool:
-    """Return whether a command starts one of our programs in a process of its own."""
+    """Return whether a command starts a Sentrio program in a separate process."""
     return tuple(command[: len(SENTRIO)]) == SENTRIO
 
 
 def format_directives(directives: Directives) -> list[str]:
-    """Return directives as words of a command line. A list repeats its directive."""
+    """Convert directives to command-line arguments. A list value repeats the directive."""
     words = []
     for name, value in directives.items():
         for each in value if isinstance(value, list) else [value]:

@@ -1,22 +1,22 @@
 """Cuts and slows connections between servers, without root, on Linux and macOS.
 
-Each server announces ports of a proxy instead of its own, so that the others, and clients that
-follow MOVED, CLUSTER SLOTS or a sentinel, connect through the proxy:
+Each server announces the proxy's ports instead of its own. Other servers then connect through the
+proxy, and so do clients that follow MOVED, CLUSTER SLOTS or a sentinel. The directives are:
 
 - a node: `cluster-announce-port`, `cluster-announce-bus-port` and `replica-announce-port`
 - a replica without a cluster: `replica-announce-port`
 - a sentinel: `sentinel announce-port`, with `sentinel announce-ip 127.0.0.1`
 
-Commands that introduce servers to each other (CLUSTER MEET, REPLICAOF, SENTINEL MONITOR) must name
-these ports, too.
+Commands that introduce servers to each other (CLUSTER MEET, REPLICAOF, SENTINEL MONITOR) must use
+the proxy's ports, too.
 
 Clients pass through the proxy as well, so that a test can cut them off. That adds 40 microseconds
-to a GET. Valkey 9.1 could give them other ports than nodes (`cluster-announce-client-port`), but
-neither Redis nor sentinels can. The servers' own ports remain open, and no fault affects them:
-there, a test can query a server while it is cut off.
+to a GET. Valkey 9.1 could announce separate ports to clients (`cluster-announce-client-port`), but
+neither Redis nor sentinels can. The servers' own ports remain open, and no fault affects them, so a
+test can use them to query a server while it is cut off.
 
-Two things differ from a direct connection. A server sees the proxy's port as that of its client.
-And when a server has ended, new connections to it are reset instead of refused.
+Two things differ from a direct connection. A server sees a port of the proxy as its client's source
+port. And after a server has exited, new connections to it are reset instead of refused.
 
 Example::
 
@@ -27,8 +27,8 @@ Example::
         ...
         proxy.heal(cut)
 
-The proxy is a process (`proxy_server.py`), so that a busy test does not slow the cluster down. It
-ends when the process that has started it ends.
+The proxy is a separate process (`proxy_server.py`), so that a busy test does not slow the cluster
+down. It exits when its parent process exits.
 """
 
 from __future__ import annotations
@@ -49,7 +49,8 @@ from sentrio.testing.proxy_server import CLIENTS, HOST
 
 __all__ = ["CLIENTS", "ConnectionCounts", "ProxiedPort", "Proxy", "ProxyError"]
 
-# The package itself would take longer to import than the proxy takes to start.
+# The proxy's startup code. It replaces the parent packages with empty modules, because importing
+# them would take longer than the rest of the proxy's startup.
 PROGRAM: Final = """
 import sys, types
 folder = sys.argv.pop()
@@ -66,7 +67,7 @@ class ProxyError(Exception):
 
 
 class ConnectionCounts(NamedTuple):
-    """How many connections have reached a server, and how often the proxy has closed some."""
+    """How many connections have reached a server, and how often the proxy has disconnected it."""
 
     connections: int
     disconnections: int
@@ -75,8 +76,9 @@ class ConnectionCounts(NamedTuple):
 class Proxy:
     """Forwards the connections to any number of servers, and injects faults into them.
 
-    The caller chooses the server names. All methods take about a millisecond, and
-    have taken effect when they return. They are thread-safe.
+    The caller chooses the server names. All methods are thread-safe, take about a millisecond, and
+    have taken effect when they return. They raise ProxyError if the proxy cannot carry out the
+    request or has exited.
 
     Example::
 
@@ -88,7 +90,7 @@ class Proxy:
     """
 
     def __init__(self, *options: str) -> None:
-        # A short path, since that of a socket may have only about a hundred characters.
+        # Keep the path short, since the path of a Unix socket is limited to about 100 characters.
         self._folder = Path(tempfile.mkdtemp(prefix="sentrio-proxy-"))
         self.address = str(self._folder / "control")
         package = str(Path(__file__).parents[1])
@@ -107,7 +109,7 @@ class Proxy:
             self.close()
             raise
         self._answers = self._sock.makefile("rb")
-        self._lock = threading.Lock()  # held from a request to its answer
+        self._lock = threading.Lock()  # held from sending a request until its reply arrives
 
     def __enter__(self) -> Proxy:
         return self
@@ -121,7 +123,7 @@ class Proxy:
         return self._process.pid
 
     def close(self) -> None:
-        """End the proxy and all connections through it."""
+        """Stop the proxy's process, which closes all connections through it."""
         self._sock.close()
         assert self._process.stdin is not None
         assert self._process.stdout is not None
@@ -141,17 +143,17 @@ class Proxy:
         window: int = 0,
         lifetimes: Sequence[int] = (),
     ) -> list[int]:
-        """Open a port of the proxy for each of a server's ports, ``targets``, and return them.
+        """Open a proxy port for each of a server's ports, ``targets``, and return the proxy ports.
 
-        The server need not run yet, and may restart at any time.
+        The server need not be running yet, and may restart at any time.
 
-        ports         the proxy's ports; by default, free ones
+        ports         the proxy's ports; by default, free ports are chosen
         host          the address on which the proxy listens
-        target_host   the server's address. If it has a loopback address of its own, connections
-                      from there count as the server's, and keep their source address
-        window        the bytes of the receive buffers towards the server; 0: the kernel's default
-        lifetimes     a number for each of the first connections: the proxy closes it after this
-                      many bytes from the server; 0: never
+        target_host   the server's address. If the server has its own loopback address, connections
+                      from that address count as the server's, and keep their source address
+        window        the receive buffer size of sockets to the server, in bytes; 0: the default
+        lifetimes     byte limits for the first connections, in order: the proxy closes each
+                      connection after that many bytes from the server; 0: no limit
 
         Raises ProxyError if a port is in use.
         """
@@ -168,7 +170,7 @@ class Proxy:
         return opened
 
     def disconnect(self, server: str) -> None:
-        """Close all connections to a server. New ones are accepted."""
+        """Close all current connections to a server. New connections are still accepted."""
         self._request("disconnect", server=server)
 
     def throttle(self, server: str, rate: int) -> None:
@@ -176,11 +178,11 @@ class Proxy:
         self._request("throttle", server=server, rate=rate)
 
     def count(self, server: str) -> ConnectionCounts:
-        """Return a server's connection and disconnection counts so far."""
+        """Return a server's counts so far, as the named tuple ``(connections, disconnections)``."""
         return ConnectionCounts(*self._request("count", server=server))
 
     def remove(self, server: str) -> None:
-        """Close a server's ports and its connections through them."""
+        """Close the proxy's ports for a server, and all connections through those ports."""
         self._request("remove", server=server)
 
     def cut(
@@ -191,13 +193,20 @@ class Proxy:
         clients: bool = False,
         refuse: bool = False,
     ) -> int:
-        """Block all traffic between these servers and others. Return the fault's number.
+        """Block all traffic between ``side`` and ``others``. Return a number for :meth:`heal`.
 
-        ``others`` are all other servers by default, and with ``clients`` also all clients. A group
-        may contain CLIENTS. Servers of the same group still reach each other.
+        Both arguments are collections of server names, and may contain CLIENTS. By default,
+        ``others`` is all other servers, plus all clients if ``clients`` is true. Servers on the
+        same side still reach each other.
 
-        Connections remain open and silent, and new ones stay silent, too. With ``refuse``, they are
-        reset instead, as by a firewall that rejects them.
+        Existing and new connections stay open, but carry no data. With ``refuse``, they are reset
+        instead, as by a firewall that rejects them.
+
+        Example::
+
+            fault = proxy.cut(["a"], ["b", "c"])
+            ...
+            proxy.heal(fault)
         """
         return self._begin(side, others, clients=clients, refuse=refuse)
 
@@ -209,10 +218,11 @@ class Proxy:
         *,
         clients: bool = True,
     ) -> int:
-        """Delay each direction between these servers and others. Return the fault's number.
+        """Delay the traffic between ``side`` and ``others``. Return a number for :meth:`heal`.
 
-        So a request and its reply take twice as long as ``milliseconds``. If several delays affect
-        a connection, the longest one counts.
+        Each direction is delayed by ``milliseconds``, so a round trip is delayed by twice that. If
+        several delays affect a connection, the longest applies. :meth:`cut` describes the other
+        arguments.
         """
         return self._begin(side, others, clients=clients, delay=milliseconds / 1000)
 
@@ -253,10 +263,10 @@ class Proxy:
 
 
 class ProxiedPort:
-    """One port of a server behind a proxy of its own, for the faults of a single link.
+    """A dedicated proxy for one port of a server, to inject faults into a single link.
 
-    Only connections to ``port`` go through the proxy. The options are those of
-    :meth:`Proxy.add`.
+    ``target`` is the server's port. Only connections to the attribute ``port`` go through the
+    proxy. :meth:`Proxy.add` describes the options.
 
     Example::
 
@@ -286,7 +296,7 @@ class ProxiedPort:
         self._proxy.cut([self._SERVER], clients=True)
 
     def refuse(self) -> None:
-        """Reset all connections, also new ones, until :meth:`heal`."""
+        """Reset all existing and new connections until :meth:`heal`."""
         self._proxy.cut([self._SERVER], clients=True, refuse=True)
 
     def heal(self) -> None:
@@ -294,7 +304,7 @@ class ProxiedPort:
         self._proxy.heal()
 
     def disconnect(self) -> None:
-        """Close all connections. New ones are accepted."""
+        """Close all current connections. New connections are still accepted."""
         self._proxy.disconnect(self._SERVER)
 
     def throttle(self, rate: int) -> None:
@@ -302,5 +312,5 @@ class ProxiedPort:
         self._proxy.throttle(self._SERVER, rate)
 
     def count(self) -> ConnectionCounts:
-        """Return the connection and disconnection counts so far."""
+        """Return the counts so far, as the named tuple ``(connections, disconnections)``."""
         return self._proxy.count(self._SERVER)

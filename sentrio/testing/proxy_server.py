@@ -1,14 +1,15 @@
-"""The proxy's process: forwards the connections of a cluster, and holds them back.
+"""The proxy's process, which forwards a cluster's connections and blocks or delays them.
 
-One loop in one thread. As long as no fault is in force, a connection costs two system calls for
-each chunk in each direction, and its sender is not looked up.
+The proxy is a single-threaded event loop. While no fault is active, forwarding a chunk costs two
+system calls, and the proxy does not look up the sender of a connection.
 
-A cut does what a broken network does: connections stay open and silent, and what was sent arrives
-after the cut, unless its sender has given up. The kernel accepts new connections before the proxy
-can prevent it. They stay silent, where a broken network would not even establish them.
+A cut behaves like a broken network: connections stay open but carry no data, and what was sent
+arrives after the cut ends, unless the sender has given up. There is one difference. The kernel
+accepts new connections before the proxy can prevent it, so they are established and stay silent,
+whereas on a broken network they would not be established at all.
 
-Only the standard library may be imported here: the process starts in a few hundredths of a second,
-without the package (`proxy.py`).
+Only the standard library may be imported here. The process starts without importing the `sentrio`
+package (see `proxy.py`), which lets it start in a few hundredths of a second.
 """
 
 from __future__ import annotations
@@ -75,10 +76,10 @@ Find = Callable[
 class NetworkFault:
     """A cut or a delay between servers.
 
-    side     the names of the servers that it hits
-    others   the names at the other ends; None: all others, and CLIENTS only if `clients` is set
-    delay    seconds for each direction; 0: nothing passes
-    refuse   connections are reset and refused, instead of silent
+    side     the names of the affected servers
+    others   the names on the other side; None: all other servers, and CLIENTS if `clients` is set
+    delay    the delay in each direction, in seconds; 0: all traffic is blocked
+    refuse   whether connections are reset, instead of staying open and silent
     """
 
     def __init__(
@@ -108,7 +109,7 @@ class NetworkFault:
 
 
 class LinkEnd:
-    """One of the two sockets of a connection, and the bytes on their way to it."""
+    """One of the two sockets of a proxied connection, and the data waiting to be sent to it."""
 
     __slots__ = (
         *("sock", "descriptor", "link", "peer", "react", "events", "receive", "send", "rest"),
@@ -123,27 +124,27 @@ class LinkEnd:
         self.sock = sock
         self.descriptor = sock.fileno()
         self.link = link
-        self.react = react  # called with what the poller reports
+        self.react = react  # the callback for this socket's poll events
         self.events = 0  # the event mask registered with the poller
         self.receive = sock.recv_into
         self.send = sock.send
         self.rest = b""  # the unsent remainder of the current chunk
         self.queue: deque[tuple[float, bytes]] = deque()  # delayed chunks: (due time, data)
         self.queued = 0  # bytes in the queue
-        self.waking = False  # the proxy will call `release`
+        self.waking = False  # a timer is pending that will call `release`
         self.finished = False  # nothing more can be read from this end
         self.closing = False  # nothing more can be sent to this end
-        self.throttled = False  # reading pauses, to keep to the route's rate
+        self.throttled = False  # reading is paused to enforce the route's rate limit
 
     def handle(self, events: int) -> None:
-        """Forward from and to this end."""
+        """Handle poll events: send pending data to this end, and forward the data it has sent."""
         if events & OUT and self.rest:
             self.flush()
         if events & ~OUT and not self.finished:
             self.carry()
 
     def carry(self) -> None:
-        """Read what this end has sent, and pass it on."""
+        """Read a chunk from this end, and forward it to the other end."""
         link = self.link
         is_limited = self is link.far and (link.route.rate or link.bytes_left)
         try:
@@ -159,7 +160,7 @@ class LinkEnd:
             link.count_from_server(size)
 
     def _pass_on(self, size: int) -> None:
-        """Send the beginning of the buffer to the other end. 0 bytes end the stream."""
+        """Send the first ``size`` bytes of the shared buffer to the other end. 0 means EOF."""
         peer = self.peer
         if peer.closing:
             self.link.watch()
@@ -180,10 +181,10 @@ class LinkEnd:
                 self.link.watch()
 
     def postpone(self, chunk: bytes) -> None:
-        """Send a chunk to this end when the delay is over. An empty one ends the stream."""
+        """Queue a chunk to be sent to this end after the delay. An empty chunk means EOF."""
         due = time.monotonic() + self.link.delay
         if self.queue:
-            due = max(due, self.queue[-1][0])  # a shorter delay must not change the order
+            due = max(due, self.queue[-1][0])  # keep the order if the delay has become shorter
         self.queue.append((due, chunk))
         self.queued += len(chunk)
         self._wake_when_due()
@@ -200,7 +201,7 @@ class LinkEnd:
             self.release()
 
     def throttle(self, seconds: float) -> None:
-        """Read nothing from this end for a while."""
+        """Stop reading from this end for ``seconds``."""
         self.throttled = True
         self.link.proxy.call_at(time.monotonic() + seconds, self._unthrottle)
         self.link.watch()
@@ -210,7 +211,7 @@ class LinkEnd:
         self.link.watch()
 
     def release(self) -> None:
-        """Send what is due."""
+        """Send the queued chunks whose delay has passed."""
         now = time.monotonic()
         while self.queue and self.queue[0][0] <= now and not self.rest:
             _, chunk = self.queue.popleft()
@@ -225,7 +226,7 @@ class LinkEnd:
         self.link.watch()
 
     def flush(self) -> None:
-        """Send what has not fitted into the socket's buffer, and then what is due."""
+        """Send the remainder of the current chunk, and then the queued chunks that are due."""
         self._send_rest()
         if not self.rest:
             self.release()
@@ -255,17 +256,18 @@ class LinkEnd:
 
 
 class ProxyLink:
-    """A connection to a server: the accepted one, and the proxy's own to the server."""
+    """A proxied connection: the accepted socket (``near``) and one to the server (``far``)."""
 
     def __init__(
         self, proxy: ProxyServer, near: socket.socket, source: tuple[str, int], route: ProxyRoute
     ) -> None:
         self.proxy = proxy
         self.route = route
-        self.source_host, self.source = source  # where the connection comes from
-        # The server at that address. None: not known yet.
+        self.source_host, self.source = source  # the sender's address and port
+        # The name of the server that opened the connection, CLIENTS, or None if not known yet.
         self.owner: str | None = proxy.servers_by_host.get(self.source_host)
-        self.bytes_left = 0  # from the server, until the proxy disconnects; 0: no limit
+        # How many more bytes the server may send before the proxy disconnects. 0 means no limit.
+        self.bytes_left = 0
         self.near = LinkEnd(near, self, self._abandon)
         self.far: LinkEnd | None = None  # None: not connected yet
         self.connected = False
@@ -274,7 +276,7 @@ class ProxyLink:
         self.closed = False
 
     def apply(self, state: int, delay: float) -> None:
-        """Apply the faults that are now in force."""
+        """Set the connection's state (FREE, HELD or REFUSED) and its delay in seconds."""
         self.state = state
         self.delay = delay
         if state == REFUSED:
@@ -297,14 +299,14 @@ class ProxyLink:
         if self.route.window:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, self.route.window)
         if self.source_host != HOST:
-            sock.bind((self.source_host, 0))  # servers tell each other apart by it
+            sock.bind((self.source_host, 0))  # servers identify each other by source address
         if sock.connect_ex((self.route.target_host, self.route.target)) in (0, errno.EINPROGRESS):
             self.watch()
         else:
             self.close(reset=True)
 
     def _begin(self, events: int) -> None:
-        """Begin to forward, or reset the connection if the server does not listen."""
+        """Start forwarding once connected, or reset the connection if connecting failed."""
         assert self.far is not None
         if self.far.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
             self.close(reset=True)
@@ -318,12 +320,12 @@ class ProxyLink:
         self.watch()
 
     def max_read(self) -> int:
-        """Return how many bytes the limits allow to read from the server now."""
+        """Return how many bytes the rate limit and the byte limit allow in the next server read."""
         rate = self.route.rate
         return min(self.bytes_left or CHUNK_BYTES, rate // 20 or CHUNK_BYTES, CHUNK_BYTES)
 
     def count_from_server(self, size: int) -> None:
-        """Apply the limits to bytes that have been read from the server and passed on."""
+        """Charge ``size`` bytes from the server to the rate limit and to the byte limit."""
         assert self.far is not None
         if self.route.rate:
             self.far.throttle(size / self.route.rate)
@@ -334,7 +336,7 @@ class ProxyLink:
                 self.close()
 
     def _abandon(self, events: int) -> None:
-        """Close a connection whose sender has given up before it has reached the server."""
+        """Close a connection whose sender hung up before the proxy connected to the server."""
         self.close()
 
     def watch(self) -> None:
@@ -362,7 +364,7 @@ class ProxyLink:
                 self.proxy.watch(end, events)
 
     def close(self, reset: bool = False) -> None:
-        """Close both connections."""
+        """Close both sockets. With ``reset``, send a TCP reset instead of closing normally."""
         if self.closed:
             return
         self.closed = True
@@ -377,7 +379,7 @@ class ProxyLink:
 
 
 class ProxyRoute:
-    """A port of the proxy, and the port of the server to which it leads (see `Proxy.add`)."""
+    """A listening port of the proxy, and the server port that it forwards to (see `Proxy.add`)."""
 
     def __init__(
         self,
@@ -397,36 +399,37 @@ class ProxyRoute:
         self.window = window
         self.lifetimes = iter(lifetimes)
         self.rate = 0
-        self.connections = 0  # that have reached the server
+        self.connections = 0  # counts only the connections that have reached the server
         self.disconnections = 0
 
 
 class ProxyServer:
-    """All routes, connections and faults of a cluster."""
+    """The proxy's event loop, with all its routes, connections and faults."""
 
     def __init__(self, portable: bool = False) -> None:
         self._owners = None if portable else open_owners()
         self._poller, self._unit = open_poller(portable)
         self._handlers: dict[int, Callable[[int], object]] = {}
-        self._timers: list[tuple[float, int, Callable[[], None]]] = []  # a heap
+        # A heap of (due time, sequence number, callback).
+        self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._timer_count = 0
         self._closed: list[Closable] = []
         self._fault_count = 0
         self.routes: list[ProxyRoute] = []
-        self.servers_by_host: dict[str, str] = {}  # those with an address of their own
+        self.servers_by_host: dict[str, str] = {}  # servers with their own loopback address
         self.links: set[ProxyLink] = set()
         self.faults: dict[int, NetworkFault] = {}
         self._fresh: list[
             ProxyLink
         ] = []  # new connections to which the faults have yet to be applied
         self._searching = False  # `lsof` is running
-        # Called when the faults apply to all connections.
+        # Callbacks to run once the faults have been applied to all connections.
         self._waiting: list[Callable[[], None]] = []
 
-    # The loop.
+    # The event loop.
 
     def run(self) -> None:
-        """Forward until the process ends."""
+        """Run the event loop until the process exits."""
         poll = self._poller.poll
         handlers = self._handlers
         while True:
@@ -458,7 +461,7 @@ class ProxyServer:
         heapq.heappush(self._timers, (due, self._timer_count, function))
 
     def register(self, descriptor: int, handler: Callable[[int], object]) -> None:
-        """Call the handler whenever something can be read."""
+        """Call ``handler`` whenever the descriptor is readable."""
         self._handlers[descriptor] = handler
         self._poller.register(descriptor, IN)
 
@@ -473,9 +476,10 @@ class ProxyServer:
         self._closed.append(sock)
 
     def watch(self, end: LinkEnd, events: int) -> None:
-        """Report these events of a connection from now on.
+        """Set the events for which the poller watches one end of a connection.
 
-        With no events, the socket is unregistered, or the poller would keep reporting its hangup.
+        With no events, the socket is unregistered. Otherwise the poller would keep reporting its
+        hangup.
         """
         if events == end.events:
             return
@@ -586,21 +590,21 @@ class ProxyServer:
             self._waiting.clear()
 
     def when_applied(self, function: Callable[[], None]) -> None:
-        """Call a function when the faults are applied to all connections."""
+        """Call ``function`` as soon as the faults have been applied to all connections."""
         if self._searching:
             self._waiting.append(function)
         else:
             function()
 
     def _identify(self) -> None:
-        """Find the servers that have opened the connections without a known owner."""
+        """Find out which server opened each connection whose owner is still unknown."""
         unknown = [link for link in self.links if link.owner is None]
         if not unknown or self._searching:
             return
         if self._owners is not None:
             self._learn(unknown, self._owners.find)
             return
-        # Traffic must not wait for `lsof`.
+        # Read the output of `lsof` in the event loop, so that forwarding continues meanwhile.
         process = start_lsof()
         self._searching = True
         text = bytearray()
@@ -629,7 +633,7 @@ class ProxyServer:
             link.owner = CLIENTS if not owners or link.route.server in owners else min(owners)
 
     def begin(self, **fault: Any) -> int:
-        """Begin a :class:`NetworkFault`, and return its number. Raises NoOwners."""
+        """Activate a :class:`NetworkFault`, and return its number. Raises NoOwners."""
         self._fault_count += 1
         self.faults[self._fault_count] = NetworkFault(**fault)
         try:
@@ -640,7 +644,7 @@ class ProxyServer:
         return self._fault_count
 
     def heal(self, number: int | None) -> None:
-        """End a fault, or all of them."""
+        """End the fault with this number, or all faults if ``number`` is None."""
         if number is None:
             self.faults.clear()
         else:
@@ -649,14 +653,14 @@ class ProxyServer:
 
 
 def open_poller(portable: bool) -> tuple[select.epoll | select.poll, int]:
-    """Return the best poller, and the units of its timeouts in a second."""
+    """Return the best available poller, and the factor from seconds to its timeout unit."""
     if sys.platform == "linux" and not portable:
         return select.epoll(), 1
     return select.poll(), 1000
 
 
 class ControlSocket:
-    """The socket by which the proxy gets its requests, one line of JSON each."""
+    """The Unix socket on which the proxy receives requests, each as one line of JSON."""
 
     def __init__(self, proxy: ProxyServer, listener: socket.socket) -> None:
         self._proxy = proxy
@@ -694,11 +698,12 @@ class ControlSocket:
 
 
 def main() -> None:
-    """Run the proxy. It ends when its standard input does, so it does not outlive its parent."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the tests, which then clean up
+    """Run the proxy until its standard input is closed, so that it does not outlive its parent."""
+    # Ctrl-C should interrupt only the tests, which then stop the proxy.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    for files in (MAX_FILES, hard):  # macOS reports no limit, but has one
+    for files in (MAX_FILES, hard):  # macOS reports an unlimited hard limit, but enforces one
         with suppress(ValueError, OSError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard))
             break

@@ -31,7 +31,8 @@ def move_slots(entry: tuple[str, int], access: Access, slots: Collection[int], t
         except BaseException as error:
             errors.append(error)
 
-    # The caller may be a task of trio, which allows one event loop in each thread.
+    # Use a new thread, because the caller may be a trio task, and trio allows only one event loop
+    # per thread.
     thread = threading.Thread(target=run)
     thread.start()
     thread.join()

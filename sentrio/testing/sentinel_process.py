@@ -1,4 +1,4 @@
-"""The process of a sentinel, ours or Redis's."""
+"""Runs a sentinel process, either Sentrio's or Redis's."""
 
 from __future__ import annotations
 
@@ -13,10 +13,11 @@ from sentrio.testing.waiting import TIMEOUT
 
 
 class SentinelProcess(ServerProcess):
-    """A sentinel with its configuration file, ``file``. See :class:`ServerProcess`.
+    """A sentinel process. See :class:`ServerProcess`.
 
-    ``statements`` are lines of the file, without the word `sentinel`. ``periods`` are set by
-    SENTINEL DEBUG after each start, in milliseconds: ``{"ping-period": 100}``.
+    The attribute ``file`` is the path of its config file. ``statements`` are lines for that file,
+    without the leading word `sentinel`. The attribute ``periods`` holds intervals in milliseconds,
+    which are set with SENTINEL DEBUG after each start: ``{"ping-period": 100}``.
 
     Example::
 
@@ -38,30 +39,45 @@ class SentinelProcess(ServerProcess):
         self.add_statements(*statements)
 
     def add_statements(self, *statements: str) -> None:
-        """Append lines to the file, each after the word `sentinel`."""
+        """Append lines to the config file, each prefixed with `sentinel`, for the next start.
+
+        Example::
+
+            sentinel.add_statements("down-after-milliseconds shop 500")
+        """
         self.configure(*(f"sentinel {statement}" for statement in statements))
 
     def _announce(self) -> None:
         self.add_statements(f"announce-ip {self.ip}", f"announce-port {self.port}")
 
     def wait_until_ready(self, timeout: float = TIMEOUT) -> None:
-        """Wait until the sentinel answers, and set its periods. Raises StartFailed."""
+        """Wait until the sentinel answers, and then apply ``periods``.
+
+        Raises StartFailed if the process exits, or does not answer within ``timeout`` seconds.
+        """
         super().wait_until_ready(timeout)
         for name, milliseconds in self.periods.items():
             self.call("SENTINEL", "DEBUG", name, milliseconds)
 
     def master_port(self, service: str) -> int:
-        """Return the port of the master that this sentinel reports to clients."""
+        """Return the port of the master that this sentinel reports to clients for ``service``.
+
+        Raises OSError if the sentinel does not answer.
+        """
         return int(self.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", service)[1])
 
     def describe_master(self, service: str) -> dict[str, str]:
-        """Return the fields of SENTINEL MASTER."""
+        """Return the fields of SENTINEL MASTER as strings: ``{"flags": "master", ...}``.
+
+        Raises ErrorReply if ``service`` is unknown, and OSError if the sentinel does not answer.
+        """
         return parse_pairs(self.call("SENTINEL", "MASTER", service))
 
     def describe_shards(self, service: str) -> dict[str, dict[str, Any]]:
-        """Return the fields of each shard in SENTINEL CLUSTER, by the shard's name.
+        """Return the fields of each shard in SENTINEL CLUSTER, keyed by the shard's name.
 
-        `master` has the fields of a node, and `replicas` is a list of such field sets.
+        In each shard, `master` is a dict of the master's fields, and `replicas` is a list with such
+        a dict for each replica. Raises the same errors as :meth:`ServerProcess.call`.
         """
         return parse_shards(self.call("SENTINEL", "CLUSTER", service))
 

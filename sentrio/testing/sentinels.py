@@ -84,7 +84,10 @@ class Sentinels(ServerGroup[ServerProcess]):
             )
 
     def form(self) -> Self:
-        """Make the other servers of :meth:`of` replicas of the first, and wait for their links."""
+        """Make all other servers of a group from :meth:`of` replicas of the first server.
+
+        Wait until the replicas have synced, and return the group. Raises TimeoutError.
+        """
         master, *replicas = self.nodes
         for replica in replicas:
             replica.call("REPLICAOF", master.ip, master.port)
@@ -123,7 +126,7 @@ class Sentinels(ServerGroup[ServerProcess]):
             raise NotWhole("The sentinels do not agree on the master's epoch")
 
     def _check_roles(self, roles: Mapping[ServerProcess, Mapping[str, str]]) -> ServerProcess:
-        """Return the master, to which all others must be connected. Raises NotWhole."""
+        """Return the only master. Raises NotWhole unless all other nodes replicate from it."""
         masters = [node for node, fields in roles.items() if fields["role"] == "master"]
         if len(masters) != 1:
             raise NotWhole(f"{len(masters)} servers are masters")
@@ -138,12 +141,15 @@ class Sentinels(ServerGroup[ServerProcess]):
 
     @property
     def master(self) -> ServerProcess:
-        """The master, as the first available sentinel sees it. Raises NotWhole if there is none."""
+        """The master, as the first available sentinel sees it.
+
+        Raises NotWhole if no sentinel is available.
+        """
         return self.node_at(self._find_sentinel().master_port(self.service))
 
     @property
     def replicas(self) -> list[ServerProcess]:
-        """All other data servers."""
+        """All data servers except :attr:`master`. Raises NotWhole if no sentinel is available."""
         master = self.master
         return [node for node in self.nodes if node is not master]
 
@@ -172,7 +178,12 @@ class Sentinels(ServerGroup[ServerProcess]):
     def client(self, **options: Any) -> redis.Redis:
         """Return a new redis-py client, which asks the sentinels for the master.
 
-        ``options`` are those of `redis.Redis`. By default, it retries through a failover.
+        ``options`` are those of `redis.Redis`. By default, the client retries long enough to
+        survive a failover.
+
+        Example::
+
+            shop.client(decode_responses=True).set("greeting", "hello")
         """
         from sentrio.testing import clients
 

@@ -54,7 +54,10 @@ class Server(ServerGroup[ServerProcess]):
 
     @property
     def url(self) -> str:
-        """The server's address as a URL, as Celery, Django and others expect it."""
+        """The server's URL for Celery, Django and similar libraries: `redis://127.0.0.1:PORT/0`.
+
+        The URL includes the password and the TLS options, if there are any.
+        """
         return self.access.make_url(self.port)
 
     def client(self, **options: Any) -> redis.Redis:

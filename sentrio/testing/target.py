@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 
 
 class FaultTarget(abc.ABC):
-    """One or several servers, with the faults that tests can cause.
+    """One or several servers into which a test can inject faults.
 
-    Each fault lasts as long as a `with` block, or in trio and asyncio an `async with` block. At the
-    end, the block waits until all servers work together again.
+    Each fault lasts for a `with` block, or for an `async with` block in trio and asyncio. Leaving
+    the block waits until all servers work together again, and raises NotWhole if they do not.
     """
 
     @property
@@ -30,9 +30,9 @@ class FaultTarget(abc.ABC):
         """Wait until all servers work together again. Raises NotWhole after ``timeout`` seconds."""
 
     def killed(self) -> Outage:
-        """Kill the servers (SIGKILL), and start them again at the end.
+        """Kill the servers with SIGKILL, and start them again when the block ends.
 
-        A fixture's servers keep their data, which is in an append-only file.
+        A fixture's servers keep their data, because they use append-only files.
 
         Example::
 
@@ -82,7 +82,8 @@ class FaultTarget(abc.ABC):
     def full_disk(self) -> Outage:
         """Make all file writes fail, as on a full disk.
 
-        With a redis-server or valkey-server, this needs Linux; elsewhere, it raises Unsupported.
+        A redis-server or valkey-server supports this fault only on Linux. On other systems,
+        entering the block raises Unsupported.
 
         Example::
 
@@ -94,8 +95,9 @@ class FaultTarget(abc.ABC):
     def clock_shifted(self, seconds: float) -> Outage:
         """Shift the servers' wall clocks forward by ``seconds``, or back if negative.
 
-        Servers are restarted for this, except ours in a fixture. A redis-server or valkey-server
-        needs libfaketime; without it, entering the block raises Unsupported.
+        The servers are restarted when the fault begins and ends, except for Sentrio servers in a
+        fixture. A redis-server or valkey-server needs libfaketime; without it, entering the block
+        raises Unsupported.
 
         Example::
 

@@ -1,4 +1,4 @@
-"""Lets a node in a thread of the test's process stand in for a process of its own."""
+"""Gives an embedded node, which runs in a thread, the interface of a separate process."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from sentrio.testing.errors import StartFailed, Unsupported
 
 
 class ThreadHandle:
-    """Starts an embedded node, and has the methods of `ProcessHandle`. Raises StartFailed."""
+    """Starts an embedded node, and controls it like a `ProcessHandle`. Raises StartFailed."""
 
     def __init__(self, words: Sequence[str], folder: Path, port: int) -> None:
         self.pid = os.getpid()

@@ -12,13 +12,13 @@ T = TypeVar("T")
 async def run_in_thread(function: Callable[[], T]) -> T:
     """Call a function in a thread, and return its result.
 
-    With trio, the call is not abandoned when it is cancelled: a fault that has begun must end.
+    With trio, the call is shielded from cancellation, so that a fault that has begun is also ended.
     """
     trio = sys.modules.get("trio")
     if trio is not None and trio.lowlevel.in_trio_task():
         with trio.CancelScope(shield=True):
             result: T = await trio.to_thread.run_sync(function)
             return result
-    import asyncio  # imported late: it loads as slowly as this whole package
+    import asyncio  # imported late, since it takes as long to load as this whole package
 
     return await asyncio.to_thread(function)

@@ -24,9 +24,10 @@ def scale_timeout(seconds: float) -> float:
 
 
 def poll(timeout: float, interval: float, max_interval: float = 0.0) -> Iterator[None]:
-    """Yield at once, and then every ``interval`` seconds until ``timeout`` has passed.
+    """Yield immediately, and then every ``interval`` seconds until ``timeout`` has passed.
 
-    Polling takes processor time from the servers, so a long wait may slow down to ``max_interval``.
+    Polling takes CPU time from the servers, so during a long wait the interval grows up to
+    ``max_interval``.
     """
     began = time.monotonic()
     yield
@@ -43,11 +44,12 @@ def wait_until(
 ) -> None:
     """Call ``condition`` without arguments until its result is true.
 
-    The condition does not hold if it returns an error reply (an exception as a value), or raises
-    ConnectionError: servers disconnect their clients when they are promoted, for example.
+    ``interval`` is the initial time between calls, in seconds. The condition counts as false if it
+    returns an exception, such as an error reply, or raises ConnectionError. For example, a server
+    disconnects its clients when it is promoted.
 
-    Raises TimeoutError, which names ``what``, after ``timeout`` seconds. The error is a
-    ConditionNotMet unless the last call has raised ConnectionError.
+    After ``timeout`` seconds, raises TimeoutError with a message that names ``what``. The error is
+    the subclass ConditionNotMet, unless the last call raised ConnectionError.
 
     Example::
 

@@ -1,8 +1,8 @@
-"""Finds or founds the cluster's catalog, and decides when a node polls and proposes.
+"""Finds or creates the cluster's catalog, and decides when a node polls and proposes.
 
-A cluster is formed by Redis's commands, often before any sentinel runs. The recorded master of
-slot 0 then founds a catalog under a new ID. The other nodes learn the ID from the bus, and enter
-themselves and their slots.
+A cluster is formed with Redis's commands, often before any sentinel runs. Once the sentinels have
+recorded the owner of slot 0 as its shard's master, that node creates a catalog with a new ID. The
+other nodes learn the ID from the bus, and add themselves and their slots to the catalog.
 """
 
 from __future__ import annotations
@@ -23,21 +23,26 @@ if TYPE_CHECKING:
     from sentrio.node.replication.sync.catalog.contents import Batch
     from sentrio.node.replication.sync.catalog.messages import CatalogResponse
 
-# Between two polls of all sentinels: normally, while a node of the own shard seems to be down, and
-# while a command or this node's own recovery waits.
+# The intervals for polling all sentinels. IDLE is the normal one. ALERT applies while a node of
+# this node's shard seems to be down, and FAST while a command or this node's own recovery is
+# waiting.
 IDLE_POLL_MS: Final = 10_000
 ALERT_POLL_MS: Final = 1_000
 FAST_POLL_MS: Final = 200
-# While another shard's node seems to be down, the cluster as a whole polls once in this time.
+# While a node of another shard seems to be down, the nodes space their polls so that the whole
+# cluster polls about once per this interval.
 CLUSTER_POLL_MS: Final = 250
-SETTLING_MS: Final = 5_000  # after a change of the catalog, in which more are likely
-ANSWER_TIMEOUT_MS: Final = 1_000  # after which a node without the sentinels' answer pings again
-MAX_QUORUM_AGE_MS: Final = 2_000  # of the answers on which an operator's command relies
-URGENT_MS: Final = 500  # for how long :meth:`CatalogClient.expedite` lasts
+# For this long after a change of the catalog, further changes are considered likely.
+SETTLING_MS: Final = 5_000
+# If the sentinels do not answer within this time, the node resumes its regular pings on the bus.
+ANSWER_TIMEOUT_MS: Final = 1_000
+# An operator's command relies only on answers from the sentinels that are at most this old.
+MAX_QUORUM_AGE_MS: Final = 2_000
+URGENT_MS: Final = 500  # how long :meth:`CatalogClient.expedite` speeds up polling
 
 
 class CatalogClient:
-    """One node's connection with the catalog. ``follower`` is None while it knows of none."""
+    """One node's client of the catalog. ``follower`` is None while it knows of no catalog."""
 
     def __init__(self, machine: Machine) -> None:
         self.view = CatalogView(machine)
@@ -48,21 +53,24 @@ class CatalogClient:
         self.deadline = sys.maxsize  # when the next tick is needed
         self._machine = machine
         self._state = machine.state
-        self._abandoned: set[str] = set()  # the IDs of catalogs that their sentinels have lost
-        self._published: tuple[object, ...] = ()  # what the other nodes have last been told
-        self._broadcast: tuple[object, ...] = ()  # the same, with all that a broadcast carries
+        self._abandoned: set[str] = set()  # the IDs of catalogs that the sentinels have lost
+        # The result of `_describe_myself` that was last announced to the other nodes.
+        self._published: tuple[object, ...] = ()
+        self._broadcast: tuple[object, ...] = ()  # the state that the last PONG broadcast carried
         self._planned: tuple[object, ...] = ()  # the inputs of the last plan
-        self._wanted: Batch | None = None  # its result
-        self._unlisted_epoch = 0  # the last config epoch that the catalog did not publish
+        self._wanted: Batch | None = None  # the batch that the last plan produced
+        # This master's config epoch when the catalog last did not list its shard.
+        self._unlisted_epoch = 0
         self._poll_interval = IDLE_POLL_MS
         self._urgent_until = 0
-        self._changed_at = 0  # when the copy last changed
-        self._founder_since = 0  # since when no master with a lower slot has taken part
-        self._founder_nodes = 0  # how many nodes were known then
+        self._changed_at = 0  # when this node's copy of the catalog last changed
+        # Since when this node has been the only candidate to create the catalog (see `_may_found`).
+        self._founder_since = 0
+        self._founder_nodes = 0  # how many other nodes were known at `_founder_since`
 
     @property
     def is_enabled(self) -> bool:
-        """Whether this node has synchronous replication."""
+        """Whether synchronous replication is enabled on this node."""
         return bool(self._machine.shard.driver.list_sentinels())
 
     @property
@@ -79,29 +87,29 @@ class CatalogClient:
 
     @property
     def has_quorum(self) -> bool:
-        """Whether a majority of the catalog's sentinels has answered a moment ago."""
+        """Whether a majority of the sentinels has answered within ``MAX_QUORUM_AGE_MS``."""
         since = self._machine.now - MAX_QUORUM_AGE_MS
         return self.follower is not None and self.follower.has_quorum(since)
 
     @property
     def is_open(self) -> bool:
-        """Whether a sentinel lets anyone read and change the catalog."""
+        """Whether any sentinel allows reading and changing the catalog without a password."""
         return self.follower is not None and self.follower.is_open
 
     def expedite(self) -> None:
-        """Poll the sentinels soon, because a client waits."""
+        """Poll the sentinels more often for a while, because a client is waiting."""
         self._urgent_until = self._machine.now + URGENT_MS
 
     def note_promotion(self) -> None:
         """Note that this node has begun to serve as its shard's recorded master."""
         self._planned = ()
 
-    # The catalog's identity.
+    # Joining, leaving and creating a catalog.
 
     def adopt(self, id: str) -> None:
-        """Follow the catalog with this ID, unless this node has one with a smaller ID.
+        """Follow the catalog with this ID, unless the current catalog has a smaller ID.
 
-        There are two only if parts of a cluster were formed apart, and have met since.
+        A cluster has two catalogs only if parts of it were formed separately and have met since.
         """
         state = self._state
         if not id or id in self._abandoned or not self.is_enabled:
@@ -119,7 +127,8 @@ class CatalogClient:
     def leave(self, *, is_moving: bool = False) -> None:
         """Stop following the catalog, and continue with Redis's rules.
 
-        With ``is_moving``, the cluster is about to have another one, which gets the definitions.
+        ``is_moving`` means that the cluster is about to get another catalog. This node then keeps
+        the definitions (users, settings and so on), and proposes them to the new catalog.
         """
         self.definitions.clear(is_moving=is_moving)
         self.follower = None
@@ -140,29 +149,31 @@ class CatalogClient:
         self.follower.sentinels = machine.shard.driver.list_sentinels()
 
     def _may_found(self) -> bool:
-        """Return whether this node is the one to found the cluster's catalog."""
+        """Return whether this node should create the cluster's catalog."""
         machine = self._machine
         view = self.view
         others = self._state.others()
         slots = slot_bits(machine.myself.slots)
         lower = (slots & -slots) - 1
-        # Any other node with synchronous replication would know of an existing catalog.
+        # If other nodes use synchronous replication, wait for a ping from one of them, which would
+        # announce an existing catalog.
         has_asked = bool(view.announcements) or not any(map(view.takes_part, others))
         if not machine.shard.is_serving or not slots or not has_asked:
             return False
         if not lower:
             return True
-        # The owner of slot 0 may be about to join, or to switch synchronous replication on.
+        # Wait for a node timeout, because the owner of slot 0 may be about to join or to enable
+        # synchronous replication.
         is_first = not any(view.takes_part(n) and slot_bits(n.slots) & lower for n in others)
         has_heard_all = all(node.data_received and not node.in_handshake for node in others)
         if not (is_first and others and has_heard_all) or len(others) != self._founder_nodes:
             self._founder_since, self._founder_nodes = machine.now, len(others)
         return machine.now - (self._founder_since or machine.now) > machine.settings.node_timeout
 
-    # The bus.
+    # Messages on the cluster bus.
 
     def publish(self) -> Publication | None:
-        """Return what this node's pings say about the sentinels' decisions."""
+        """Return the catalog ID and epochs for pings, or None without sync-replication."""
         if not self.is_enabled:
             return None
         master_epoch = self._machine.shard.driver.master_epoch()
@@ -184,20 +195,20 @@ class CatalogClient:
             self._planned = ()
 
     def note_epoch(self, id: str, epoch: int) -> None:
-        """Note that a sentinel or another node has this epoch of a catalog."""
+        """Note that a sentinel or another node has reached ``epoch`` in the catalog ``id``."""
         if self.follower is not None and id == self.follower.id:
             self.follower.note_epoch(epoch, self._machine.now)
 
     def note_meeting(self) -> None:
-        """Note a CLUSTER MEET to or about this node, which lets it rejoin after its removal."""
+        """Note a CLUSTER MEET that involves this node, which lets a removed node rejoin."""
         self.planner.is_invited = True
         self._planned = ()
 
     def _describe_myself(self) -> tuple[object, ...]:
-        """Return what other nodes learn about this one from its pings alone."""
+        """Return the facts about this node that other nodes learn only from its pings."""
         machine = self._machine
         myself = machine.myself
-        # Clients are not told of replicas with the offset 0.
+        # Replicas whose offset is 0 are hidden from clients.
         has_data = myself.is_master or machine.driver.replication_offset() != 0
         if myself.is_master and not self.view.lists_shard(myself):
             self._unlisted_epoch = myself.config_epoch
@@ -208,14 +219,14 @@ class CatalogClient:
         )
 
     def _announce_changes(self) -> None:
-        """Tell all nodes what quiet links would otherwise never bring to them."""
+        """Broadcast a PONG if this node's state has changed, since most links carry no pings."""
         old, new = self._published, self._describe_myself()
         self._published = new
         if old and new != old and (old[0] or new[0]):
             self._machine.schedule_pong_broadcast()
 
     def admit_broadcast(self) -> bool:
-        """Note that this node's state is about to be sent to all. Return False if they have it."""
+        """Record the state for a PONG broadcast. Return False if the broadcast is redundant."""
         myself = self._machine.myself
         self._published = self._describe_myself()
         old = self._broadcast
@@ -223,7 +234,7 @@ class CatalogClient:
         self._broadcast += (myself.config_epoch,)
         return old != self._broadcast or not self.view.is_in_force
 
-    # The sentinels.
+    # Communication with the sentinels.
 
     def receive(self, sentinel: str, response: CatalogResponse, now: int) -> None:
         """Process the response of the sentinel at this address."""
@@ -248,7 +259,7 @@ class CatalogClient:
         self._update_health()
 
     def advance(self) -> None:
-        """Do the work that can wait for a tick."""
+        """Do the periodic work: announce changes, choose links, and join or leave a catalog."""
         machine = self._machine
         self._announce_changes()
         self.links.update()
@@ -258,7 +269,8 @@ class CatalogClient:
             for announcement in self.view.announcements.values():
                 self.adopt(announcement.publication.catalog)
             if self.follower is None and not self.is_binding and self._may_found():
-                # The ID is smallest for the lowest slot, and then for the oldest catalog.
+                # The smaller ID wins if two catalogs meet. IDs sort by the creator's first slot,
+                # and then by the time of creation.
                 first = next(machine.myself.iterate_slots())
                 self._follow(f"{first:04x}{machine.now:012x}{machine.random.getrandbits(96):024x}")
         follower = self.follower
@@ -280,7 +292,7 @@ class CatalogClient:
         self._update_health()
 
     def _update_health(self) -> None:
-        """Decide whether the bus may be quiet, and how often to ask the sentinels."""
+        """Decide whether regular pings can be skipped, and how often to poll the sentinels."""
         assert self.follower is not None
         machine = self._machine
         myself = machine.myself
@@ -289,7 +301,8 @@ class CatalogClient:
         is_answered = not since or machine.now - since < ANSWER_TIMEOUT_MS
         is_exclusive = myself.name in topology.nodes
         interval = IDLE_POLL_MS if is_answered and self.follower.catalog.epoch else ALERT_POLL_MS
-        # The sentinels announce epochs only to the nodes of shards with slots, once they know them.
+        # The sentinels announce new epochs only to nodes that they already know and whose shard has
+        # slots. Other nodes have to poll more often.
         is_new = machine.now - self._changed_at < SETTLING_MS
         if self.links.is_sparse and (is_new or not (myself.master or myself).slot_count):
             interval = min(interval, SETTLING_MS // 2)
@@ -316,7 +329,7 @@ class CatalogClient:
         self._poll_interval = interval
 
     def review(self) -> None:
-        """Propose what this node wants, and send the requests that are due. Follows each event."""
+        """Propose pending changes, and send the requests that are due. Called after each event."""
         machine = self._machine
         sentinels = machine.shard.driver.list_sentinels()
         if not sentinels:

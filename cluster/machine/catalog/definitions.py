@@ -1,8 +1,9 @@
-"""The catalog's entries that are not about nodes and slots: settings, users, libraries, indexes.
+"""The catalog entries for settings, users, function libraries and indexes.
 
 The key of such a *definition* is ``<kind>/<name>``, and its value is ``<stamp> <content>``, with
-name and content in Base64. The *stamp* tells two changes with the same content apart, and says when
-a change was made: it has Unix milliseconds above 32 bits that identify the proposer.
+name and content in Base64. The *stamp* distinguishes two changes with the same content, and says
+when a change was made. Its low 32 bits identify the proposer, and its high bits are Unix
+milliseconds.
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ from typing import Final, NamedTuple
 from sentrio.node.replication.sync.catalog.contents import Changes
 
 DIRECTIVE: Final = "directive"  # the content is the value of CONFIG GET
-USER: Final = "user"  # the line of ACL LIST, or empty for a deleted user
-LIBRARY: Final = "library"  # the code, or empty for a deleted library
-MODULES: Final = "modules"  # one entry without a name: the revision of the modules' metadata
+USER: Final = "user"  # the content is the line of ACL LIST, or empty for a deleted user
+LIBRARY: Final = "library"  # the content is the code, or empty for a deleted library
+# A single entry without a name. Its content is the revision of the modules' metadata.
+MODULES: Final = "modules"
 KINDS: Final = (DIRECTIVE, USER, LIBRARY, MODULES)
 
 PROPOSER_BITS: Final = 32
@@ -25,14 +27,15 @@ MAX_DEFINITION_BYTES: Final = 5 * 1024 * 1024
 """The limit for the total size of all definitions. A sentinel rewrites the definitions with each
 vote, so a higher limit would delay failovers.
 """
-MAX_TOMBSTONES: Final = 1_000  # beyond that, the oldest are dropped
+# How many entries for deleted users and libraries are kept. The oldest are dropped first.
+MAX_TOMBSTONES: Final = 1_000
 
 Key = tuple[str, bytes]
 """The kind and the name of a definition."""
 
 
 class Definition(NamedTuple):
-    """The value of an entry."""
+    """The value of a definition's entry in the catalog."""
 
     stamp: int
     content: bytes
@@ -44,10 +47,10 @@ class Definition(NamedTuple):
 
 
 class Proposal(NamedTuple):
-    """A change that this node wants. ``content`` None removes the entry from the catalog.
+    """A change of a definition that this node proposes. A ``content`` of None removes the entry.
 
-    The proposal is dropped if the entry has a stamp above ``max_stamp``. So with the stamp of the
-    entry that it was derived from, it is a compare-and-set.
+    The proposal is dropped if the entry has a stamp above ``max_stamp``. Setting ``max_stamp`` to
+    the stamp of the entry that the change was based on makes the proposal a compare-and-set.
     """
 
     key: Key
@@ -90,7 +93,7 @@ class Definitions:
         self.version += 1
 
     def apply(self, changes: Changes) -> None:
-        """Apply changes of the catalog. Other entries are skipped, and malformed ones deleted."""
+        """Apply catalog changes to the definitions. A malformed value counts as a deletion."""
         has_changed = False
         for text, value in changes.items():
             key = _parse_key(text)
@@ -106,14 +109,14 @@ class Definitions:
             self.propose(())
 
     def clear(self, *, is_moving: bool) -> None:
-        """Forget the catalog. With ``is_moving``, propose all definitions to the next one."""
+        """Forget all entries. With ``is_moving``, propose them to the next catalog."""
         known = [Proposal(key, *entry, entry.stamp) for key, entry in self.entries.items()]
         self.proposals = known + self.proposals if is_moving else []
         self.entries, self.size = {}, 0
         self.version += 1
 
     def list_changes(self) -> Changes:
-        """Return the changes of the catalog for the latest proposal of each key."""
+        """Return the catalog changes that carry out the latest proposal for each key."""
         changes: Changes = {}
         if self.proposals:
             tombstones = [

@@ -1,15 +1,15 @@
 """Decides which links a node of a large cluster opens.
 
 Redis links every node with every other. With 100 nodes, setting up those 9,900 links takes longer
-than all the rest of the start, and the catalog leaves most of them without a purpose. So in a
-cluster of more than `cluster-mesh-limit` nodes, a node opens a link only
+than the rest of the startup, and the catalog makes most of them unnecessary. So in a cluster of
+more than `cluster-mesh-limit` nodes, a node opens a link only
 
 - to the nodes of its own shard, and of a shard with which it exchanges slots;
-- to a node that has opened one to it;
-- to any node until one has linked back, which tells it its own address;
+- to a node that has opened a link to it;
+- to random nodes until one has linked back, which tells the node its own address;
 - to all nodes, while its clients are subscribed to anything, while it publishes the routers'
   addresses, for a change of users that all nodes must confirm, and while it is cut off from the
-  sentinels.
+  sentinels. Such a node is called a *hub*.
 
 A node thus has a link to every node that may want its published messages.
 """
@@ -22,13 +22,21 @@ if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
     from sentrio.cluster.machine.state import ClusterNode
 
-HUB_TIMEOUT_MS: Final = 60_000  # for how long a node keeps links to all after it last needed them
-LINK_TIMEOUT_MS: Final = 2_000  # for the other nodes to link back to a new hub
-MAX_SILENCE_MS: Final = 10_000  # of the sentinels; long, since linking adds to a machine's overload
+# How long a node keeps its links to all other nodes after it last needed them.
+HUB_TIMEOUT_MS: Final = 60_000
+# How long a node that has just linked to all others waits for them to link back.
+LINK_TIMEOUT_MS: Final = 2_000
+# How long the sentinels may be silent before a node with an outdated catalog links to all nodes.
+# The time is long, because opening links makes an overloaded host worse.
+MAX_SILENCE_MS: Final = 10_000
 
 
 class LinkPolicy:
-    """One node's choice of links. ``is_sparse`` is updated by :meth:`update`."""
+    """Decides which links this node opens.
+
+    ``is_sparse`` is True while the node opens only the links that it needs, instead of a full mesh.
+    :meth:`update` sets it.
+    """
 
     def __init__(self, machine: Machine) -> None:
         self.is_sparse = False
@@ -36,7 +44,7 @@ class LinkPolicy:
         self._state = machine.state
         self._hub_since = 0
         self._hub_until = 0
-        self._shards: set[str] = set()  # those whose nodes this one needs
+        self._shards: set[str] = set()  # the shards to whose nodes this node needs links
 
     @property
     def is_large(self) -> bool:
@@ -49,7 +57,7 @@ class LinkPolicy:
         return self.is_sparse and self._machine.now < self._hub_until
 
     def update(self) -> None:
-        """Find out which nodes are needed now."""
+        """Recompute whether the mesh is sparse, and to which shards this node needs links."""
         machine = self._machine
         state = self._state
         view = machine.catalog.view
@@ -73,18 +81,18 @@ class LinkPolicy:
         self._shards = {node.shard for node in peers if node is not None}
 
     def _depends_on_gossip(self) -> bool:
-        """Return whether the catalog has moved on, and the sentinels have long been silent."""
+        """Return whether the local catalog is stale, and the sentinels have long been silent."""
         catalog = self._machine.catalog
         since = 0 if catalog.follower is None else catalog.follower.unanswered_since
         return catalog.view.is_outdated and 0 < since < self._machine.now - MAX_SILENCE_MS
 
     def is_unneeded(self, node: ClusterNode) -> bool:
-        """Return whether this node opens no link to another one."""
+        """Return whether this node can do without a link to ``node``."""
         is_needed = node.inbound is not None or node.in_handshake or node.shard in self._shards
         return self.is_sparse and not is_needed and not self.is_hub
 
     def become_hub(self, now: int) -> None:
-        """Link to all nodes, now and for a while."""
+        """Link to all nodes now, and keep the links for ``HUB_TIMEOUT_MS``."""
         self._machine.now = now
         was_hub = now < self._hub_until
         self._hub_until = now + HUB_TIMEOUT_MS
@@ -93,7 +101,10 @@ class LinkPolicy:
             self._machine.gossip.connect_all(is_urgent=True)
 
     def find_deadline(self, now: int) -> int:
-        """Return until when a new hub waits for other nodes to link to it. 0: it need not."""
+        """Return the deadline for other nodes to link back after :meth:`become_hub`.
+
+        Return 0 if there is nothing to wait for.
+        """
         deadline = self._hub_since + LINK_TIMEOUT_MS
         if not self.is_sparse or now >= deadline:
             return 0

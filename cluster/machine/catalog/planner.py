@@ -42,11 +42,11 @@ if TYPE_CHECKING:
 
 
 class CatalogPlanner:
-    """The changes that one node wants.
+    """Computes the changes of the topology that this node proposes to the catalog.
 
-    departures  the listed nodes that have switched synchronous replication off, by ID
-    removals    the nodes that an operator has told this one to forget, by ID
-    is_invited  this node has been part of a CLUSTER MEET since its entry last changed
+    departures  the IDs of listed nodes that have switched synchronous replication off
+    removals    the IDs of nodes that an operator has told this node to forget
+    is_invited  whether a CLUSTER MEET has involved this node since its entry last changed
     """
 
     def __init__(self, machine: Machine, view: CatalogView) -> None:
@@ -58,20 +58,22 @@ class CatalogPlanner:
         self._view = view
 
     def note_entries(self, names: list[str]) -> None:
-        """Note that these nodes' entries have changed."""
+        """Drop the pending departures and removals that these nodes' changed entries settle."""
         for name in names:
             self.departures.pop(name, None)
             if name not in self._view.topology.nodes:
                 self.removals.pop(name, None)
 
     def find_voters(self, follower: CatalogFollower) -> tuple[str, ...]:
-        """Return the sentinels that should decide on the epoch after the next.
+        """Return the sentinels that should vote on the epoch after the proposed one.
 
-        Masters may be configured with different sentinels for a while, so only one of them decides.
+        Masters may be configured with different sentinels for a while, so only the master of the
+        first live shard changes the voters.
         """
         shard = self._machine.shard
         topology = self._view.topology
-        # The sentinels do not monitor shards without slots, so those may be dead without a mark.
+        # The sentinels do not monitor shards without slots, so such a shard may be dead without
+        # being marked as failed.
         alive = [
             key
             for key, each in topology.shards.items()
@@ -105,17 +107,17 @@ class CatalogPlanner:
         return draft
 
     def add_reports(self, draft: TopologyDraft, follower: CatalogFollower) -> None:
-        """Add what other nodes have reported, which saves them a proposal each."""
+        """Add the reports of other nodes to ``draft``, which saves each of them a proposal."""
         reports = follower.list_reports(self._machine.now)
         # Of two new shards with the same slot, the greater config epoch gets it, as in Redis.
         for report in sorted(reports, key=lambda report: -report.config_epoch):
             if report.node != self._state.myself.name and report.node not in self.removals:
                 self._enter(draft, report, follower.catalog.epoch + 1)
 
-    # Reports.
+    # Reports: what a node wants the catalog to say about itself.
 
     def report(self) -> NodeReport | None:
-        """Return what the catalog should say about this node, or None if it says that already."""
+        """Return what the catalog should say about this node, or None if it is up to date."""
         machine = self._machine
         myself = machine.myself
         topology = self._view.topology
@@ -149,14 +151,15 @@ class CatalogPlanner:
         if known is None:
             return entry
         if known.master and master and known.shard == myself.shard in topology.shards:
-            master = known.master  # the shard's entry tells of a failover
-        # A replica's offset matters only once: clients are not told of one without data.
+            master = known.master  # a failover is recorded in the shard's entry instead
+        # Only the first non-zero offset is recorded. The offset merely decides whether clients are
+        # told about the replica.
         return entry._replace(
             ip=entry.ip or known.ip, master=master, offset=offset and (known.offset or offset)
         )
 
     def _enter(self, draft: TopologyDraft, report: NodeReport, epoch: int) -> None:
-        """Enter a node, and the promotion or the new shard of a recorded master."""
+        """Add a reporting node to ``draft``, along with its promotion or its new shard."""
         entry = parse_node(report.entry)
         known = self._view.topology.nodes.get(report.node)
         if entry is None or known != parse_node(report.known):
@@ -179,7 +182,11 @@ class CatalogPlanner:
         self._plan_config_epoch(draft, entry.shard, report.config_epoch, is_gain=old is not None)
 
     def _find_contested(self) -> int:
-        """Return the slots that Redis's rules give to a recorded master of an unlisted shard."""
+        """Return the slots, as bits, that Redis's rules give to masters of unlisted shards.
+
+        Only masters that the sentinels have recorded, and whose config epoch exceeds this node's,
+        count.
+        """
         myself = self._state.myself
         slots = 0
         for name, (publication, shard, _) in self._view.announcements.items():
@@ -190,7 +197,7 @@ class CatalogPlanner:
                     slots |= slot_bits(node.claims or b"")
         return slots
 
-    # This master's shard.
+    # Changes of this master's own shard.
 
     def _plan_shard(self, draft: TopologyDraft, entry: ShardEntry, epoch: int) -> None:
         machine = self._machine
@@ -219,7 +226,7 @@ class CatalogPlanner:
     def _plan_config_epoch(
         self, draft: TopologyDraft, name: str, announced: int, *, is_gain: bool
     ) -> None:
-        """Give a shard a config epoch of its own. With ``is_gain``, it must outrank all others."""
+        """Give a shard a unique config epoch. With ``is_gain``, make it the largest of all."""
         entry = draft.shards[name]
         epoch = max(entry.config_epoch, announced)
         if epoch == entry.config_epoch and epoch and not is_gain:

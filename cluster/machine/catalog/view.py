@@ -37,13 +37,13 @@ class Announcement(NamedTuple):
 
 
 class CatalogView:
-    """The catalog's topology, and its consequences for the cluster's state.
+    """The catalog's topology, and the code that applies it to the cluster state.
 
-    announcements   by node ID
+    announcements   the last announcement of each node, by node ID
     is_exclusive    the catalog lists this node, and no other node depends on gossip
-    is_in_force     that, and the sentinels answer
-    is_outdated     other nodes know a later epoch, and the sentinels do not answer. Gossip then
-                    tells clients where other shards' slots are.
+    is_in_force     ``is_exclusive`` holds, and the sentinels answer
+    is_outdated     other nodes know a later epoch, and the sentinels do not answer. The slots of
+                    other shards are then taken from gossip.
     """
 
     def __init__(self, machine: Machine) -> None:
@@ -54,7 +54,7 @@ class CatalogView:
         self.is_outdated = False
         self._machine = machine
         self._state = machine.state
-        # By shard, the latest promotion that the bus has announced: its epoch, and the node's ID.
+        # By shard, the latest promotion announced on the bus: its epoch and the promoted node's ID.
         self._promotions: dict[str, tuple[int, str]] = {}
         self._is_stale = False
 
@@ -69,10 +69,11 @@ class CatalogView:
         return not self.is_outdated and self.lists(node) and node.shard in self.topology.shards
 
     def takes_part(self, node: ClusterNode) -> bool:
-        """Return whether a node has, or may have, synchronous replication."""
+        """Return whether a node uses, or may be using, synchronous replication."""
         if node.flags & SYNC or self.lists(node):
             return True
-        # Such nodes always have the flag, which `nodes.conf` and gossip keep.
+        # No packet has arrived from the node yet. Nodes with synchronous replication always have
+        # NOFAILOVER, a flag that `nodes.conf` and gossip preserve.
         return not node.data_received and node.flags & NOFAILOVER != 0
 
     def decides_health(self, node: ClusterNode) -> bool:
@@ -80,12 +81,12 @@ class CatalogView:
         return self._machine.catalog.is_binding and self.takes_part(node)
 
     def is_remote_peer(self, node: ClusterNode) -> bool:
-        """Return whether both this node and one of another shard rely on the sentinels."""
+        """Return whether ``node`` is in another shard, and both nodes use sync-replication."""
         is_remote = node.shard != self._state.myself.shard
         return is_remote and self._machine.catalog.is_enabled and self.takes_part(node)
 
     def is_quiet(self, node: ClusterNode) -> bool:
-        """Return whether this node needs no regular pings from and to another one."""
+        """Return whether this node can skip its regular pings to ``node``."""
         return (
             self.is_in_force
             and node.name in self.topology.nodes
@@ -111,21 +112,21 @@ class CatalogView:
     # Events.
 
     def invalidate(self) -> None:
-        """Have :meth:`refresh` compare the state with the catalog."""
+        """Make the next :meth:`refresh` compare the cluster state with the catalog."""
         self._is_stale = True
 
     def clear(self) -> None:
-        """Forget the catalog. The state stays as it is, and gossip takes over."""
+        """Forget the catalog. The cluster state stays as it is, and gossip takes over."""
         self.topology = CatalogTopology()
         self.is_exclusive = self.is_in_force = self.is_outdated = False
         self._promotions.clear()
 
     def forget(self, node: ClusterNode) -> None:
-        """Note that a node has been removed from the state."""
+        """Forget the last announcement of a node."""
         self.announcements.pop(node.name, None)
 
     def announce(self, node: ClusterNode, announcement: Announcement) -> None:
-        """Note a node's ping. A promotion counts at once, before the catalog has it."""
+        """Record a node's announcement. A promotion applies even before the catalog lists it."""
         old = self.announcements.get(node.name)
         self.announcements[node.name] = announcement
         self._is_stale |= old is not None and old[1:] != announcement[1:]
@@ -163,7 +164,7 @@ class CatalogView:
         return names
 
     def _is_in_contact(self, node: ClusterNode) -> bool:
-        """Return whether the bus has recent word from a node, which the catalog may lag behind."""
+        """Return whether a node has sent packets recently, which may be newer than the catalog."""
         machine = self._machine
         is_linked = node.link is not None and node.link.open and node.name in self.announcements
         return is_linked and machine.now - node.data_received < machine.settings.node_timeout // 2
@@ -223,10 +224,10 @@ class CatalogView:
             self._machine.save()
         self._state.current_epoch = max(self._state.current_epoch, entry.config_epoch)
 
-    # The state.
+    # Applying the catalog to the cluster state.
 
     def refresh(self) -> None:
-        """Give the nodes the catalog's health and slots, if the state may differ from it."""
+        """Apply the catalog's failure flags and slot owners, if the state may be stale."""
         if not self._is_stale:
             return
         self._is_stale = False
@@ -239,7 +240,7 @@ class CatalogView:
                     self._adopt_role(node, entry)
         if self.is_outdated:
             return
-        # A promoted master's own slots are the business of its shard's log.
+        # If this node is a recorded master, only `ShardSlots` may change its own slots.
         kept = self._machine.shard.find_protected_slots()
         for name, shard in topology.shards.items():
             head = self.find_head(name)
@@ -269,10 +270,12 @@ class CatalogView:
             return
         gained = entry.slots & ~had & ~kept
         for node in state.others():
-            # By Redis's rules, that node has won the slots. The shard is about to release them.
+            # A node without synchronous replication has won these slots by Redis's rules. The
+            # listed shard is about to release them.
             if node.config_epoch > entry.config_epoch and not self.takes_part(node):
                 gained &= ~slot_bits(node.slots)
-        # Slots of another listed shard stay until that shard's master gets them.
+        # Unassign only the slots that no listed shard owns. Other slots stay with this master until
+        # they are placed with their new shard's master.
         lost = had & ~self.topology.slots
         if not gained and not lost:
             return

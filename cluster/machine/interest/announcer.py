@@ -1,10 +1,11 @@
 """Tells the other nodes what this node's clients are subscribed to.
 
-Holders of a lease learn of each change at once, and so do masters, which count subscribers for the
+Lease holders learn of each change at once. So do masters, because they count subscribers for the
 reply to a router's PUBLISH. The remaining nodes get the changes in batches.
 
-Some applications subscribe to a new channel for each request, and others have more channels than
-all nodes should store. This node then asks for all messages, and announces in batches only.
+Some applications subscribe to a new channel for each request, and others have too many channels for
+every node to store. In both cases this node asks for all messages, and announces changes only in
+batches.
 """
 
 from __future__ import annotations
@@ -30,8 +31,8 @@ if TYPE_CHECKING:
     from sentrio.cluster.machine.state import ClusterLink
 
 BATCH_INTERVAL_MS: Final = 100
-# This node asks for all messages once SUBSCRIBE has caused that many updates within a window, and
-# stops after a window with no more than that many changes.
+# This node asks for all messages once SUBSCRIBE has caused MAX_UPDATES_PER_WINDOW updates within a
+# window. It stops after a window with at most MAX_QUIET_CHANGES subscription changes.
 WINDOW_MS: Final = 1_000
 MAX_UPDATES_PER_WINDOW: Final = 400
 MAX_QUIET_CHANGES: Final = 10
@@ -50,25 +51,29 @@ class _Publisher:
         self.leased_until = 0
         # The version and the deadline of each update that has yet to be acknowledged.
         self.awaited: deque[tuple[int, int]] = deque()
-        self.is_late = False  # it has missed a deadline, and has acknowledged nothing since
+        self.is_late = False  # it has missed an acknowledgement deadline, and sent none since
 
     def is_urgent(self, now: int) -> bool:
-        """Return whether it must learn of changes at once."""
+        """Return whether this publisher must be told of subscription changes at once."""
         node = self.link.node
         return now < self.leased_until or (node is not None and node.is_master and not self.is_late)
 
 
 class Announcer:
-    """The side of the node that has subscribers. Times are those of the machine."""
+    """The subscribing node's side: announces subscriptions, and grants leases.
+
+    Times are in milliseconds, on the clock of ``Machine.now``.
+    """
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
         self._publishers: dict[ClusterLink, _Publisher] = {}
-        self._counts: dict[Topic, int] = {}  # all that is announced
-        self._size = 0  # of those topics, without EVERYTHING
-        self._omitted: set[Topic] = set()  # topics for which there was no room
+        self._counts: dict[Topic, int] = {}  # the subscriber count of each announced topic
+        self._size = 0  # the bytes of the announced topics, excluding EVERYTHING
+        self._omitted: set[Topic] = set()  # topics that did not fit into MAX_ANNOUNCED_BYTES
         self._version = 0
-        # Confirmations that wait for all updates up to a version, oldest first.
+        # Pending SUBSCRIBE confirmations, oldest first: the version up to which all updates must be
+        # acknowledged, and the callback.
         self._waiters: deque[tuple[int, Callable[[], None]]] = deque()
         self._batch_due = 0
         self._window_end = 0
@@ -83,13 +88,16 @@ class Announcer:
 
     @property
     def has_subscribers(self) -> bool:
-        """Whether any client but a sentinel is subscribed. Sentinels listen where they publish."""
+        """Whether any client is subscribed, not counting the sentinels' hello channel.
+
+        Sentinels publish to each node on which they listen, so they need no forwarding.
+        """
         return len(self._counts) > ((CHANNEL, HELLO_CHANNEL) in self._counts)
 
     # Links.
 
     def attach(self, link: ClusterLink) -> None:
-        """Begin to announce on an inbound link, whose node understands updates."""
+        """Start announcing subscriptions on an inbound link whose peer supports updates."""
         if link not in self._publishers:
             publisher = self._publishers[link] = _Publisher(link)
             if self._counts:
@@ -106,7 +114,7 @@ class Announcer:
         self.attach(link)
         publisher = self._publishers.get(link)
         if publisher is None:
-            return  # the first update has exceeded cluster-link-sendbuf-limit
+            return  # the first update exceeded cluster-link-sendbuf-limit and closed the link
         # A node that can send but not receive would delay every SUBSCRIBE if it kept its lease.
         if update.lease and not publisher.is_late:
             publisher.leased_until = self._machine.now + LEASE_MS
@@ -120,7 +128,7 @@ class Announcer:
     # Subscriptions.
 
     def note(self, topic: Topic, count: int) -> None:
-        """Record the number of a topic's subscribers, or REMOVED. :meth:`advance` must follow."""
+        """Record a topic's subscriber count, or REMOVED. Call :meth:`advance` afterwards."""
         self._window_changes += 1
         if topic in self._counts:
             self._size -= measure(topic) if count == REMOVED else 0
@@ -134,11 +142,14 @@ class Announcer:
             self._omitted.add(topic)
 
     def expect_more(self, now: int) -> None:
-        """Ask for all messages from the next :meth:`announce` on, so that later ones never wait."""
+        """Prepare for a burst of subscriptions, so that they need not wait for acknowledgements.
+
+        The next :meth:`announce` asks for all messages, for ``BURST_TIMEOUT_MS``.
+        """
         self._burst_end = now + BURST_TIMEOUT_MS
 
     def announce(self, now: int) -> bool:
-        """Send the subscriptions that have just begun. Return whether they may be confirmed now."""
+        """Announce new subscriptions. Return whether SUBSCRIBE may be confirmed right away."""
         self._roll_window(now)
         if not self.wants_everything:
             is_busy = self._window_updates >= MAX_UPDATES_PER_WINDOW or now < self._burst_end
@@ -157,7 +168,7 @@ class Announcer:
         self._waiters.append((self._version, confirm))
 
     def advance(self, now: int) -> int | None:
-        """Send what is due. Return the milliseconds until the next call, or None for no call."""
+        """Send the updates that are due. Return the delay until the next call in ms, or None."""
         self._roll_window(now)
         is_batch_due = now >= self._batch_due
         deadlines = [self._window_end] if self.wants_everything and not self._omitted else []
@@ -203,7 +214,7 @@ class Announcer:
         self._machine.gossip.send_update(publisher.link, Update(version, lease, counts))
 
     def _is_known(self, version: int) -> bool:
-        """Return whether no update up to this version is awaited."""
+        """Return whether all updates up to ``version`` are acknowledged or have timed out."""
         oldest = (each.awaited[0][0] for each in self._publishers.values() if each.awaited)
         return all(each > version for each in oldest)
 

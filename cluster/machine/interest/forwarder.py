@@ -1,8 +1,9 @@
-"""Passes published messages on to the nodes that want them.
+"""Forwards published messages to the nodes that want them.
 
-A message that a node seems not to want is kept until that node has granted a lease. The grant
-brings the node's latest subscriptions, which then decide. If the grant takes too long, or the node
-wants a later message, it gets all that were kept, so their order stays.
+A message that a node seems not to want is buffered until that node has granted a lease. The grant
+carries the node's latest subscriptions, which decide whether the message is sent. If the grant
+takes too long, or the node wants a later message, all buffered messages are sent, which preserves
+their order.
 """
 
 from __future__ import annotations
@@ -28,10 +29,10 @@ if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
     from sentrio.cluster.machine.state import ClusterLink, ClusterNode
 
-# The margin is for clocks that run at different rates.
+# A publisher uses only 90% of a lease, to allow for clocks that run at different rates.
 USABLE_LEASE_MS: Final = LEASE_MS * 9 // 10
 RENEWAL_INTERVAL_MS: Final = LEASE_MS * 6 // 10
-MAX_KEPT_BYTES: Final = 256 * 1024  # for each link
+MAX_KEPT_BYTES: Final = 256 * 1024  # the limit for buffered messages, per link
 MESSAGE_OVERHEAD_BYTES: Final = 128
 
 
@@ -54,25 +55,29 @@ class _Subscriber:
         self.link = link
         self.node = node
         self.topics: set[Topic] = set()
-        self.size = 0  # of the topics
+        self.size = 0  # the bytes of `topics`, as `measure` counts them
         self.leased_until = 0
         self.asked_at = 0  # when a lease was last requested
-        self.is_late = False  # a request has gone unanswered for as long as a lease lasts
-        self.kept: list[tuple[bytes, bytes]] = []  # channels and messages; none during a lease
+        self.is_late = False  # whether a lease request has gone unanswered for a whole lease
+        # The channel and text of each message that waits for a lease. Empty while a lease is held.
+        self.kept: list[tuple[bytes, bytes]] = []
         self.kept_size = 0
 
 
 class Forwarder:
-    """The side of the node at which messages are published. Times are those of the machine."""
+    """The publishing node's side: forwards messages, and requests leases.
+
+    Times are in milliseconds, on the clock of ``Machine.now``.
+    """
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
         self._subscribers: dict[ClusterLink, _Subscriber] = {}
-        # The number of clients at each node, for the topics that any node has.
+        # By topic, the number of subscribed clients at each node that has announced the topic.
         self._counts: dict[Topic, dict[_Subscriber, int]] = {}
         self._patterns: dict[Topic, Callable[[bytes], bool]] = {}
-        # Until then, every link has a lease that needs no renewal. So the cost of a message does
-        # not depend on the number of nodes.
+        # Until this time, every link has a lease that needs no renewal. Caching the time keeps the
+        # cost of a message independent of the number of nodes.
         self._all_leased_until = 0
 
     # Links.
@@ -132,7 +137,7 @@ class Forwarder:
     # Messages.
 
     def count_subscribers(self, channel: bytes) -> int:
-        """Return how many times the other nodes would deliver a message, as far as they said."""
+        """Return how many subscribers for a channel the other nodes have announced."""
         return sum(self._find(channel).values())
 
     def is_wanted(self, channel: bytes) -> bool:
@@ -140,7 +145,7 @@ class Forwarder:
         return len(self._find(channel)) > 0
 
     def is_unwanted(self, channel: bytes, now: int) -> bool:
-        """Return whether it is certain that no other node needs a message."""
+        """Return whether it is certain that no other node needs a channel's messages."""
         return now < self._all_leased_until and not self._find(channel)
 
     def forward(self, channel: bytes, text: bytes, now: int) -> None:
@@ -175,7 +180,7 @@ class Forwarder:
     def _choose_nodes(
         self, channel: bytes, text: bytes, wanting: dict[_Subscriber, int], now: int
     ) -> list[ClusterNode]:
-        """Return the nodes that get a message now. Keep it for those whose lease is missing."""
+        """Return the nodes to send a message to now. Buffer it for nodes with a pending lease."""
         nodes = []
         until = sys.maxsize
         for node in self._machine.state.others():
@@ -194,7 +199,7 @@ class Forwarder:
         return nodes
 
     def _skip(self, subscriber: _Subscriber, channel: bytes, text: bytes, now: int) -> bool:
-        """Drop or keep a message that a node seems not to want. Return False if it must be sent."""
+        """Drop or buffer a message that a node seems not to want. Return False to send it."""
         asked_at = subscriber.asked_at
         is_answered = not asked_at or subscriber.leased_until == asked_at + USABLE_LEASE_MS
         if now - asked_at >= (RENEWAL_INTERVAL_MS if is_answered else USABLE_LEASE_MS):

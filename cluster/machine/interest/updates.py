@@ -1,4 +1,4 @@
-"""What two nodes tell each other about subscriptions, as the payload of MODULE packets."""
+"""The subscription updates that two nodes exchange, as the payload of MODULE packets."""
 
 from __future__ import annotations
 
@@ -32,11 +32,12 @@ _TOPIC_OVERHEAD_BYTES: Final = 32
 
 
 class Update(NamedTuple):
-    """A payload. ``version`` and ``lease`` are 0 if it has none.
+    """A message about subscriptions. ``version`` and ``lease`` are 0 if they are absent.
 
-    A node with subscribers sends the ``counts`` that have changed, and a ``version`` if it wants
-    an acknowledgement. The publisher acknowledges by repeating the version. It asks for a lease by
-    sending its own time as ``lease``, which the other node grants by repeating it.
+    A node with subscribers sends the ``counts`` that have changed, and a ``version`` if it wants an
+    acknowledgement. The publisher acknowledges by echoing the version. The publisher asks for a
+    lease by sending its own time as ``lease``, and the other node grants the lease by echoing that
+    time.
     """
 
     version: int = 0

@@ -1,24 +1,27 @@
-"""A router's side of a transaction over several slots. It keeps nothing that must survive it.
+"""A router's side of a transaction over several slots. It keeps no state that must outlive it.
 
-**Locks** are first tried at all shards at once. If one is not free, the attempt is aborted, and the
-next one waits for them, shard by shard in a fixed order. A lock that turns out to be needed later
-is only tried, and is known to the next attempt. So no cycle of waiting transactions can form.
+**Locks** are first tried at all shards at once. If a lock is not free, the attempt is aborted, and
+the next attempt waits for the locks, shard by shard in a fixed order. A lock that turns out to be
+needed later is only tried, never waited for, and the next attempt requests it from the start. So no
+cycle of waiting transactions can form.
 
-**The commit** begins when all locks are held:
+**The commit** begins when all locks are held. One of the changed shards is the *decider*.
 
-1. Shards that were only read release their locks, which shows that they still had them. All that
-   are changed but the decider are prepared.
+1. Shards that were only read release their locks, which proves that they still held them. All
+   changed shards except the decider are prepared.
 2. The decider commits.
 3. The prepared shards commit.
 
-**The time** of a transaction is the latest at which one of its shards granted the first locks.
-Steps that see data wait until it is known. So no key that was alive then has been deleted.
+**The time** of a transaction is the latest time at which one of its shards granted its first locks.
+Steps that read data wait until this time is known. So no key that was alive at that time has been
+deleted by expiry.
 
-A part can be prepared along with its first locks, and a transaction within one shard needs one
-request. So MULTI over two shards takes three round trips, and MGET two.
+A shard can be prepared in the request that takes its first locks, and a transaction within one
+shard needs only one request. So MULTI over two shards takes three round trips, and MGET two.
 
-A node may answer a step of a **slow read** with a ticket. Its child has the data of that instant,
-so the reply can be claimed after the locks have been released.
+A node may answer a step of a **slow read** with a ticket, and compute the reply in a child process.
+The child has a snapshot of the data, so the reply can be claimed after the locks have been
+released.
 """
 
 from __future__ import annotations
@@ -83,12 +86,12 @@ from sentrio.node.protocol import refusals, retries
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import encode_error
 
-# Errors with which a node refuses a whole request, and that no other attempt would avoid.
+# Errors with which a node refuses a whole request, and that a retry would not avoid.
 REFUSALS: Final = (
     *(b"-NOSYNCREPLICAS ", b"-NOREPLICAS ", b"-MISCONF ", b"-BUSY "),
     *(b"-" + refusals.REFUSED, b"-" + refusals.NOREPLY),
 )
-# Those that show that a COMMIT was not executed.
+# Errors that prove that a COMMIT was not executed.
 NOT_COMMITTED: Final = (*retries.OUTAGES, retries.READ_ONLY)
 CLAIM_LOST: Final = (retries.UNCONFIRMED, retries.CLUSTER_DOWN)
 UNDECIDED: Final = encode_error(refusals.DECISION_LOST)
@@ -96,10 +99,11 @@ INCOMPLETE: Final = encode_error(refusals.COMMIT_INCOMPLETE)
 
 
 class AttemptFailed(Exception):
-    """Nothing has changed, and another attempt may succeed.
+    """An attempt has failed without changing anything, and a retry may succeed.
 
-    ``is_conflict``: a lock was not free. Otherwise a shard was not available. ``wire`` is the error
-    for the client if this is the last attempt, or b"" if the shard has given no reason.
+    ``is_conflict`` is True if a lock was not free, and False if a shard was unavailable. ``wire``
+    is the error for the client if this is the last attempt, or b"" if the shard has given no
+    reason.
     """
 
     def __init__(self, is_conflict: bool, wire: bytes = b"") -> None:
@@ -118,14 +122,14 @@ class OutcomeUnknown(Exception):
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class CoordinatorDriver:
-    """What a coordinator needs of its router. Nodes are opaque and hashable."""
+    """The coordinator's interface to its router. Nodes are opaque, hashable objects."""
 
     def find_master(self, slot: int) -> object:
         """Return the node that serves a slot. Raises AttemptFailed."""
         raise NotImplementedError
 
     def rank(self, node: object) -> str:
-        """Return a node's place in the order of locking, which is the same at all routers."""
+        """Return a node's sort key for the locking order, which is the same at all routers."""
         raise NotImplementedError
 
     def count_slots(self, node: object) -> int:
@@ -133,11 +137,14 @@ class CoordinatorDriver:
         raise NotImplementedError
 
     def forget(self, node: object, txid: bytes) -> None:
-        """Tell a decider, at some time, that all shards have committed a transaction."""
+        """Tell the deciding node, eventually, that all shards have committed a transaction."""
 
 
 class KnownLocks:
-    """The locks that the attempts of a request have asked for. A shard is named by any slot."""
+    """The locks that a request's attempts have asked for so far.
+
+    ``shards`` has the locks on whole shards. Each shard is identified by any one of its slots.
+    """
 
     __slots__ = ("slots", "shards")
 
@@ -166,17 +173,17 @@ class _Shard:
 
     def __init__(self, node: object, slot: int) -> None:
         self.node = node
-        self.slot = slot  # by which others find the shard. It is locked
+        self.slot = slot  # a locked slot, by which other participants find this shard
         self.locks: Locks = {}
-        self.missing: Locks = {}  # those not requested yet
-        self.steps: list[Step] = []  # for the next request
-        self.sent: list[Step] = []  # those that the last request must answer
-        self.deferred: list[Step] = []  # those that the commit answers
-        self.writes = 0  # the steps that may change it, apart from refused ones
-        self.lsn = b""  # of its prepared part or its decision, once it has one
-        self.is_open = False  # it may have a part of the transaction
-        self.is_started = False  # that part has got its first locks
-        self.is_prepared = False  # that part may be prepared
+        self.missing: Locks = {}  # the locks that have not been requested yet
+        self.steps: list[Step] = []  # the steps to send in the next request
+        self.sent: list[Step] = []  # the steps whose replies the last request returns
+        self.deferred: list[Step] = []  # the steps whose replies come with the commit
+        self.writes = 0  # how many steps may change the shard, not counting refused steps
+        self.lsn = b""  # the LSN of the shard's prepare record or decision, once there is one
+        self.is_open = False  # the shard may hold state for the transaction
+        self.is_started = False  # the shard has granted the transaction's first locks
+        self.is_prepared = False  # PREPARE has been sent, so the shard may be prepared
 
     @property
     def is_changed(self) -> bool:
@@ -184,14 +191,15 @@ class _Shard:
 
 
 class Coordinator(Execution):
-    """One attempt. ``txid`` is unique, and ``tokens`` has the last fencing token of each node.
+    """The coordinator of one attempt to run a transaction across shards.
 
-    After any exception, the caller must send the messages of :meth:`abort`. ``before_first_round``
-    may ask for further locks, if a plan needs a reply before the commit.
+    ``txid`` is unique, and ``tokens`` has the last fencing token of each node. After any exception,
+    the caller must send the messages of :meth:`abort`. The callback ``before_first_round`` may ask
+    for further locks. It runs only if a plan needs a reply before the commit.
 
     With ``collects_steps``, a plan that needs a reply yields an empty round instead of messages.
-    The caller may run other plans, and must then call :meth:`send_collected` before it continues
-    any of them.
+    The caller may run other plans, and must then call :meth:`send_collected` before it resumes any
+    of the plans.
     """
 
     def __init__(
@@ -207,12 +215,13 @@ class Coordinator(Execution):
         self.shards: dict[object, _Shard] = {}  # by node
         self.before_first_round: Callable[[], None] | None = None
         self.collects_steps = False
-        self._time = 0  # in Unix milliseconds: so far, the latest of the shards' clocks
+        self._time = 0  # the transaction's time in Unix ms: the latest shard clock seen so far
         self._is_time_fixed = False
         self._driver = driver
         self._known = known
         self._tokens = tokens
-        self._by_slot: dict[int, _Shard] = {}  # so that a change of the slot map does not matter
+        # Each slot's shard is cached, so that a change of the slot map does not affect the attempt.
+        self._by_slot: dict[int, _Shard] = {}
         self._may_be_committed = False
 
     # Locks.
@@ -237,11 +246,14 @@ class Coordinator(Execution):
         return self.home_slot
 
     def list_open_nodes(self) -> list[object]:
-        """Return the nodes that may have a part of the transaction."""
+        """Return the nodes that may hold state for the transaction."""
         return [shard.node for shard in self.shards.values() if shard.is_open]
 
     def keep_alive(self) -> Round:
-        """Return messages that keep undecided parts from timing out. They need no reply."""
+        """Return messages that keep the shards from timing out the undecided transaction.
+
+        The messages need no reply.
+        """
         messages: Round = []
         for shard in self.shards.values():
             if shard.is_started and shard.is_open and not self._may_be_committed:
@@ -258,7 +270,7 @@ class Coordinator(Execution):
         _want(self._find_shard(slot), WHOLE_SHARD, is_exclusive)
 
     def conflicts_with(self, locks: Locks) -> bool:
-        """Return whether the attempt has asked for a slot's lock that excludes one of these."""
+        """Return whether any of ``locks`` conflicts with a slot lock requested so far."""
         own = self._known.slots
         for slot, is_exclusive in locks.items():
             if slot in own and (is_exclusive or own[slot]):
@@ -266,7 +278,7 @@ class Coordinator(Execution):
         return False
 
     def wait_for_locks(self) -> Rounds:
-        """Acquire the locks of earlier attempts, waiting for those that are not free."""
+        """Acquire the locks that earlier attempts asked for, waiting until they are free."""
         for slot, is_exclusive in list(self._known.slots.items()):
             self.lock(slot, is_exclusive)
         for slot, is_exclusive in list(self._known.shards.items()):
@@ -312,16 +324,19 @@ class Coordinator(Execution):
             yield from self._exchange(shards, messages)
 
     def _try_to_fix_time(self) -> None:
-        """Fix the time, so that steps can see data, unless several shards have no locks yet."""
+        """Fix the transaction's time, which steps need before they can read data.
+
+        With several shards, the time stays open until the first locks have been granted.
+        """
         if not self._is_time_fixed:
             if self._time or not any(shard.missing for shard in self.shards.values()):
                 self._is_time_fixed = True
             elif len(self.shards) == 1:
                 self._is_time_fixed = True
-                self._time = 0  # the shard takes its own, and replies with it
+                self._time = 0  # the shard uses its own clock, and replies with the time
 
     def _advance_deferred(self, steps: list[Step]) -> None:
-        """Send the deferred steps that must precede these."""
+        """Queue the deferred steps that must run before ``steps`` for the next request."""
         slots = {slot for step in steps for slot in step.slots}
         is_global = any(step.is_global for step in [*steps, *self.deferred])
         early: list[Step] = []
@@ -365,7 +380,7 @@ class Coordinator(Execution):
             yield from self._decide(decider, changed[:-1])
 
     def _lock_rest(self, shards: list[_Shard], decider: _Shard | None) -> Rounds:
-        """Acquire the missing locks, and prepare parts at once if that is safe."""
+        """Acquire the missing locks, and prepare shards in the same request if that is safe."""
         token = b"" if decider is None or decider.is_open else self._tokens.get(decider.node, b"")
         may_prepare = decider is not None and (decider.is_open or bool(token))
         asked: list[_Shard] = []
@@ -381,7 +396,9 @@ class Coordinator(Execution):
         yield from self._exchange(asked, messages)
         if decider is not None and token and any(shard.is_prepared for shard in shards):
             if self._tokens[decider.node] != token:
-                raise AttemptFailed(True)  # a prepared shard may have asked too early, and aborted
+                # The decider's token has changed. A prepared shard may have asked the decider
+                # before the transaction arrived there, and then aborted.
+                raise AttemptFailed(True)
 
     def _make_vote(self, shard: _Shard, decider: _Shard | None) -> Message:
         if decider is None or not shard.is_changed:
@@ -409,7 +426,9 @@ class Coordinator(Execution):
         if not prepared:
             return
         for shard in prepared:
-            shard.missing = {shard.slot: False}  # so that no other part takes this for its own
+            # Name a slot that the shard has locked, so that no other shard's part of the
+            # transaction mistakes this COMMIT for its own.
+            shard.missing = {shard.slot: False}
         messages = [self._make_message(shard, COMMIT, []) for shard in prepared]
         for each in messages:
             add_step(each.argv, LSNS, [decider.lsn])
@@ -425,7 +444,7 @@ class Coordinator(Execution):
     def abort(self) -> Round:
         messages: Round = []
         for shard in self.shards.values():
-            # If the outcome is unknown, the prepared shards find it out themselves.
+            # If the outcome is unknown, the prepared shards ask the decider themselves.
             if shard.is_open and not (shard.is_prepared and self._may_be_committed):
                 argv = make_request(self.txid, MORE, {}, RELEASE, [], shard.is_prepared)
                 messages.append(Message(PINNED, shard.node, shard.slot, argv))
@@ -480,18 +499,18 @@ class Coordinator(Execution):
             try:
                 self._check(shard, message)
             except (StepRefused, AttemptFailed) as error:
-                # A script may go on after a refusal, so other failures come first.
+                # A script may continue after a refused step, so other failures take priority.
                 if failure is None or (
                     isinstance(failure, StepRefused) and not isinstance(error, StepRefused)
                 ):
                     failure = error
         if self.may_offload:
-            yield from self._claim(shards)  # also after a failure, or the children would stay
+            yield from self._claim(shards)  # even after a failure, or child processes would linger
         if failure is not None:
             raise failure
 
     def _claim(self, shards: list[_Shard]) -> Rounds:
-        """Replace the tickets among the steps' replies by what they stand for."""
+        """Fetch the real replies of the steps that were answered with a ticket."""
         steps: list[Step] = []
         messages: Round = []
         is_crowded = False
@@ -530,7 +549,8 @@ class Coordinator(Execution):
             if not self._is_time_fixed or not self._time:
                 self._time = max(self._time, int(items[2][1:-2]))
         if status == REFUSED:
-            # A script may go on, and then needs no commit at a node that refuses writes.
+            # Discount the writes that did not run. A script may continue after the refusal, and
+            # must then not need a commit at a node that refuses writes.
             for step in shard.sent[len(items) - FIRST_REPLY - 1 :]:
                 shard.writes -= step.is_write
             raise StepRefused(items[-1])
@@ -549,10 +569,10 @@ class Coordinator(Execution):
         if ending in (RELEASE, COMMIT):
             shard.is_open = False
 
-    # Invariants. Names in capitals are the deliberate bugs of `tests/models/commit.pml`.
+    # Invariants. Names in capitals refer to bugs that `tests/models/commit.pml` can inject.
 
     def _assert_may_send(self, shard: _Shard, ending: bytes, slots: list[int]) -> None:
-        """Raise AssertionError if a request could let the shards end differently."""
+        """Raise AssertionError if a request could make one shard commit and another abort."""
         others = [each for each in self.shards.values() if each is not shard]
         if ending == PREPARE:
             decider = self._by_slot[slots[0]]
@@ -572,7 +592,8 @@ class Coordinator(Execution):
             for each in others:
                 assert not each.steps, "a step is left out of the commit"
                 assert not each.missing, "a lock is missing at the commit point"
-                # EARLY_FORGET: without the coordinator, the decider asks only those it knows of.
+                # Catches the model's EARLY_FORGET bug. Without the coordinator, the decider asks
+                # only the shards that its decision names.
                 assert each.is_prepared == (each.slot in slots), "the decision omits a shard"
 
     def _assert_all_ended(self) -> None:
@@ -582,7 +603,7 @@ class Coordinator(Execution):
 
 
 def _needs_time(steps: list[Step]) -> bool:
-    """Return whether any of these steps sees data before the commit."""
+    """Return whether any step reads data before the commit, and so needs the transaction's time."""
     return any(step.kind not in (DEFER, CHECK, ADMIT, PERMIT) for step in steps)
 
 
@@ -592,7 +613,7 @@ def _want(shard: _Shard, slot: int, is_exclusive: bool) -> None:
 
 
 def _merge(locks: Locks, slot: int, is_exclusive: bool) -> bool:
-    """Add a lock to a set. Return whether the set lacked it."""
+    """Add a lock to ``locks``, or upgrade it to exclusive. Return whether ``locks`` changed."""
     had = locks.get(slot)
     if had is not None and (had or not is_exclusive):
         return False

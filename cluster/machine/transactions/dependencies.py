@@ -1,32 +1,32 @@
-"""What a shard's log needs of other shards' logs, and which parts of its own it has lost.
+"""Tracks which records of other shards a shard's log depends on, and which records it has lost.
 
-With ``appendfsync everysec``, a power cut takes the last moments from each log, but not the same
-moments. A transaction may then be committed in one log and missing from another.
+With ``appendfsync everysec``, a power cut loses the tail of each log, but a different amount on
+each shard. A transaction may then be committed in one log and missing from another.
 
 To find such transactions, each prepared part and each decision gets a *log sequence number* (LSN),
 written ``<shard>:<number>``. A commit is logged with the LSNs that it relies on: a decision with
-those of the prepared parts, and the commit of a prepared part with that of the decision. A master
-that may have lost the end of its log records a :class:`Gap` in its numbers. A commit that names an
-LSN in a gap is incomplete, and :mod:`.rollback` takes it back.
+the LSNs of the prepared parts, and the commit of a prepared part with the LSN of the decision. A
+master that may have lost the end of its log records a :class:`Gap` in its numbers. A commit that
+names an LSN in a gap is incomplete, and :mod:`.rollback` undoes it.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-SHARD_NAME_LENGTH: Final = 10  # of the shard's ID, which is random
-EPOCH_SHIFT: Final = 36  # the upper bits of a number are the epoch of the master that assigned it
+SHARD_NAME_LENGTH: Final = 10  # how many characters of the random shard ID an LSN contains
+EPOCH_SHIFT: Final = 36  # an LSN's upper bits are the epoch of the master that assigned it
 
-# The first words of the records in a log entry, and the words that follow.
-SEEN_RECORD: Final = b"seen"  # LSNs: that of a prepared part, or in a snapshot each shard's highest
-COMMIT_RECORD: Final = b"commit"  # the ID, the time and the LSNs, of which the decision's is first
+# The record types in a log entry. Each comment describes the words that follow the type.
+SEEN_RECORD: Final = b"seen"  # a prepared part's LSN, or in a snapshot each shard's highest
+COMMIT_RECORD: Final = b"commit"  # the transaction's ID, time and LSNs (the decision's first)
 GAP_RECORD: Final = b"gap"  # see `Gap.encode`
 LOSS_RECORD: Final = b"loss"  # the sentinels' description of the loss that opened the last gap
-CLOSE_RECORD: Final = b"close"  # the number up to which gaps are closed, and how that was done
+CLOSE_RECORD: Final = b"close"  # the number up to which gaps are closed, and a report
 
 
 def parse_lsns(text: bytes) -> list[tuple[bytes, int]]:
-    """Return the shard and the number of each LSN in a text. Raises ValueError.
+    """Return the shard and number of each space-separated LSN. Raises ValueError.
 
     >>> parse_lsns(b"5fe1:7 09ab:12")
     [(b'5fe1', 7), (b'09ab', 12)]
@@ -39,18 +39,18 @@ def parse_lsns(text: bytes) -> list[tuple[bytes, int]]:
 
 
 class Gap:
-    """The numbers between ``low`` and ``high``, which a shard may have assigned and then lost.
+    """The LSN numbers between ``low`` and ``high``, which a shard may have assigned and lost.
 
     since      when the shard recovered, in Unix milliseconds
-    oldest     the lowest number of the ``prepared`` parts
-    prepared   the IDs of the parts that were prepared then, and have not committed since. Their
-               commits may be among the lost records, and their deciders may have forgotten them.
+    oldest     the lowest LSN number of the ``prepared`` transactions
+    prepared   the IDs of the transactions that were prepared at that time and have not committed
+               since. Their commits may be lost, and their deciders may have forgotten them.
     """
 
     __slots__ = ("shard", "low", "high", "since", "oldest", "prepared")
 
     def __init__(self, words: list[bytes]) -> None:
-        """Reverse :meth:`encode`. Raises ValueError."""
+        """Parse the words that :meth:`encode` returns. Raises ValueError."""
         if len(words) < 5:
             raise ValueError("a gap is incomplete")
         self.shard = words[0]
@@ -58,27 +58,27 @@ class Gap:
         self.prepared = words[5:]
 
     def encode(self) -> list[bytes]:
-        """Return the gap as words."""
+        """Return the gap as the words of a log record."""
         numbers = [b"%d" % number for number in (self.low, self.high, self.since, self.oldest)]
         return [self.shard, *numbers, *self.prepared]
 
     def has(self, shard: bytes, number: int) -> bool:
-        """Return whether an LSN is lost."""
+        """Return whether the LSN ``shard:number`` is in the gap, and therefore lost."""
         return shard == self.shard and self.low < number < self.high
 
     def may_precede(self, shard: bytes, number: int) -> bool:
-        """Return whether a log that names an LSN may also name a lost one."""
+        """Return whether a log that has reached ``shard:number`` may depend on a lost record."""
         return shard == self.shard and (
             number > self.low or (len(self.prepared) > 0 and number >= self.oldest)
         )
 
 
 class Dependencies:
-    """The logged state of one shard. Masters and replicas alike change it with :meth:`apply`.
+    """A shard's logged LSNs and gaps. Both masters and replicas change them with :meth:`apply`.
 
     shard     this shard's name in LSNs. It is empty without synchronous replication
     latest    the LSN that this master has assigned last, or b""
-    seen      the highest number of each shard that the log names
+    seen      by shard, the highest LSN number that the log names
     commits   counts the commits that rely on other shards
     report    how the last gap was closed, for operators
     """
@@ -91,15 +91,15 @@ class Dependencies:
         self.commits = 0
         self.report = b""
         self._loss = b""
-        self._first = 0  # the lowest number of this master
+        self._first = 0  # the lowest LSN number that this master may assign
 
     def take_over(
         self, shard: bytes, epoch: int, loss: bytes, prepared: dict[bytes, bytes], time: int
     ) -> list[list[bytes]]:
-        """Number records as the master of an epoch. Return the records that open a gap, if any.
+        """Start assigning LSNs as the master of ``epoch``. Return any records that open a gap.
 
         ``loss`` is what the sentinels have recorded about the shard's last loss of writes, or b"".
-        ``prepared`` has the LSN of each prepared part, by ID.
+        ``prepared`` has the LSN of each prepared part, by transaction ID.
         """
         self.shard = shard[:SHARD_NAME_LENGTH]
         self._first = epoch << EPOCH_SHIFT
@@ -113,7 +113,7 @@ class Dependencies:
         return [[GAP_RECORD, self.shard, *numbers, *prepared], [LOSS_RECORD, loss]]
 
     def assign(self) -> bytes:
-        """Return a new LSN, or b"" if the shard has none."""
+        """Return a new LSN, or b"" without synchronous replication."""
         if self.shard:
             number = max(self.seen.get(self.shard, 0) + 1, self._first)
             self.latest = b"%b:%d" % (self.shard, number)
@@ -146,7 +146,7 @@ class Dependencies:
                 self.seen[shard] = number
 
     def dump(self) -> list[list[bytes]]:
-        """Return the records that produce the whole state."""
+        """Return the log records that recreate the whole state."""
         records = [[GAP_RECORD, *gap.encode()] for gap in self.gaps]
         if self.seen:
             lsns = [b"%b:%d" % (shard, number) for shard, number in self.seen.items()]

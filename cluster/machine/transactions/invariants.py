@@ -1,8 +1,9 @@
 """The invariants of the commit protocol that one participant can check by itself.
 
 `tests/models/commit.pml` shows why they matter: together they keep one shard from applying a
-transaction that another has discarded. Names in capitals are the model's deliberate bugs. The
-coordinator's part is in its ``_assert_`` methods. :mod:`..checking` says when the checks run.
+transaction that another has discarded. Names in capitals refer to bugs that the model can inject.
+The coordinator checks its own invariants in its ``_assert_`` methods. :mod:`..checking` says when
+the checks run.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ def _check_part(participant: Participant, part: TransactionPart) -> None:
 def check_request(
     participant: Participant, request: TransactionRequest, was_prepared: bool, status: bytes
 ) -> None:
-    """Raise AssertionError if the status promises the coordinator something that is not so."""
+    """Raise AssertionError if the status returned for a request contradicts the actual state."""
     txid = request.txid
     part = participant.parts.get(txid)
     record = participant.prepared.get(txid)
@@ -76,7 +77,7 @@ def check_request(
         assert slot in held, "a lock is confirmed, but not held"
         assert was_prepared or held[slot] or not is_exclusive, "an exclusive lock is shared"
     if request.ending == PREPARE:
-        # UNLOGGED_PREPARE
+        # Catches the model's UNLOGGED_PREPARE bug.
         assert record is not None, "a part is confirmed as prepared, but not logged"
         assert int(record[2]) == request.slots[0], "a successor would ask the wrong decider"
         assert parse_locks(record[4], record[5]) == held, "a successor would restore other locks"
@@ -84,7 +85,7 @@ def check_request(
 
 def check_absent(participant: Participant, txid: bytes, old_token: int) -> None:
     """Raise AssertionError if a transaction that is reported as absent could still commit."""
-    # QUERY_KEEPS_LOCKS
+    # Catches the model's QUERY_KEEPS_LOCKS bug.
     assert txid not in participant.parts, "an absent transaction may still commit"
     assert txid not in participant.locks.held, "an absent transaction keeps its locks"
     assert txid not in participant.outcomes, "a committed transaction is reported as absent"
@@ -92,7 +93,7 @@ def check_absent(participant: Participant, txid: bytes, old_token: int) -> None:
 
 
 def list_obligations(participant: Participant) -> set[bytes]:
-    """Return the prepared parts, and the decisions about which other shards may still ask."""
+    """Return the IDs of prepared transactions, and of decisions that shards may still ask for."""
     obligations = set(participant.prepared)
     for txid, outcome in participant.outcomes.items():
         if outcome.slots and not outcome.is_obsolete:
@@ -101,7 +102,7 @@ def list_obligations(participant: Participant) -> set[bytes]:
 
 
 def check_obligations(participant: Participant, earlier: set[bytes]) -> None:
-    """Raise AssertionError if time alone, or a lost connection, has ended an obligation."""
-    # EARLY_FORGET, and UNLOGGED_PREPARE
+    """Assert that no timeout or disconnect has dropped a prepared part or a needed decision."""
+    # Catches the model's EARLY_FORGET and UNLOGGED_PREPARE bugs.
     assert earlier <= list_obligations(participant), "a decision or a prepared part has timed out"
     check_state(participant)

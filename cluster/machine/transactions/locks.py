@@ -1,10 +1,10 @@
 """A master's locks on slots, shared or exclusive.
 
-Transactions hold locks. An ordinary request holds none, since it runs in one step, but waits while
-a lock conflicts with it. Neither kind starves the other:
+Transactions hold locks. An ordinary request holds none, since it runs in one step, but it waits
+while a lock conflicts with it. Transactions and ordinary requests do not starve each other:
 
-- Transactions that wait are granted their locks in the order of arrival, each all at once.
-- A waiting request *reserves* its slot, which keeps new transactions out until it has run.
+- Waiting transactions get their locks in the order of arrival. Each gets all its locks at once.
+- A waiting request *reserves* its slot, which keeps new transactions out until the request has run.
 """
 
 from __future__ import annotations
@@ -40,16 +40,16 @@ class SlotLocks:
     __slots__ = ("held", "waiting", "is_closed", "_holders", "_queued", "_reserved")
 
     def __init__(self) -> None:
-        self.held: dict[bytes, Locks] = {}  # by transaction
-        self.waiting: dict[bytes, Locks] = {}  # the same, in the order of arrival
+        self.held: dict[bytes, Locks] = {}  # the locks held, by transaction ID
+        self.waiting: dict[bytes, Locks] = {}  # the locks awaited, by ID in order of arrival
         self.is_closed = False
-        self._holders: dict[int, dict[bytes, bool]] = {}  # `held` by slot; no entry is empty
+        self._holders: dict[int, dict[bytes, bool]] = {}  # `held` indexed by slot; no empty entries
         # How many transactions, and how many ordinary requests, wait for each slot; never 0.
         self._queued: dict[int, int] = {}
         self._reserved: dict[int, int] = {}
 
     def find_holder(self, slot: int, is_exclusive: bool, asker: bytes = b"") -> bytes:
-        """Return a transaction other than ``asker`` whose lock conflicts with this one, or b""."""
+        """Return a transaction other than ``asker`` with a conflicting lock on a slot, or b""."""
         return RECOVERY_PREFIX if self.is_closed else self._find_holder(slot, is_exclusive, asker)
 
     def _find_holder(self, slot: int, is_exclusive: bool, asker: bytes) -> bytes:
@@ -74,9 +74,10 @@ class SlotLocks:
         )
 
     def acquire(self, txid: bytes, locks: Locks) -> bool:
-        """Take all these locks or none. Return whether they were free.
+        """Take all these locks or none. Return whether they were taken.
 
-        A transaction that already holds locks goes ahead of all that wait, as they may wait for it.
+        A transaction that already holds locks skips the queue, because the queued transactions may
+        be waiting for it.
         """
         if txid not in self.held and (
             _meets(locks, self._queued) or (_meets(locks, self._reserved) and not self.is_closed)
@@ -88,7 +89,7 @@ class SlotLocks:
         return True
 
     def enqueue(self, txid: bytes, locks: Locks) -> None:
-        """Let a transaction without locks wait for these, until :meth:`grant` returns it."""
+        """Queue a transaction that holds no locks, until :meth:`grant` gives it ``locks``."""
         self.waiting[txid] = locks
         for slot in locks:
             _count(self._queued, slot, 1)
@@ -105,9 +106,10 @@ class SlotLocks:
                     del self._holders[slot]
 
     def grant(self) -> list[bytes]:
-        """Give waiting transactions their locks where possible, and return those."""
+        """Give waiting transactions their locks where possible, and return their IDs."""
         granted: list[bytes] = []
-        # The slots of those ahead in the queue. In a closed shard, requests wait for the recovery.
+        # The slots that earlier waiters need. Reservations do not count while `is_closed`, because
+        # ordinary requests then wait for the recovery transaction.
         taken = {} if self.is_closed else self._reserved.copy()
         for txid, locks in list(self.waiting.items()):
             if not _meets(locks, taken) and self._are_free(txid, locks):

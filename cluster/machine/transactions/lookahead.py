@@ -1,25 +1,27 @@
-"""The next elements of a list that a transaction keeps moving elements from.
+"""Read-ahead for a transaction that repeatedly moves elements from one list to another.
 
 A move between two slots has to read its element before it can push it. The workers of a job queue
-make the same move one after the other, so one read fetches the elements of several. The list is
-locked, so they remain correct until the transaction itself changes the list in another way.
+make the same move one after the other, so one read fetches the elements for several moves. The list
+is locked, so the prefetched elements stay valid until the transaction itself changes the list in
+another way.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-MAX_MOVES: Final = 32  # that one read serves
-MAX_READ_BYTES: Final = 16 * 1024  # if the next elements are as large as the last one
-# After these, a list is still a list, or is missing.
+MAX_MOVES: Final = 32  # the most moves for which one read prefetches elements
+MAX_READ_BYTES: Final = 16 * 1024  # limits the prefetch, estimated from the last element's size
+# Writes that leave a list key either a list or missing, so that it can still accept a move.
 LIST_WRITES: Final = frozenset((b"LPUSH", b"RPUSH", b"LPOP", b"RPOP", b"LREM", b"LTRIM"))
 
 
 class Lookahead:
-    r"""What is known about the next moves of one kind.
+    r"""The prefetched elements for repeated moves from one list to another.
 
-    ``items`` are encoded, in the order of popping. While there are any, the user may make the move,
-    and the target can take them. ``moves`` is how many moves the next read should serve.
+    ``items`` are encoded, in the order of popping. While there are items, it is known that the user
+    may make the move and that the target list can accept it. ``moves`` is how many moves the next
+    read should prefetch for.
 
     >>> ahead = Lookahead(source=1, target=2, from_left=False)
     >>> ahead.items = [b"$1\r\n7\r\n"]
@@ -40,12 +42,12 @@ class Lookahead:
         self._far_push = b"RPUSH" if from_left else b"LPUSH"
 
     def note_move(self, size: int, remaining: list[bytes]) -> None:
-        """Note a move of ``size`` bytes, and the elements that have been read beyond it."""
+        """Note that an element of ``size`` bytes has moved, and keep the prefetched elements."""
         self.items = remaining
         self.moves = max(min(MAX_READ_BYTES // size, MAX_MOVES), 1)
 
     def note_write(self, slot: int, name: bytes) -> None:
-        """Forget the elements if a command for one slot may change the result of a move."""
+        """Drop the prefetched elements if a write to ``slot`` may change the result of a move."""
         if slot == self._source:
             if name.upper() != self._far_push:
                 self.items = []

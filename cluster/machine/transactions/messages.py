@@ -1,15 +1,16 @@
-"""What a coordinator and a participant send each other.
+"""The messages that a coordinator and a participant send each other.
 
 A request locks slots, executes steps, and may end the transaction, in that order::
 
     CLUSTER TRANSACTION <id> <mode> <shared slots> <exclusive slots> <ending> <its slots> <step> ...
 
-Lists of slots are numbers with spaces between them. A step is its kind, the number of its words,
-and these. ``TRANSACTION_RO`` is the same for requests that log nothing.
+Lists of slots are numbers separated by spaces. A step consists of its kind, the number of its
+words, and the words. ``TRANSACTION_RO`` is the same command for requests that log nothing.
 
 The reply is an array: a status, the participant's fencing token, the part's time, the shard's
-latest LSN (:mod:`.dependencies`), and the replies of the steps in the client's protocol. After
-COMMIT, those of all deferred steps follow. After UNAVAILABLE, at most an error gives the reason.
+latest LSN (:mod:`.dependencies`), and the replies of the steps in the client's protocol. The reply
+to a COMMIT also has the replies of all deferred steps. With the status UNAVAILABLE there are no
+step replies, but there may be an error that gives the reason.
 """
 
 from __future__ import annotations
@@ -22,101 +23,109 @@ from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks
 from sentrio.node.protocol import retries
 from sentrio.node.protocol.replies import ReplySplitter
 
-# Modes.
-TRY: Final = b"TRY"  # the transaction's first request here. It fails if a lock is not free
-WAIT: Final = b"WAIT"  # the same, but it is queued, and must be sent again after a push message
-MORE: Final = b"MORE"  # a later request. It fails if a further lock is not free
+# A request's mode, which says how its locks are acquired.
+TRY: Final = b"TRY"  # the transaction's first request to a shard; fails if a lock is not free
+WAIT: Final = b"WAIT"  # like TRY, but queues for the locks; resend it after the GRANTED push
+MORE: Final = b"MORE"  # a later request; fails if an additional lock is not free
 
-# Endings.
+# A request's ending, which says what happens to the transaction after the steps.
 KEEP: Final = b"KEEP"
 RELEASE: Final = b"RELEASE"  # discard the changes, and release the locks
-PREPARE: Final = b"PREPARE"  # log the changes. Its slot is one of the deciding shard
-COMMIT: Final = b"COMMIT"  # at that shard, its slots are that one and one of each prepared shard
+PREPARE: Final = b"PREPARE"  # log the changes; the argument is a slot of the deciding shard
+# Apply the changes. At the deciding shard, the arguments are a slot of that shard and a slot of
+# each prepared shard.
+COMMIT: Final = b"COMMIT"
 
 # Steps that have no reply.
-TIME: Final = b"AT"  # the transaction's time in Unix milliseconds. Without it, the node's is used
-LSNS: Final = b"AFTER"  # with COMMIT: the LSNs of the prepared parts, or that of the decision
-# The database and protocol of the next steps. If they are checked, the user, the password and the
-# context for ACL LOG follow.
+TIME: Final = b"AT"  # the transaction's time in Unix ms; the default is the node's clock
+LSNS: Final = b"AFTER"  # with COMMIT: the LSNs of the prepared parts, or of the decision
+# Sets the database and protocol of the following steps. If ACLs apply to these steps, the user, the
+# password and the context for ACL LOG follow.
 CONTEXT: Final = b"AS"
-# The same for steps that may run although memory is full, such as those of RENAME, or of a script
-# that has already written.
+# Like CONTEXT, for steps that may run although memory is full, such as the steps of RENAME or of a
+# script that has already written.
 OOM_CONTEXT: Final = b"AS_OOM"
 SLOT_COUNT: Final = b"SLOTS"  # how many slots the coordinator thinks the shard has
-GIVE: Final = b"GIVE"  # another shard's key for the next command, and its value (see below)
+GIVE: Final = b"GIVE"  # another shard's key and its value, as input for the next command
 USE: Final = b"USE"  # keys of this shard that the next command uses without naming them
-# Steps with a reply.
-# Checks a command's rights, and for a write the rules of memory and disk. It replies as the command
-# does without data, or for a script with the source and the memory limit of Lua.
+# Steps that have a reply.
+#
+# CHECK checks a command's ACL permissions, and for a write the memory and disk limits. The reply is
+# what the command returns without any data. For a script, it is the source and Lua's memory limit.
 CHECK: Final = b"CHECK"
-# The context for ACL LOG, or an empty word for no entry, and a command. The reply is OK, or the
-# denial of the command, which does not count as a refusal of the step.
+# Checks permissions only. The words are the context for ACL LOG (empty to log nothing) and a
+# command. The reply is OK or the denial, which does not count as a refusal of the step.
 PERMIT: Final = b"PERMIT"
-# A write command's name, before any `rename-command`. The step is refused if the rules of memory or
-# disk would refuse that command.
+# Is refused if the memory or disk limits would refuse a write command. The only word is the
+# command's name, before any `rename-command`.
 ADMIT: Final = b"ADMIT"
 READ: Final = b"READ"  # a command that changes nothing
-WRITE: Final = b"WRITE"  # a command for one slot, executed now and undone if need be
-TRIAL: Final = b"TRIAL"  # the same, but undone at once. It tells whether the command would fail
-# A key's value, or null. After the key may come a number of bytes. A value that is larger than
-# that, or than a chunk, stays where it is, and the reply is its size.
+WRITE: Final = b"WRITE"  # a single-slot write, executed now and undone if necessary
+TRIAL: Final = b"TRIAL"  # like WRITE, but undone at once; shows whether the command would fail
+# Returns a key's value, or null. The key may be followed by a size limit in bytes. For a value that
+# exceeds the limit or the chunk size, the reply is only the value's size.
 FETCH: Final = b"FETCH"
 APPLY: Final = b"APPLY"  # a command for several slots that changes nothing
-# Any command for several slots. Its changes of this shard's keys are kept. The reply has the
-# command's encoded reply and, for each given key that has changed, an array of the key, its
-# database, its value and its events. So it has for a key of this shard whose value is large. If a
-# module's command has used keys that were not provided, the reply has null and these keys instead.
+# Runs any command for several slots, and keeps its changes to this shard's keys. The reply has the
+# command's encoded reply and, for each changed key that came from GIVE, an array of the key, its
+# database, its value and its events. A key of this shard with a large value gets such an array too.
+# If a module's command has used keys that were not provided, the reply is null and those keys.
 EXPORT: Final = b"EXPORT"
-ADOPT: Final = b"ADOPT"  # a key, its database and its events from an EXPORT, after a GIVE
-# The number of a chunk, counted from 0, a source, and the name that the receiver gives the value.
-# The reply is that chunk, or after the last one the value's deadline, which is 0 if it has none.
+# Stores the result of an EXPORT, after a GIVE. The words are a key, its database and its events.
+ADOPT: Final = b"ADOPT"
+# Reads one chunk of a large value. The words are the chunk's number (from 0), a source such as
+# KEY_SOURCE, and the name that the receiver gives the value. The reply is the chunk. After the last
+# chunk it is the value's expiry time, or 0 if it has none.
 SEND: Final = b"SEND"
-RECEIVE: Final = b"RECEIVE"  # the number of a chunk, the chunk, and the name of a command's input
-STAGE: Final = b"STAGE"  # the same for a temporary key, and its database. The node logs the chunk
+# Receives a chunk of a command's input. The words are the chunk's number, the chunk and a name.
+RECEIVE: Final = b"RECEIVE"
+# Like RECEIVE, but for a temporary key, whose database follows. The node logs the chunk.
+STAGE: Final = b"STAGE"
 DEFER: Final = b"DEFER"  # a command that is executed at the commit
-# Wraps the kind and the words of a step that changes nothing. If that is slow, a child executes it,
-# and the reply is a ticket, or the error that all children are busy (`node/engine/proxies.py`).
+# Wraps the kind and the words of a read-only step. If the step is slow, a child process executes
+# it, and the reply is a ticket, or an error if all children are busy (`node/engine/proxies.py`).
 OFFLOAD: Final = b"OFFLOAD"
-QUICK: Final = b"QUICK"  # the same, but no child is started: a slow step gets that error at once
+QUICK: Final = b"QUICK"  # like OFFLOAD, but a slow step gets the busy error instead of a child
 STEP_TICKET: Final = b"-DEFERRED "
 STEP_CROWDED: Final = retries.TRY_AGAIN
 
-# Statuses.
+# The statuses with which a participant's reply begins.
 DONE: Final = b"+DONE\r\n"
 QUEUED: Final = b"+QUEUED\r\n"
 LOCKED: Final = b"+LOCKED\r\n"  # a lock is not free
 UNAVAILABLE: Final = b"+UNAVAILABLE\r\n"  # the node does not serve a slot, or not at the moment
-LOST: Final = b"+LOST\r\n"  # it does not know the transaction, or has aborted it
-REFUSED: Final = b"+REFUSED\r\n"  # a step may not run. Its error follows the earlier replies
+LOST: Final = b"+LOST\r\n"  # the node does not know the transaction, or has aborted it
+REFUSED: Final = b"+REFUSED\r\n"  # a step was refused; its error follows the earlier replies
 
-# Answers to CLUSTER TRANSACTION_STATUS, by which participants ask each other.
+# Answers to CLUSTER TRANSACTION_STATUS, with which participants ask each other about a transaction.
 IS_PREPARED: Final = "prepared"
 IS_COMMITTED: Final = "committed"  # followed by a space and the transaction's time
-IS_ABSENT: Final = "absent"  # it has ended, or will never commit here
+IS_ABSENT: Final = "absent"  # the transaction has ended, or will never commit here
 IS_UNDECIDED: Final = "undecided"  # a recovery that is still in progress: ask again
 IS_ELSEWHERE: Final = "elsewhere"  # the node cannot answer for that slot
 
-GRANTED: Final = b">2\r\n+granted\r\n+"  # the push message, followed by the ID and CRLF
+# The push message that grants queued locks. The transaction's ID and CRLF follow.
+GRANTED: Final = b">2\r\n+granted\r\n+"
 
-# A value in a step is empty if the key does not exist. A small one is its deadline, a colon and its
-# DUMP payload. Otherwise it is, or begins with, one of these.
-EXISTING: Final = b"?"  # it does not matter to the command, which overwrites or only moves it
-KEY_SOURCE: Final = b"k"  # a source for SEND: the key that follows has the value
-RESULT_SOURCE: Final = b"r"  # another one: an EXPORT has kept it, under the number that follows
-RECEIVED: Final = b"@"  # it has been sent here. Its deadline, a colon and its name follow
+# How a step encodes a value. It is empty if the key does not exist. A small value is its expiry
+# time, a colon and its DUMP payload. Any other value is, or begins with, one of these markers.
+EXISTING: Final = b"?"  # the key exists, but the command only overwrites or moves its value
+KEY_SOURCE: Final = b"k"  # a source for SEND: the value of the key that follows
+RESULT_SOURCE: Final = b"r"  # a source for SEND: the EXPORT result whose number follows
+RECEIVED: Final = b"@"  # the value was sent in chunks; its expiry time, ":" and name follow
 
-# Commands that give their second key the value of their first, whatever that is.
+# Commands that give their second key the value of their first key, regardless of the value.
 MOVING_COMMANDS: Final = (b"rename", b"renamenx", b"copy")
 
 # Positions in a request's arguments.
 ENDING_INDEX: Final = 6
 FIRST_STEP: Final = 8
-LSN_INDEX: Final = 3  # in a response
+LSN_INDEX: Final = 3  # the position of the LSN in a response
 FIRST_REPLY: Final = 4  # the position of the first step's reply in a response
 
 
 class StepRefused(Exception):
-    """A step may not run, for the reason in ``wire``, an encoded error."""
+    """A step was refused. ``wire`` is the encoded error that gives the reason."""
 
     def __init__(self, wire: bytes) -> None:
         super().__init__(wire)
@@ -166,12 +175,12 @@ class TransactionRequest:
 
     @property
     def may_log(self) -> bool:
-        """Whether the participant may have to log something for it."""
+        """Whether the participant may have to write to its log for this request."""
         return self.ending in (PREPARE, COMMIT) or any(kind == STAGE for kind, _ in self.steps)
 
     @property
     def only_locks(self) -> bool:
-        """Whether it takes or releases shared locks, and does nothing else."""
+        """Whether the request only takes or releases shared locks."""
         return not self.steps and self.ending in (KEEP, RELEASE) and not any(self.locks.values())
 
 
@@ -227,7 +236,7 @@ def split_response(wire: bytes) -> list[bytes]:
 
 
 def format_locks(locks: Locks) -> tuple[bytes, bytes]:
-    """Return the shared and the exclusive slots."""
+    """Return the slots with shared locks and the slots with exclusive locks, as text."""
     if not locks:
         return b"", b""
     shared = [slot for slot, is_exclusive in locks.items() if not is_exclusive]
@@ -251,7 +260,7 @@ def format_numbers(slots: list[int]) -> bytes:
 
 
 def parse_numbers(text: bytes) -> list[int]:
-    """Return the slots in a text, among which may be WHOLE_SHARD. Raises ValueError."""
+    """Parse space-separated slots, which may include WHOLE_SHARD. Raises ValueError."""
     slots = [int(word) for word in text.split()] if text else []
     for slot in slots:
         if not 0 <= slot <= WHOLE_SHARD:

@@ -1,27 +1,27 @@
 """A shard's side of transactions over several slots.
 
-A transaction's *part* at a shard is **open** at first: it holds locks and collects changes, in the
-master's memory alone. The master may abort it at any time, and a failover does.
+A transaction's *part* at a shard is **open** at first: it holds locks and collects changes, only in
+the master's memory. The master may abort an open part at any time, and a failover always aborts it.
 
-One of the shards that it changes is the *decider*. All others are **prepared**: their locks and
-changes are in the log. The transaction commits when the decider executes its own changes, and logs
-that decision with them. A prepared part never ends without the decider's word, which comes from the
-coordinator, or else from asking.
+One of the shards that the transaction changes is the *decider*. The other changed shards are
+**prepared**: their locks and changes are in the log. The transaction commits when the decider
+executes its own changes, and logs the decision with them. A prepared part never ends without the
+decision. It learns the decision from the coordinator, or else by asking the decider.
 
 Invariants:
 
-- The decider commits only an open part, and aborts an open part when it is asked about it. So it
-  answers "absent" only for a transaction that can never commit, and logs no aborts. Only a recovery
-  stays open, and the shard has to ask again.
-- If the question overtakes the request that opens the part, it changes the ``token``. The
-  coordinator, which compares tokens, then aborts.
+- The decider commits only an open part, and aborts an open part when another shard asks about it.
+  So it answers "absent" only for a transaction that can never commit, and need not log aborts. The
+  exception is a recovery transaction, which stays open, so that the other shard has to ask again.
+- If the question arrives before the request that opens the part, the decider changes its ``token``.
+  The coordinator compares tokens, and then aborts.
 - A decision is kept until no shard is prepared for it any more.
-- Shards are addressed by a slot, which does not move while it is locked or has a decision. If the
-  decider's slot is at a prepared shard, the decider has therefore lost its part without committing.
-- A part that has committed by itself frees its slots, and one may move to another prepared shard.
-  So the coordinator's COMMIT names a slot that the part must have held.
-- All parts execute their commands at one time. The coordinator chooses it, and the decision records
-  it. A slot in which a key has expired since then cannot be locked any more.
+- Shards are addressed by a slot, which does not move while it is locked or has a decision. So if a
+  prepared shard owns the decider's slot, the decider has lost its part without committing.
+- A part that has committed without the coordinator frees its slots, and a freed slot may move to
+  another prepared shard. So the coordinator's COMMIT names a slot that the part must have held.
+- All parts execute their commands as of the same time. The coordinator chooses that time, and the
+  decision records it. A slot in which a key has expired since then cannot be locked any more.
 
 :mod:`.invariants` asserts what one participant can see of these rules.
 """
@@ -74,12 +74,14 @@ from sentrio.node.protocol.retries import MIXED_RELEASES
 
 # How long a coordinator may be silent, or leave a prepared part or a decision unresolved.
 COORDINATOR_TIMEOUT_MS: Final = 1_000
-MAX_OPEN_MS: Final = 10_000  # without a request for the part. This ends a dead recovery, or a bug
-RETENTION_MS: Final = 120_000  # of replies that the coordinator has not fetched
-MAX_RETAINED_BYTES: Final = 64 * 1024 * 1024  # of such replies, and of decisions
-OUTCOME_BYTES: Final = 256  # the memory of an outcome, besides its replies
+# An unprepared part is aborted after this long without a request. The timeout cleans up after a
+# recovery that has died, or after a bug.
+MAX_OPEN_MS: Final = 10_000
+RETENTION_MS: Final = 120_000  # how long replies are kept for the coordinator to fetch
+MAX_RETAINED_BYTES: Final = 64 * 1024 * 1024  # the limit for unfetched replies and decisions
+OUTCOME_BYTES: Final = 256  # the memory that an outcome takes, excluding its replies
 
-# The first words of the records in a log entry.
+# The record types. Each record in a log entry begins with one of these words.
 PREPARE_RECORD: Final = b"prepare"
 END_RECORD: Final = b"end"
 OUTCOME_RECORD: Final = b"committed"
@@ -87,21 +89,22 @@ UNTIMED_OUTCOME_RECORD: Final = b"outcome"  # in the logs of earlier versions
 FORGET_RECORD: Final = b"forget"
 DECISION_LSN_RECORD: Final = b"lsn"  # follows the outcome that it belongs to
 
-# A change that begins with this word and two others is a record, which the commit applies and logs.
+# Marks a change that holds a record of `Dependencies`, starting at its fourth word. The commit
+# applies and logs the record.
 RECORD_CHANGE: Final = b"record"
 
 
 class TransactionPart:
-    """What a transaction does at one shard.
+    """The state of one transaction at one shard.
 
-    link      the coordinator's connection, or 0 if it is gone
+    link      the ID of the coordinator's connection, or 0 if it is gone
     since     when the part got its locks, or was prepared
-    heard     when its last request arrived
-    time      what its commands take for the time, in Unix milliseconds
+    heard     when the last request for the part arrived
+    time      the current time for the part's commands, in Unix milliseconds
     changes   what the commit executes. Only the driver knows their form, but see RECORD_CHANGE
-    size      bytes of the changes, in memory
+    size      the bytes of memory that the changes take
     decider   a slot of the deciding shard, once the part is prepared; otherwise -1
-    lsns      the LSNs of other shards that its commit relies on
+    lsns      the LSNs of other shards that the part's commit relies on
     """
 
     __slots__ = (
@@ -123,8 +126,8 @@ class TransactionPart:
         self.link = link
         self.since = since
         self.heard = since
-        self.is_started = False  # a request has got past its locks
-        self.is_released = False  # its RELEASE has arrived, but may have been refused
+        self.is_started = False  # whether a request has acquired its locks and begun to run
+        self.is_released = False  # whether a RELEASE has arrived, even if it was refused
         self.time = 0
         self.changes: list[list[bytes]] = []
         self.size = 0
@@ -133,12 +136,12 @@ class TransactionPart:
 
 
 class CommitOutcome:
-    """The record of a committed part.
+    """What a shard remembers of a transaction that it has committed.
 
-    At the decider, ``slots`` has its own slot, and one of each shard that may still be prepared. A
-    part that has committed without its coordinator leaves its ``replies`` instead, and the slots
-    that it has ``held``. ``time`` is the transaction's, in Unix milliseconds, and ``lsn`` the
-    decision's.
+    At the decider, ``slots`` has the decider's own slot, followed by a slot of each shard that may
+    still be prepared. A part that has committed without its coordinator keeps its ``replies``
+    instead, and the slots that it has ``held``. ``time`` is the transaction's time in Unix
+    milliseconds, and ``lsn`` is the decision's LSN.
     """
 
     __slots__ = ("slots", "held", "replies", "time", "lsn", "since", "is_obsolete")
@@ -152,8 +155,8 @@ class CommitOutcome:
         self.time = time
         self.lsn = b""
         self.since = since
-        # It will be forgotten as soon as that can be logged. A snapshot may have a decision of
-        # which only the decider's own slot is left.
+        # An obsolete outcome is dropped as soon as the drop can be logged. A decision from a
+        # snapshot is obsolete from the start if only the decider's own slot is left.
         self.is_obsolete = len(slots) == 1
 
     @property
@@ -187,19 +190,20 @@ class ParticipantDriver(Protocol):
     def commit(
         self, part: TransactionPart, make_entry: Callable[[list[bytes]], bytes]
     ) -> list[bytes]:
-        """Execute the changes, and return the replies of the deferred ones.
+        """Execute the part's changes, and return the replies of its deferred commands.
 
-        ``make_entry`` takes these replies, and returns an entry to log in the same unit, or b"".
+        ``make_entry`` takes these replies, and returns an entry to log atomically with the changes,
+        or b"".
         """
 
     def discard(self, part: TransactionPart) -> None:
-        """Undo what a part has done in place. Its changes remain, and it may still commit."""
+        """Undo a part's in-place writes. Its list of changes remains, so it may still commit."""
 
     def append(self, entry: bytes) -> None:
-        """Log an entry."""
+        """Append an entry to the shard's log."""
 
     def logged(self, part: TransactionPart) -> None:
-        """Note that a part across shards has just been logged as prepared or as committed."""
+        """Note that a cross-shard part has just been logged as prepared or committed."""
 
     def is_silent(self, link: int) -> bool:
         """Return whether a coordinator has sent nothing for COORDINATOR_TIMEOUT_MS."""
@@ -209,24 +213,24 @@ class ParticipantDriver(Protocol):
 
 
 class Participant:
-    """The state machine of one node. Each ``now`` is in milliseconds of a monotonic clock.
+    """One node's side of the commit protocol. ``now`` is in milliseconds of a monotonic clock.
 
     A replica only follows the log (:meth:`replay`). On a master, ``is_active`` is set.
     """
 
     def __init__(self, driver: ParticipantDriver, token: int) -> None:
         self.is_active = False
-        self.token = token  # must differ between processes
+        self.token = token  # the fencing token, which must differ between processes
         self.locks = SlotLocks()
         self.dependencies = Dependencies()
-        self.parts: dict[bytes, TransactionPart] = {}  # by ID; none on a replica
-        self.prepared: dict[bytes, list[bytes]] = {}  # the records of the prepared parts
+        self.parts: dict[bytes, TransactionPart] = {}  # by transaction ID; empty on a replica
+        self.prepared: dict[bytes, list[bytes]] = {}  # the log record of each prepared part
         self.outcomes: dict[bytes, CommitOutcome] = {}  # oldest first
-        self.retained = 0  # bytes of the outcomes
+        self.retained = 0  # the total size of `outcomes` in bytes
         self.committed = self.aborted = self.resolved = 0  # counters of parts
         self._driver = driver
 
-    # Roles.
+    # Becoming and ceasing to be the master.
 
     def begin(self, now: int) -> None:
         """Start acting as the master: restore the locks of the prepared parts, and resolve them."""
@@ -248,23 +252,26 @@ class Participant:
             self._driver.append(b"".join([self._apply(record) for record in records]))
 
     def close_gaps(self, report: bytes) -> None:
-        """Close this shard's gaps without a transaction, because no other shard is concerned."""
+        """Close this shard's LSN gaps without a transaction, as no other shard is affected."""
         high = max([gap.high for gap in self.dependencies.gaps])
         self._driver.append(self._apply([CLOSE_RECORD, b"%d" % high, report]))
 
     def _apply(self, record: list[bytes]) -> bytes:
-        """Apply a record of the dependencies, and return it encoded for the log."""
+        """Apply a record to ``dependencies``, and return it encoded for the log."""
         self.dependencies.apply(record)
         return encode_request(record)
 
     def end(self) -> None:
-        """Stop acting as the master. What is in the log remains."""
+        """Stop acting as the master: drop all parts and locks, but keep the logged state."""
         self.is_active = False
         for part in list(self.parts.values()):
             self._remove(part)
 
     def note_new_slots(self) -> None:
-        """Note that the node has gained slots, about which others may have been asked."""
+        """Change the fencing token, because the node has gained slots.
+
+        The slots' previous owner may have been asked about a transaction.
+        """
         self.token += 1
 
     # Requests of coordinators.
@@ -343,7 +350,7 @@ class Participant:
         self, request: TransactionRequest, part: TransactionPart | None, link: int, now: int
     ) -> bytes:
         if part is not None and part.is_started:
-            return UNAVAILABLE  # the coordinator takes this node for two
+            return UNAVAILABLE  # the coordinator mistakes this node for two different shards
         if self.locks.is_closed and not request.txid.startswith(RECOVERY_PREFIX):
             return UNAVAILABLE
         if self.retained > 2 * MAX_RETAINED_BYTES or not self._driver.may_lock(request.locks):
@@ -362,7 +369,7 @@ class Participant:
         return QUEUED
 
     def _recall(self, request: TransactionRequest, replies: list[bytes]) -> bytes:
-        """Answer a COMMIT that comes after the part has learned the decision by itself."""
+        """Answer a COMMIT that arrives after the part has committed by asking the decider."""
         outcome = self.outcomes.get(request.txid)
         if outcome is None or outcome.slots or request.ending != COMMIT:
             return LOST
@@ -377,7 +384,7 @@ class Participant:
     ) -> bytes:
         if any(slot not in self.locks.held[part.txid] for slot in request.locks):
             return LOST
-        if request.ending == COMMIT and not request.slots:  # with slots, it is for the decider
+        if request.ending == COMMIT and not request.slots:  # only the decider's COMMIT has slots
             part.time = request.time or part.time
             part.lsns = request.lsns
             replies += self._commit(part, [], False, part.since)
@@ -388,20 +395,20 @@ class Participant:
         return DONE
 
     def grant(self, now: int) -> list[TransactionPart]:
-        """Return the waiting parts that have got their locks. Their coordinators must be told."""
+        """Grant locks to waiting parts, and return these parts. Their coordinators must be told."""
         parts = [self.parts[txid] for txid in self.locks.grant()]
         for part in parts:
             part.since = part.heard = now
         return parts
 
     def forget(self, txid: bytes) -> None:
-        """Note that all shards have committed a transaction that this one has decided."""
+        """Note that all shards have committed a transaction that this shard has decided."""
         outcome = self.outcomes.get(txid)
         if outcome is not None:
             outcome.is_obsolete = True
 
     def note_release(self, txid: bytes) -> None:
-        """Note that a RELEASE has arrived. It is sent once, so it counts even if refused."""
+        """Note that a RELEASE has arrived. It is never resent, so it counts even if refused."""
         part = self.parts.get(txid)
         if part is not None:
             part.is_released = True
@@ -416,7 +423,7 @@ class Participant:
         if obligations is not None:
             invariants.check_obligations(self, obligations)
 
-    # The ends of a part.
+    # Preparing, committing and aborting a part.
 
     def _prepare(self, part: TransactionPart, decider: int, now: int) -> None:
         assert part.is_started
@@ -466,7 +473,9 @@ class Participant:
                 entry += _encode_outcome(part.txid, outcome)
             return entry
 
-        self._remove(part)  # first, so that clients which are blocked on its keys can be served
+        # Release the locks first, so that the commit can serve clients that are blocked on its
+        # keys.
+        self._remove(part)
         self.committed += 1
         replies = self._driver.commit(part, make_entry)
         if slots or part.decider >= 0:
@@ -496,10 +505,10 @@ class Participant:
         if outcome is not None:
             self.retained -= outcome.size
 
-    # Without the coordinator.
+    # Resolving transactions without the coordinator.
 
     def tick(self, now: int) -> None:
-        """Abort abandoned parts, ask about unresolved ones, and forget what is obsolete."""
+        """Abort abandoned parts, ask about unresolved transactions, and drop obsolete outcomes."""
         if not self.is_active:
             return
         obligations = invariants.list_obligations(self) if CHECKS_INVARIANTS else None
@@ -535,9 +544,9 @@ class Participant:
             self._driver.ask(questions)
 
     def answer(self, txid: bytes) -> str:
-        """Return the state of a transaction. If it is absent, it will never commit.
+        """Return the state of a transaction for another shard. If absent, it will never commit.
 
-        The answer must not leave before the log is committed, as if it were the reply to a read.
+        Like the reply to a read, the answer must not be sent before the log is committed.
         """
         if txid in self.prepared:
             return IS_PREPARED
@@ -547,8 +556,9 @@ class Participant:
         part, token = self.parts.get(txid), self.token
         if part is not None:
             if txid.startswith(RECOVERY_PREFIX):
-                # A shard that takes over a second to prepare large keys asks in every attempt.
-                # The decider is a recovery's coordinator, so it need not fear having lost that.
+                # Do not abort a recovery: a shard that takes over a second to prepare large keys
+                # would ask, and so abort it, in every attempt. The decider is also the recovery's
+                # coordinator, so it cannot have lost the coordinator.
                 return IS_UNDECIDED
             self._abort(part)
         self.token += 1
@@ -576,16 +586,16 @@ class Participant:
                 self._abort(part)
 
     def is_using(self, slots: int) -> bool:
-        """Return whether any of these slots, as bits, must not move now."""
+        """Return whether a lock or a decision keeps any of these slots, as bits, from moving."""
         return self.locks.is_any_held(slots) or any(
             outcome.slots and not outcome.is_obsolete and slots >> outcome.slots[0] & 1
             for outcome in self.outcomes.values()
         )
 
-    # The log.
+    # Snapshots and log replay.
 
     def dump(self) -> bytes:
-        """Return an entry with the whole logged state."""
+        """Return a log entry that recreates the whole logged state."""
         records = [encode_request(record) for record in self.prepared.values()]
         records += [_encode_outcome(txid, outcome) for txid, outcome in self.outcomes.items()]
         records += [encode_request(record) for record in self.dependencies.dump()]

@@ -1,13 +1,13 @@
-"""Finds what a shard must take back so that no transaction remains half applied.
+"""Finds the writes that a shard must undo so that no transaction remains half applied.
 
 A transaction is *void* if a shard has lost its part (:mod:`.dependencies`). The keys that it has
 written are then *tainted*, and each later write that uses a tainted key is void, too. If that write
-belongs to another transaction across shards, all its parts are void. The shards therefore pass the
-void transactions on to each other until none finds a new one.
+belongs to another transaction across shards, all parts of that transaction are void. The shards
+therefore pass the void transactions on to each other until no shard finds a new one.
 
 A void write always comes later than the write that it depends on, so the search never goes back
-beyond the lost moments. What is left is a serial history: each write that stays has found its keys
-as it would have without the void ones.
+further than the lost records. What is left is a serial history: each remaining write has seen the
+same values as it would have without the void writes.
 """
 
 from __future__ import annotations
@@ -18,15 +18,17 @@ from sentrio.cluster.machine.transactions.dependencies import Gap, parse_lsns
 from sentrio.cluster.machine.transactions.locks import RECOVERY_PREFIX
 
 IN_SNAPSHOT: Final = "a transaction may be older than the base of the append-only file"
-DEADLINE_WORDS: Final = (b"PEXPIREAT", b"PXAT", b"ABSTTL")  # by which the log lets keys expire
-NEUTRAL_COMMANDS: Final = (b"DEL", b"UNLINK", b"SELECT", b"ECHO")  # they need no former value
+# The words with which a logged command sets a key's expiry time.
+DEADLINE_WORDS: Final = (b"PEXPIREAT", b"PXAT", b"ABSTTL")
+# Commands whose effect does not depend on a key's previous value.
+NEUTRAL_COMMANDS: Final = (b"DEL", b"UNLINK", b"SELECT", b"ECHO")
 
 Key = tuple[int, bytes]
 """A key, as (database number, key name)."""
 
 
 class CannotRollBack(Exception):
-    """The rollback is impossible, or would lose more than the last moments. The text says why."""
+    """The rollback is impossible, or would undo more than recent writes. The message says why."""
 
 
 class Commit:
@@ -43,15 +45,15 @@ class Commit:
 class LogUnit:
     """The commands of the log that take effect together: one request, or one MULTI.
 
-    file, end   its file's place in the manifest, and the offset after its last command
-    start       the offset before it, if parsing can begin there; otherwise 0
-    db          the database that is selected at its beginning
-    time        when it was logged, in Unix milliseconds; 0 if unknown
-    commit      the transaction across shards of which it is a part, if any
+    file, end   the index of the unit's file in the manifest, and the offset after its last command
+    start       the offset of the unit's start, if parsing can begin there; otherwise 0
+    db          the database that is selected at the unit's start
+    time        when the unit was logged, in Unix milliseconds; 0 if unknown
+    commit      the transaction across shards that the unit is part of, if any
     summary     the LSNs of a ``seen`` record
-    keys        those that it names
-    written     those of them that it may change
-    is_global   it changes keys that it does not name, as FLUSHALL does
+    keys        the keys that the commands name
+    written     the named keys that the commands may change
+    is_global   a command changes keys that it does not name, as FLUSHALL does
     """
 
     __slots__ = (
@@ -74,15 +76,16 @@ class LogUnit:
 
 
 class Trace:
-    """One pass over a shard's log. Call :meth:`add` for each unit in order, then :meth:`finish`.
+    """One pass over a shard's log that finds the void writes, which the rollback must undo.
 
-    ``void`` has the transactions that all shards have found so far. A write that is more than
-    ``window_ms`` younger than the first of them is never given up.
+    Call :meth:`add` for each unit in order, then :meth:`finish`. ``void`` has the void transactions
+    that all shards have found so far. A write made more than ``window_ms`` after the first of these
+    transactions is never undone.
 
     units     the void units
-    found     the void transactions that were not known
+    found     the void transactions that this pass has newly found
     tainted   the keys whose values must be restored
-    touched   those, and the keys that were tainted until they were deleted
+    touched   the tainted keys, and the keys that were tainted until they were deleted
     """
 
     def __init__(
@@ -92,7 +95,7 @@ class Trace:
         self.found: list[Commit] = []
         self.tainted: set[Key] = set()
         self.touched: set[Key] = set()
-        self._expiring: set[Key] = set()  # a void write may have given these a deadline
+        self._expiring: set[Key] = set()  # keys to which a void write may have given an expiry time
         self._shard = shard
         self._gaps = gaps
         self._void = void
@@ -112,7 +115,7 @@ class Trace:
         return False
 
     def may_find(self, seen: dict[bytes, int]) -> bool:
-        """Return whether a log with these highest numbers has to be read."""
+        """Return whether the log must be searched, given the highest LSN per shard in ``seen``."""
         is_exposed = any(seen.get(gap.shard, 0) > gap.low for gap in self._gaps)
         return bool(seen) and (is_exposed or bool(self._void) or bool(self._undecided))
 
@@ -144,9 +147,10 @@ class Trace:
             self._take_back(unit)
 
     def _is_late_deletion(self, unit: LogUnit) -> bool:
-        """Return whether a unit is too late to be void, but has the same effect without the others.
+        """Return whether a unit is a deletion after the rollback window that can safely stay.
 
-        Otherwise a key that expires in the end would prevent every rollback.
+        Such a deletion has the same effect without the void writes. Without this exception, a
+        tainted key that eventually expires would prevent every rollback.
         """
         return (
             unit.commit is None
@@ -179,6 +183,6 @@ class Trace:
                 self.found.append(commit)
 
     def finish(self) -> None:
-        """Raise CannotRollBack if this shard has a part of a void transaction, but not its log."""
+        """Raise CannotRollBack if this shard's part of a void transaction was not in the log."""
         if self._missing:
             raise CannotRollBack(IN_SNAPSHOT)

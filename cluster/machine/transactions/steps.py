@@ -34,22 +34,22 @@ from sentrio.cluster.machine.transactions.messages import (
 )
 from sentrio.cluster.machine.transactions.turns import MESSAGES, OutOfTurn, Turns
 
-# How a message is sent.
-PINNED: Final = 0  # to its node, once. If that fails, the reply is an error
+# The ways to deliver a message.
+PINNED: Final = 0  # to its node, without retries; if that fails, the reply is an error
 COMMITTING: Final = 1  # to the owner of its slot, exactly once
 DIRECT: Final = 2  # as an ordinary request of the client, to the owner of its slot
 WATCH_CHECK: Final = 4  # as an empty transaction on the client's watching connection
-YIELD: Final = 5  # not at all: the plan continues after `delay_ns`, and other work
-# As the claim of a ticket for the client's reply, on a connection of its own. The ticket is its
-# only word. Of a long reply, the plan sees only a part.
+YIELD: Final = 5  # nothing is sent; the plan resumes after `delay_ns`, letting other work run
+# Claims the reply that a ticket stands for, on a separate connection. The ticket is the message's
+# only word. The reply is meant for the client, and if it is long, the plan sees only a part of it.
 CLAIM: Final = 6
 
 
 class StepContext:
-    """The database and protocol of steps, and the login that they are checked against.
+    """The database and protocol of steps, and the user whose permissions they are checked against.
 
-    With ``allows_oom``, they may run although memory is full. ``origin`` is what ACL LOG shows as
-    the context of their denials.
+    With ``allows_oom``, the steps may run although memory is full. ``origin`` is the context that
+    ACL LOG shows when a step is denied.
     """
 
     __slots__ = (
@@ -80,23 +80,23 @@ class StepContext:
         return StepContext(db, protocol, self.user, self.password, self.allows_oom, origin)
 
     def allow_oom(self) -> StepContext:
-        """Return the same context with ``allows_oom``."""
+        """Return an equal context in which ``allows_oom`` is set."""
         if self.allows_oom:
             return self
         return StepContext(self.db, self.protocol, self.user, self.password, True, self.origin)
 
 
 class Step:
-    """Something that one shard does for a transaction (:mod:`.messages` lists the kinds).
+    """One operation that a shard executes for a transaction (:mod:`.messages` lists the kinds).
 
-    slots        those of its keys, all of one shard. A step without keys has any slot of the shard
-    sources      those of a write's slots that it only reads, or None
-    is_checked   the user's rights apply. They do not to the steps that a checked command becomes
-    is_global    it concerns all keys of the shard, as DBSIZE does
-    has_keys     False if its slot only selects a shard
-    is_awaited   a script needs its reply before it can go on
-    may_offload  a node may leave it to a child. It gives the client's reply
-    reply        encoded; empty until it has arrived
+    slots        the slots of its keys, all in one shard. Without keys, any slot of the shard
+    sources      the slots that a write only reads, or None
+    is_checked   the user's ACLs apply. False for steps derived from an already checked command
+    is_global    the step concerns all keys of the shard, as DBSIZE does
+    has_keys     False if the slot only selects a shard
+    is_awaited   a script needs the reply before it can continue
+    may_offload  a node may run the step in a child process. Its reply is the client's reply
+    reply        the encoded reply; empty until it has arrived
     origin       the run ID of the process that has replied
     """
 
@@ -133,7 +133,7 @@ class Step:
 
 
 class Message:
-    """A request that the router sends. It sets ``reply``, encoded, and ``origin``."""
+    """A request for the router to send. The router sets ``reply`` (encoded) and ``origin``."""
 
     __slots__ = ("delivery", "node", "slot", "argv", "context", "delay_ns", "reply", "origin")
 
@@ -170,9 +170,9 @@ def reply_with(wire: bytes) -> Finish:
 class ScriptState:
     """What the scripts of one request keep from one attempt to the next.
 
-    seed   decides their random numbers, so that a restart does not draw again
-    begun  how many of them the current attempt has begun
-    stop   the text of the error with which they have been killed, or b""
+    seed   the seed for the scripts' random numbers, so that a retry draws the same numbers
+    begun  how many scripts the current attempt has begun
+    stop   the text of the error with which the scripts have been killed; empty otherwise
     """
 
     __slots__ = ("seed", "begun", "stop")
@@ -187,26 +187,28 @@ class Execution(ABC):
     """One attempt to execute a plan. Its generators raise the exceptions of :mod:`.coordinator`.
 
     home_slot      where steps without keys go, if no other step has chosen a shard
-    read_keys      if it is a list, plans add the keys that the client reads
-    used_keys      the same for all keys that it uses
+    read_keys      unless it is None, plans add the keys that the client reads
+    used_keys      unless it is None, plans add all keys that the client uses
     is_private     the plan reads data that are not meant for the client's reply
-    is_in_script   the current command is a script's
+    is_in_script   the current command was called by a script
     is_ending      the current plan expects no further steps once it has its replies
     may_speculate  scripts may continue with predicted replies
-    is_shared      it has the plans of several requests, so a refused step fails them all
-    may_offload    each plan is that of a single read, whose steps may be slow
+    is_shared      the attempt runs the plans of several requests, so a refused step fails them all
+    may_offload    each plan is for a single read, whose slow steps may run in a child process
     turns          checks the order of the steps while several plans are interleaved
-    sources        the replies to the CHECK of scripts, by their first two words; None: awaited
-    passed_pops    the pops whose keys before the last are missing, each with its context's words
-    lookaheads     for the latest moves between lists, by the same words
-    staged_values  counts the large values that have been sent to their destinations
-    adopted_bytes  the size of the small ones
+    sources        the CHECK reply for each script, by command name and first argument. None while
+                   the reply is pending
+    passed_pops    the multi-key pops for which all keys but the last are known to be missing. Each
+                   is the words of its context, followed by its arguments
+    lookaheads     the prefetched elements of recent moves between lists, keyed like passed_pops
+    staged_values  how many large values have been sent to their destinations
+    adopted_bytes  the total size of the small values that are sent to their destinations
     is_abandoned   returns whether the client no longer wants a reply
-    script_state   that of the current plan's request
+    script_state   the script state of the current plan's request
     """
 
     def __init__(self, context: StepContext) -> None:
-        self.context = context  # of new steps
+        self.context = context  # the context for new steps
         self.home_slot = 0
         self.read_keys: list[bytes] | None = None
         self.used_keys: list[bytes] | None = None
@@ -224,17 +226,17 @@ class Execution(ABC):
         self.adopted_bytes = 0
         self.is_abandoned: Callable[[], bool] = bool
         self.script_state = ScriptState(0)
-        self.deferred: list[Step] = []  # not sent yet
+        self.deferred: list[Step] = []  # the deferred steps that have not been sent yet
         self._afterwards: list[Step] = []
 
     def make(self, kind: bytes, argv: list[bytes], slot: int, is_checked: bool = True) -> Step:
-        """Return a step, which is not executed yet."""
+        """Create a step in the current context, without executing it."""
         step = Step(kind, argv, slot, self.context)
         step.is_checked = is_checked
         return step
 
     def group(self, slot: int) -> object:
-        """Return something that is equal for slots which one step can read together."""
+        """Return a grouping key that is equal for slots that one step can read together."""
         return slot
 
     def find_any_slot(self) -> int:
@@ -247,16 +249,16 @@ class Execution(ABC):
 
     @abstractmethod
     def lock_shard(self, slot: int, is_exclusive: bool) -> None:
-        """Lock all slots of the shard that has this one, before the next step runs."""
+        """Lock all slots of the shard that owns ``slot``, before the next step runs."""
 
     @abstractmethod
     def run(self, steps: list[Step]) -> Rounds:
         """Execute steps now, in order. They see the changes of all steps that were deferred."""
 
     def defer(self, step: Step, is_awaited: bool = True) -> None:
-        """Execute a step as late as possible: at the commit, it needs no round trip of its own.
+        """Execute a step as late as possible. At the commit, it needs no round trip of its own.
 
-        One of the kind DEFER is never executed earlier.
+        A step of the kind DEFER is never executed before the commit.
         """
         self.note_step(step)
         step.is_awaited = is_awaited
@@ -283,7 +285,7 @@ class Execution(ABC):
 
     @abstractmethod
     def run_deferred(self) -> Rounds:
-        """Execute the deferred steps, and wait for those that another plan has sent."""
+        """Execute the deferred steps, and wait for any steps that another plan has sent."""
 
     def run_awaited(self) -> Rounds:
         """Execute the deferred steps, if the reply to any of them is awaited."""
@@ -323,7 +325,7 @@ class Execution(ABC):
             step.origin = message.origin
 
     def finish(self) -> Rounds:
-        """Commit, and send what was to follow."""
+        """Commit, and then send the steps that were passed to :meth:`send_afterwards`."""
         yield from self.commit()
         if self._afterwards:
             yield from self.send_directly(self._afterwards)

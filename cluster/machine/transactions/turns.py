@@ -1,20 +1,20 @@
-"""Checks that interleaved plans have the effect that they would have one after the other.
+"""Checks that interleaved plans have the same effect as if they ran one after the other.
 
 Each plan of a transaction has a *turn*, its place in the serial order. The steps for one slot are
-executed in the order in which they are made. So the result equals the serial one, unless a plan
-makes a step after a later plan has made a conflicting one. This is timestamp ordering (Bernstein
-and Goodman, 1981), with turns as the timestamps.
+executed in the order in which they are created. So the result equals the serial result, unless a
+plan creates a step after a later plan has created a conflicting step. This is timestamp ordering
+(Bernstein and Goodman, 1981), with turns as the timestamps.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-MESSAGES: Final = -1  # stands for a slot, so that published messages keep their order
+MESSAGES: Final = -1  # a pseudo-slot for published messages, so that they keep their order
 
 
 class OutOfTurn(Exception):
-    """Nothing has changed, and the plans have to run one after the other."""
+    """Interleaved plans have conflicted. Nothing has changed, and they must now run serially."""
 
 
 class Turns:

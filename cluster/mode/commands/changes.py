@@ -111,7 +111,7 @@ HELP: Final = (
 
 
 class ClusterCommands(ClusterFamily):
-    """Commands that change the cluster, or how it treats a client."""
+    """The commands that change the cluster, or how a client's requests are routed."""
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -126,18 +126,25 @@ class ClusterCommands(ClusterFamily):
                 command.handler = _refuse_clients if command.name in REPLICATED else _refuse
 
     def _changed(self, flush: bool = True) -> Status:
-        """Return OK, sent once the change is synced to disk (without ``flush``: journaled)."""
+        """Return OK, and hold the reply until the changed cluster state is synced to disk.
+
+        Without ``flush``, the reply waits only until the change is journaled.
+        """
         cluster = self._mode
         cluster.machine.recheck_state()
         cluster.saver.save_before_reply(flush)
         return OK
 
     def _slots_changed(self, ctx: Session, flush: bool = True) -> Status:
-        """Like :meth:`_changed`. With synchronous replication, OK also waits for the commit."""
+        """Return OK after a change of slot ownership, and save the state before the reply.
+
+        With synchronous replication, the reply also waits until the change is committed. See
+        :meth:`_changed` for ``flush``.
+        """
         self._mode.shard_log.record_change(ctx)
         return self._changed(flush)
 
-    # Clients.
+    # Commands that change how a client's requests are routed.
 
     @GROUP.command(
         "asking",
@@ -191,7 +198,7 @@ class ClusterCommands(ClusterFamily):
         session.asking = False
         session.modes.read_only = False
 
-    # Slots.
+    # Assigning slots.
 
     @GROUP.command(
         "cluster|addslots",
@@ -273,7 +280,9 @@ class ClusterCommands(ClusterFamily):
             bits = sum(1 << slot for slot in slots)
             mine = bits & slot_bits(state.myself.slots)
             if not add:
-                state.release(bits & ~mine)  # in this node's view, until it next hears the catalog
+                # Other nodes' slots are released only in this node's view, until it next hears from
+                # the catalog.
+                state.release(bits & ~mine)
             if add or mine:
                 return self._assign_in_catalog(
                     ctx, argv, bits if add else mine, state.myself if add else None
@@ -285,13 +294,17 @@ class ClusterCommands(ClusterFamily):
             # An explicit assignment by the operator ends any import of the slot.
             state.importing.pop(slot, None)
             state.assign(slot, state.myself)
-        # Not flushed, as with SETSLOT: repairing a cluster takes a command for each slot.
+        # As with SETSLOT, the change is usually only journaled, not synced, because repairing a
+        # cluster takes one command per slot.
         return self._slots_changed(ctx, flush=state.stale_slots != outdated)
 
     def _assign_in_catalog(
         self, ctx: Session, argv: list[bytes], slots: int, owner: ClusterNode | None
     ) -> Reply:
-        """Have the catalog give slots, as bits, to a node's shard, and reply when it has."""
+        """Have the catalog assign slots to the shard of ``owner``, and reply once that is done.
+
+        ``slots`` is a bit mask. If ``owner`` is None, the slots are unassigned.
+        """
         assignment = self._mode.machine.shard.assign(slots, owner)
         return self._mode.changes.await_change(ctx, argv, lambda: assignment.is_done)
 
@@ -331,7 +344,8 @@ class ClusterCommands(ClusterFamily):
         """Return OK."""
         state = self._mode.state
         if ctx.is_replaying:
-            return OK  # Valkey replicates it. Our replicas learn of slots by gossip.
+            # Valkey replicates SETSLOT, but Sentrio's replicas learn slot owners by gossip.
+            return OK
         if state.myself.is_replica:
             raise ReplyError(b"ERR Please use SETSLOT only with masters.")
         epoch = state.current_epoch
@@ -375,7 +389,10 @@ class ClusterCommands(ClusterFamily):
         return self._slots_changed(ctx, flush=is_new or state.myself.is_replica)
 
     def _needs_catalog(self, slot: int, owner: ClusterNode) -> bool:
-        """Return whether this master's shard gains or loses a slot by the catalog's decision."""
+        """Return whether assigning the slot to ``owner`` must go through the catalog.
+
+        That can be the case only if this master's shard gains or loses the slot.
+        """
         machine = self._mode.machine
         myself, old = machine.myself, machine.state.owners[slot]
         if not machine.catalog.is_binding or (owner is myself) == (old is myself):
@@ -385,14 +402,15 @@ class ClusterCommands(ClusterFamily):
         return old is None or machine.catalog.view.takes_part(old)
 
     def _begin_migration(self, ctx: Session, slot: int, name: bytes) -> bool:
-        """Migrate a slot, or return False if that must wait for the sentinels."""
+        """Mark a slot as migrating to a node. Return False if that must wait for the sentinels."""
         state = self._mode.state
         if state.owners[slot] is not state.myself:
             raise ReplyError(b"ERR I'm not the owner of hash slot %d" % slot)
         node = self._find(name, b"ERR I don't know about node %b")
         if node.is_replica:
             raise ReplyError(b"ERR Target node is not a master")
-        self._require_data()  # or the slot would seem to have no keys
+        # A master that has restarted without its data would report the slot as empty.
+        self._require_data()
         if not self._mode.changes.prepare(ctx):
             return False
         state.migrating[slot] = node
@@ -403,7 +421,10 @@ class ClusterCommands(ClusterFamily):
             raise ReplyError(b"TRYAGAIN " + RESTARTED.format("source").encode())
 
     def _begin_import(self, ctx: Session, slot: int, name: bytes) -> bool:
-        """Import a slot, or return False if that must wait, as for the deletion of old keys."""
+        """Mark a slot as importing from a node. Return False if the command must be postponed.
+
+        The command may have to wait for the sentinels, or until the slot's stale keys are deleted.
+        """
         cluster = self._mode
         state = cluster.state
         if state.owners[slot] is state.myself:
@@ -442,7 +463,7 @@ class ClusterCommands(ClusterFamily):
                 )
         return node
 
-    # Nodes.
+    # Membership and roles of nodes.
 
     @GROUP.command(
         "cluster|meet",
@@ -490,13 +511,14 @@ class ClusterCommands(ClusterFamily):
         history=(("7.2.0", "Sent to the other nodes as well."),),
     )
     def forget(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return OK. Gossip about the node is ignored for a minute."""
+        """Return OK. Gossip about the node is ignored for `cluster-blacklist-ttl`."""
         cluster = self._mode
         state = cluster.state
         node = state.find(argv[2].decode("latin-1"))
         if node is None:
             if state.is_forgotten(argv[2].decode("latin-1"), cluster.now()):
-                return OK  # another node has sent it already
+                # Another node has already passed this FORGET on.
+                return OK
             raise ReplyError(b"ERR Unknown node %b" % argv[2])
         if node is state.myself:
             raise ReplyError(b"ERR I tried hard but I can't forget myself...")
@@ -583,7 +605,8 @@ class ClusterCommands(ClusterFamily):
         if word != b"takeover" and cluster.has_diverged():
             raise ReplyError(refusals.REPLICA_DIVERGED)
         if word:
-            cluster.sync.check_promotion()  # without FORCE, the failover waits for the membership
+            # Without FORCE, the failover waits until this replica is in the in-sync set.
+            cluster.sync.check_promotion()
         if word == b"takeover":
             machine.log("notice", "Taking over the master (user request).")
             if cluster.may_take_over(is_planned=False):
@@ -617,19 +640,20 @@ class ClusterCommands(ClusterFamily):
             raise ReplyError(b"ERR CLUSTER RESET can't be called with master nodes containing keys")
         was_replica = machine.myself.is_replica
         machine.reset(word == b"hard", cluster.now())
-        cluster.metadata.forget(ctx)  # or they could replace those of the node's next cluster
+        # The old metadata of modules could otherwise replace that of the node's next cluster.
+        cluster.metadata.forget(ctx)
         if was_replica:
             self._delete_data(ctx)
         return self._changed()
 
     def _delete_data(self, ctx: Session) -> None:
-        """Delete all data of a replica that leaves its master, in its append-only file, too."""
+        """Delete all data of a replica that leaves its master, also in the append-only file."""
         keyspace = self.engine.keyspace
         keyspace.flush(keyspace.databases)
         keyspace.report_erased()
         ctx.propagate([b"FLUSHALL"])
 
-    # Epochs, the file.
+    # Epochs and the cluster configuration file.
 
     @GROUP.command(
         "cluster|catalog",

@@ -1,4 +1,4 @@
-"""CLUSTER COMPLETIONS, with which a router learns what became of its requests."""
+"""CLUSTER COMPLETIONS, with which a router finds out which of its requests were executed."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ GROUP: Final = Group("cluster")
 
 
 class CompletionCommands(Component):
-    """The command. ``log`` is None without cluster mode."""
+    """Implements CLUSTER COMPLETIONS. ``log`` is None without cluster mode."""
 
     def __init__(self, engine: Engine, log: CompletionLog | None) -> None:
         super().__init__(engine)
@@ -41,7 +41,8 @@ class CompletionCommands(Component):
     def completions(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Execute OPEN, ``ACK count [KEEP index ...]``, ``FETCH stream index`` or ``CLAIM ticket``.
 
-        The right to any command for data includes this one (:mod:`sentrio.node.acl.selector`).
+        Any user who may run a data command may also run this command
+        (:mod:`sentrio.node.acl.selector`).
         """
         log = self._log
         if log is None:

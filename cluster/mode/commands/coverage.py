@@ -31,7 +31,11 @@ OUTDATED: Final = Error(b"TRYAGAIN A slot has changed its owner since CLUSTER CO
 
 
 class CoverageCommand(ClusterFamily):
-    """The command, and the check that its reply still holds for the client's next report."""
+    """Implements CLUSTER COVERAGE.
+
+    It also checks that the reply is still valid when the client sends its next DBSIZE, INFO, KEYS
+    or RANDOMKEY.
+    """
 
     def __init__(self, engine: Engine, cluster: ClusterMode | None) -> None:
         super().__init__(engine, cluster)
@@ -58,9 +62,9 @@ class CoverageCommand(ClusterFamily):
         doc_flags=("syscmd",),
     )
     def coverage(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return two bitmaps: the slots whose keys are listed here, and those left to others.
+        """Return two bitmaps: the slots whose keys this node lists, and those that others list.
 
-        Unassigned slots, and those that are being imported key by key, are in neither.
+        Unassigned slots, and slots that are being imported key by key, are in neither bitmap.
         """
         self._promised[ctx] = coverage = self._find_coverage()
         return [slot_bitmap(slots) for slots in coverage]
@@ -71,10 +75,15 @@ class CoverageCommand(ClusterFamily):
         return own & ~hidden, ForeignSlots(state).select(ALL_SLOTS) | hidden
 
     def _report(self, handler: Handler, ctx: Session, argv: list[bytes]) -> Reply:
-        """Refuse a report that has arrived late or been postponed, if a slot has moved since."""
+        """Run a command of ``KEY_REPORTS``, unless a slot has moved since CLUSTER COVERAGE.
+
+        A slot can move in between if the command arrives late or is postponed. The reply is then
+        TRYAGAIN.
+        """
         promised = self._promised.pop(ctx, None)
         if promised is not None and not ctx.in_exec:
             if promised != self._find_coverage():
                 return OUTDATED
-            self.engine.keyspace.hide_uncommitted()  # the guard of the locks lets INFO pass
+            # The guard for slot locks does not hide uncommitted writes from INFO, so do that here.
+            self.engine.keyspace.hide_uncommitted()
         return handler(ctx, argv)

@@ -30,7 +30,7 @@ MOVE_HELP: Final = (
 
 
 class BusDebugging:
-    """The subcommands. ``cluster`` is None without cluster mode."""
+    """The DEBUG subcommands that inject faults. ``cluster`` is None without cluster mode."""
 
     def __init__(self, debugging: Debugging, cluster: ClusterMode | None) -> None:
         self._cluster = cluster

@@ -34,7 +34,7 @@ class ClusterFamily(Component):
         return self._cluster
 
     def _postpone(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Have the running command executed again when postponed requests are resumed."""
+        """Postpone the running command, so that it runs again when postponed requests resume."""
         assert ctx.running is not None
         self.engine.blocking.postpone(ctx, ctx.running, argv)
         return NO_REPLY
@@ -56,7 +56,7 @@ def parse_slot(argument: bytes) -> int:
 
 
 def expand_ranges(bounds: list[bytes]) -> list[int]:
-    """Return all slots of ranges that are given as first, last, first ... Raises ReplyError."""
+    """Expand pairs of first and last slots into a list of all slots. Raises ReplyError."""
     slots: list[int] = []
     for i in range(0, len(bounds), 2):
         first = parse_slot(bounds[i])

@@ -1,6 +1,6 @@
-"""The commands by which nodes run the commands of modules on all shards.
+"""The internal commands with which a node runs a module's command on all shards.
 
-:mod:`sentrio.cluster.mode.modules.messages` has their formats.
+:mod:`sentrio.cluster.mode.modules.messages` describes their formats.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 GROUP: Final = Group("cluster")
 
 FLAGS: Final = "admin noscript no_multi skip_monitor skip_slowlog"
-# The sender names the user for whom it acts, and chooses what a shard function gets.
+# These commands need all rights, because the sender chooses both the user that a shard function
+# runs as and the function's input.
 NEEDS_ALL_RIGHTS: Final = b"NOPERM Only a user with all rights may run the '%b' command"
 
 

@@ -25,9 +25,11 @@ if TYPE_CHECKING:
 
 GROUP: Final = Group("cluster")
 
-MAX_ROUTER_SILENCE_MS: Final = 15_000  # three announcements, after which a router counts as down
+# A router counts as down after this much silence, which is three missed announcements.
+MAX_ROUTER_SILENCE_MS: Final = 15_000
 RETENTION_MS: Final = 10 * 60 * 1000
-MAX_ROUTERS: Final = 1_000  # beyond that, the one that has been silent longest is dropped
+# Beyond this number, the router that has been silent longest is dropped.
+MAX_ROUTERS: Final = 1_000
 
 
 class RouterRegistry(ClusterFamily):
@@ -35,8 +37,8 @@ class RouterRegistry(ClusterFamily):
 
     def __init__(self, engine: Engine, cluster: ClusterMode | None) -> None:
         super().__init__(engine, cluster)
-        # By address, the latest last: the milliseconds of the announcement, and the ID
-        # of its connection.
+        # Maps a router's address to the time of its last announcement (in milliseconds) and the ID
+        # of its connection. The most recent announcement comes last.
         self._routers: dict[bytes, tuple[int, int]] = {}
 
     def groups(self) -> Sequence[Group]:
@@ -60,7 +62,7 @@ class RouterRegistry(ClusterFamily):
         if action == b"forget" and len(argv) <= 4:
             if self.engine.users.is_application(
                 ctx
-            ):  # a change of the secret would skip the router
+            ):  # A forgotten router would be skipped when the cluster secret is changed.
                 raise ReplyError(NEEDS_CLUSTER_SECRET % b"CLUSTER ROUTERS FORGET")
             for address in argv[3:] or list(self._routers):
                 self._routers.pop(address, None)
@@ -69,7 +71,8 @@ class RouterRegistry(ClusterFamily):
             raise ReplyError(SYNTAX_ERROR)
         return self._describe_all()
 
-    # It needs a right of its own, because routers send their clients' passwords to this address.
+    # This is a separate subcommand with its own ACL permission, because routers send their clients'
+    # passwords to the announced address.
     @GROUP.command(
         "cluster|router_announce",
         4,
@@ -81,7 +84,10 @@ class RouterRegistry(ClusterFamily):
         doc_flags=("syscmd",),
     )
     def announce(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Reply like CLUSTER ROUTERS. An empty host stands for that of the connection."""
+        """Register a router, and reply like CLUSTER ROUTERS.
+
+        An empty host stands for the address that the connection comes from.
+        """
         self._announce(ctx, argv[2], bounded_integer(argv[3], 1, MAX_PORT))
         return self._describe_all()
 

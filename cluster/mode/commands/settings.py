@@ -33,9 +33,9 @@ class SettingsCommand(ClusterFamily):
         syntax="[FORGET]",
     )
     def settings(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the kind, name and Unix milliseconds of each entry, oldest first.
+        """Return the kind, name and Unix time in milliseconds of each setting, oldest first.
 
-        After FORGET they stay in effect, but nodes that restart or join no longer get them.
+        After FORGET the settings stay in effect, but nodes that restart or join no longer get them.
         """
         sharing = self._mode.sharing
         definitions = sharing.definitions

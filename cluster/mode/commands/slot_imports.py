@@ -80,7 +80,7 @@ class SlotImportCommands(ClusterFamily):
             return self._import(ctx, argv)
         if word not in (b"STATUS", b"CANCEL"):
             raise ReplyError(UNKNOWN)
-        name: str | None = None  # all
+        name: str | None = None  # None selects all migrations
         if argv[3].upper() == b"ID":
             if len(argv) != 5:
                 raise arity_error(b"cluster|migration")
@@ -113,7 +113,7 @@ class SlotImportCommands(ClusterFamily):
         return NO_REPLY
 
     def _find_source(self, slots: int) -> ClusterNode:
-        """Return the owner of slots that this node may import now. Raises ReplyError."""
+        """Return the node that owns ``slots``. Raises ReplyError if they cannot be imported now."""
         state = self._mode.state
         assert self._migration is not None
         if state.myself.is_replica:

@@ -186,7 +186,7 @@ class SlotMoveCommands(ClusterFamily):
         doc_flags=("syscmd",),
     )
     def synchronize(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Process a message. Only ESTABLISH has a reply."""
+        """Process a control message of a slot migration. Only ESTABLISH has a reply."""
         cluster = self._mode
         migration = self._migration
         assert migration is not None
@@ -220,7 +220,7 @@ class SlotMoveCommands(ClusterFamily):
             ctx.db = self.engine.keyspace.databases[0]
         cluster.machine.slot_moves.receive(move, word.decode("latin-1"), cluster.now())
         if move.state == SUCCESS and not move.is_export:
-            # No client may use the slots here before their new owner is on disk.
+            # Save the slots' new owner to disk before any client uses the slots here.
             cluster.saver.save_before_reply()
         cluster.settle()
         return NO_REPLY
@@ -236,9 +236,10 @@ class SlotMoveCommands(ClusterFamily):
         doc_flags=("syscmd",),
     )
     def resubscribed(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Count the connection's subscription as a renewed one (:mod:`..migration.subscribers`).
+        """Count the connection's subscription as renewed after a slot migration.
 
-        SSUBSCRIBE alone cannot tell, because it may come from a new subscriber.
+        SSUBSCRIBE alone does not show that, because it may come from a new subscriber. See
+        :mod:`..migration.subscribers`.
         """
         self._mode.migration.subscribers.note_renewal(ctx, argv[2])
         return OK
@@ -282,7 +283,7 @@ class SlotMoveCommands(ClusterFamily):
 
 
 def _take_ranges(args: ArgumentCursor) -> list[tuple[int, int]]:
-    """Take SLOTSRANGE and its pairs of first and last slots."""
+    """Consume SLOTSRANGE and its arguments, and return the pairs of first and last slots."""
     args.expect(b"slotsrange")
     bounds = args.take_integers()
     if not all(0 <= bound < SLOTS for bound in bounds):

@@ -1,7 +1,7 @@
 """CLUSTER SLOT-STATS: the keys, memory, processor time and network traffic of each slot.
 
 ``cluster-slot-stats-enabled`` chooses what is measured: ``cpu``, ``net``, ``mem``, or ``yes`` for
-all. The number of keys is always known. Otherwise this costs nothing. Replies follow
+all. The number of keys is always known. Statistics that are disabled cost nothing. Replies follow
 ``clusterSlotStatsCommand`` of Valkey 9.1 and Redis 8.8.
 """
 
@@ -28,10 +28,12 @@ if TYPE_CHECKING:
 
 GROUP: Final = Group("cluster")
 
-SAMPLES: Final = 16  # keys of one database that estimate a slot's memory
-TOTAL_SAMPLES: Final = 32_768  # the same for all slots of a SLOT_MEMORY together
+SAMPLES: Final = 16  # keys sampled per database to estimate a slot's memory
+# The number of samples that one CLUSTER SLOT_MEMORY divides among all its slots.
+TOTAL_SAMPLES: Final = 32_768
 KEYS: Final = b"key-count"
-# The other figures, in the order of the reply, with the words that enable them.
+# The optional metrics in the order of the reply, each with the value of
+# `cluster-slot-stats-enabled` that enables it.
 METRICS: Final = (
     (b"memory-bytes", "mem"),
     (b"cpu-usec", "cpu"),
@@ -73,7 +75,8 @@ class SlotStatsCommand(ClusterFamily):
         if wanted == (self._stats is not None):
             return
         log = self.engine.command_log
-        self.engine.recorder.joins_requests = not wanted  # an entry of the log counts for one slot
+        # Each log entry is counted for one slot, so requests must not share an entry.
+        self.engine.recorder.joins_requests = not wanted
         if self._stats is None:
             stats = SlotStats(self._redirector, self.engine.keyspace, lambda: self._replicas.online)
             self.engine.meter.observe(stats.observe, True)
@@ -109,7 +112,7 @@ class SlotStatsCommand(ClusterFamily):
         tips=("nondeterministic_output", "request_policy:all_shards"),
     )
     def slot_stats(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return an array of slots, each with a map of its figures."""
+        """Return an array of slots, each with a map of its metrics."""
         myself = self._mode.machine.myself
         ranges = (myself.master or myself).slot_ranges.pairs
         slots = [slot for first, last in ranges for slot in range(first, last + 1)]
@@ -142,7 +145,7 @@ class SlotStatsCommand(ClusterFamily):
         doc_flags=("syscmd",),
     )
     def slot_memory(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the bytes of each slot, whatever ``cluster-slot-stats-enabled`` is."""
+        """Return the estimated bytes of each slot, regardless of ``cluster-slot-stats-enabled``."""
         if self._cluster is None:
             raise ReplyError(DISABLED)
         slots = [parse_slot(word) for word in argv[2:]]

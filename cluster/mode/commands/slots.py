@@ -38,14 +38,14 @@ if TYPE_CHECKING:
 GROUP: Final = Group("cluster")
 
 STALE: Final = "stale"
-ZERO_CURSOR: Final = b"0"  # the first cursor, and the last
+ZERO_CURSOR: Final = b"0"  # the cursor that starts and ends a scan
 
 
 class SlotCommands(ClusterFamily):
-    """The commands, and the slots that are being emptied.
+    """The commands that count, list, scan and delete the keys of slots.
 
-    CLUSTER FLUSHSLOT deletes many keys in batches. Meanwhile, all requests for keys of the slot
-    wait, so that clients see it full or empty. Other slots are served.
+    CLUSTER FLUSHSLOT deletes a large slot in batches. Meanwhile, all requests for keys of that slot
+    wait, so that clients see it either full or empty. Other slots are served as usual.
     """
 
     def __init__(
@@ -114,7 +114,7 @@ class SlotCommands(ClusterFamily):
             return NO_REPLY
         return keys
 
-    # Walking through all keys.
+    # Scanning all keys of the cluster.
 
     @GROUP.command(
         "clusterscan",
@@ -159,7 +159,7 @@ class SlotCommands(ClusterFamily):
         return [cursor or following, choose_keys(ctx.db, found, options)]
 
     def _find_last(self, slot: int) -> int:
-        """Return the last slot of the range in which this shard has ``slot``."""
+        """Return the last slot of this shard's contiguous slot range that contains ``slot``."""
         state = self._mode.state
         owner = state.owners[slot]
         if owner is state.myself or owner is state.myself.master:
@@ -167,7 +167,7 @@ class SlotCommands(ClusterFamily):
             for first, last in owner.slot_ranges.pairs:
                 if first <= slot <= last:
                     return last
-        return slot  # it is being imported
+        return slot  # the slot is being imported
 
     def _scan_slots(
         self, index: SlotIndex, slot: int, last: int, position: int, count: int
@@ -203,9 +203,9 @@ class SlotCommands(ClusterFamily):
         syntax="slot:integer [ASYNC | SYNC]",
     )
     def flush_slot(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return OK once all databases have no keys of the slot that clients can see.
+        """Return OK once clients can see no key of the slot in any database.
 
-        ASYNC and SYNC do the same: large values are freed in batches afterwards.
+        ASYNC and SYNC behave the same: large values are freed in batches afterwards.
         """
         cluster = self._mode
         contents = cluster.contents
@@ -218,7 +218,8 @@ class SlotCommands(ClusterFamily):
             return OK  # the slot is being imported, so its keys belong to the source
         if ctx.deny_blocking or self._nursery is None or contents.count([slot]) <= BATCH_KEYS:
             contents.delete_now([slot], announce=True)
-            ctx.propagate_nothing()  # the deletions are logged, which every replica understands
+            # The individual deletions are logged instead, because every replica understands them.
+            ctx.propagate_nothing()
             return OK
         wait = self.engine.blocking.wait(ctx, argv, 0, NO_REPLY)
         wait.unblockable = False
@@ -240,10 +241,10 @@ class SlotCommands(ClusterFamily):
         "[<startslot:integer endslot:integer> ...]",
     )
     def trim_slots(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return OK once the keys are gone.
+        """Return OK once the keys are deleted.
 
-        A master of Redis sends this to its replicas when slots have moved away. The replica may not
-        know their new owner yet (``trimslotsCommand``).
+        A Redis master sends this command to its replicas when slots have moved away. The replica
+        may not know the slots' new owner yet (``trimslotsCommand``).
         """
         cluster = self._mode
         if argv[1].lower() != b"ranges":
@@ -261,7 +262,8 @@ class SlotCommands(ClusterFamily):
             if slot in cluster.hidden_slots or slot in cluster.state.importing:
                 raise ReplyError(b"ERR the slot %d is being imported by this node" % slot)
         cluster.contents.delete_now(sorted(slots))
-        ctx.propagate_nothing()  # the deletions are logged, which every replica understands
+        # The individual deletions are logged instead, because every replica understands them.
+        ctx.propagate_nothing()
         return OK
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
@@ -301,7 +303,7 @@ class SlotCommands(ClusterFamily):
 
 
 def _take_slot(argv: list[bytes]) -> tuple[list[bytes], int | None]:
-    """Return the arguments of CLUSTERSCAN without the option SLOT, and its value."""
+    """Return the arguments of CLUSTERSCAN without the SLOT option, and that option's value."""
     words = argv[:2]
     slot: int | None = None
     args = ArgumentCursor(argv, 2)

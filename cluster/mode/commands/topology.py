@@ -40,22 +40,22 @@ given the same server addresses.
 
 
 class _Replies:
-    """The replies for one audience."""
+    """The cached replies for one audience (a subnet of clients that get the same addresses)."""
 
     __slots__ = ("slots", "shards", "each_shard")
 
     def __init__(self) -> None:
-        # For clients without and with TLS, who use other ports.
+        # One reply for clients without TLS and one for clients with TLS, since their ports differ.
         self.slots = (CachedReply(_encode_slots), CachedReply(_encode_slots))
         self.shards = CachedReply(_encode_array)
         self.each_shard: dict[str, CachedReply] = {}  # by the master's name
 
 
 class TopologyEncoder:
-    """Encodes the replies, for a ``cluster-preferred-endpoint-type``, an audience and a version of
-    RESP.
+    """Encodes and caches the replies to CLUSTER SLOTS and CLUSTER SHARDS.
 
-    ``own_offset`` returns this node's replication offset.
+    A reply depends on ``cluster-preferred-endpoint-type``, the client's audience (its subnet) and
+    the RESP version. ``own_offset`` returns this node's replication offset.
     """
 
     __slots__ = ("_state", "_own_offset", "_uniform", "_by_audience")
@@ -80,9 +80,10 @@ class TopologyEncoder:
     def slots_reply(
         self, endpoint: int, protocol: int, tls: bool = False, audience: Subnet | None = None
     ) -> Encoded:
-        """Return for each range, in order: first slot, last slot, master, replicas.
+        """Return the reply to CLUSTER SLOTS.
 
-        ``tls``: name the ports for clients with TLS.
+        It lists each range, in order, as first slot, last slot, master and replicas. With ``tls``,
+        it has the ports for TLS clients.
         """
         owners: list[SlotOwners] = []
         for node in self._state.nodes.values():
@@ -100,7 +101,7 @@ class TopologyEncoder:
     def shards_reply(self, endpoint: int, protocol: int, audience: Subnet | None = None) -> Encoded:
         """Return the slots and nodes of each shard."""
         replies = self._replies_for(audience)
-        # Offsets change with every write, so each shard's part is kept separately.
+        # Offsets change with every write, so each shard's part of the reply is cached separately.
         before = replies.each_shard
         replies.each_shard = {}
         shards: list[bytes] = []
@@ -131,7 +132,7 @@ class TopologyEncoder:
         elif node.flags & REPLICA and offset == 0:
             health = b"loading"
         resolved = find_endpoint(node, endpoint, audience)
-        # A port that the node does not have is not announced either.
+        # If the node has no plain port or no TLS port, do not announce one to this audience either.
         port = resolved.port if node.port else 0
         tls_port = resolved.tls_port if node.tls_port else 0
         address = (node.name, resolved.kind, resolved.ip, node.hostname, port)
@@ -157,10 +158,10 @@ def _encode_slots(owners: list[SlotOwners], protocol: int) -> bytes:
 
 
 def _describe_endpoint(address: NodeEndpoint) -> Reply:
-    """Return the host and port for clients, the node's name, and its other hosts."""
+    """Return a node as CLUSTER SLOTS lists it: host, port, ID and alternative addresses."""
     name, endpoint, ip, hostname, port = address
     extra: list[Reply] = []
-    if endpoint != ENDPOINT_IP:  # included even if it is unknown
+    if endpoint != ENDPOINT_IP:  # the IP address is included even if it is unknown
         extra += [b"ip", ip.encode()]
     if endpoint != ENDPOINT_HOSTNAME and hostname:
         extra += [b"hostname", hostname.encode()]

@@ -1,6 +1,7 @@
-"""The commands by which routers and nodes run transactions over several slots.
+"""The commands with which routers and nodes run transactions over several slots.
 
-:mod:`sentrio.cluster.machine.transactions.messages` has their formats. Redis has none of them.
+:mod:`sentrio.cluster.machine.transactions.messages` describes their formats. Redis has none of
+these commands.
 """
 
 from __future__ import annotations
@@ -30,13 +31,13 @@ SYNTAX: Final = (
     "id:string mode=<TRY | WAIT | MORE> shared:string exclusive:string "
     "ending=<KEEP | RELEASE | PREPARE | COMMIT> slots:string [step:string [step:string ...]]"
 )
-# A coordinator acts for other users, and chooses which of its steps are checked. A backup only
-# takes shared locks, for which the right to the command is enough.
+# A coordinator needs all rights, because it acts for other users and chooses which of its steps get
+# ACL checks. A backup only takes shared locks, so permission for the command is enough.
 NEEDS_ALL_RIGHTS: Final = b"NOPERM Only a user with all rights may coordinate transactions"
 
 
 class TransactionCommands(ClusterFamily):
-    """CLUSTER TRANSACTION and its relatives."""
+    """CLUSTER TRANSACTION and the other CLUSTER TRANSACTION_* subcommands."""
 
     def __init__(
         self,
@@ -102,7 +103,7 @@ class TransactionCommands(ClusterFamily):
         doc_flags=("syscmd",),
     )
     def forget(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Let the decisions be forgotten."""
+        """Let this shard drop its commit decisions, since all shards have committed these IDs."""
         participant = self._mode.transactions.participant
         if not ctx.user.unlimited:
             raise ReplyError(NEEDS_ALL_RIGHTS)
@@ -110,7 +111,8 @@ class TransactionCommands(ClusterFamily):
             participant.forget(txid)
         return OK
 
-    # It is no write, since a shard that refuses writes can take part if it has nothing to change.
+    # The command is not flagged as a write, so that a shard that refuses writes can take part if it
+    # has nothing to change.
     @GROUP.command(
         "cluster|transaction_recovery",
         -3,
@@ -131,8 +133,8 @@ class TransactionCommands(ClusterFamily):
         except (ValueError, IndexError) as error:
             raise _refuse_malformed(error) from None
 
-    # Each question makes open transactions start again. The user of the nodes may always ask
-    # (`node/acl/selector.py`).
+    # This is an admin command, because each query forces open transactions to restart. The user
+    # that nodes log in as may always send it (`node/acl/selector.py`).
     @GROUP.command(
         "cluster|transaction_status",
         -4,
@@ -145,7 +147,10 @@ class TransactionCommands(ClusterFamily):
         doc_flags=("syscmd",),
     )
     def status(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the state of each transaction at the owner of the slot before it."""
+        """Return the state of each transaction, given as pairs of a slot and a transaction ID.
+
+        This node answers only for the slots that it owns.
+        """
         transactions = self._mode.transactions
         if len(argv) % 2:
             raise arity_error(b"cluster|transaction_status")

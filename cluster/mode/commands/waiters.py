@@ -1,8 +1,8 @@
-"""CLUSTER WAIT_RANK, by which routers agree on whose blocked client gets the next element.
+"""CLUSTER WAIT_RANK, with which routers agree on which blocked client gets the next element.
 
-A client whose keys are on several shards waits in its router. Each router tells a key's node for
-how long its first client has been waiting, and learns how many routers have an earlier one. Only
-the node's clock is compared, so those of the routers may differ.
+A client whose keys are on several shards waits in its router. Each router tells a key's node how
+long its first client has been waiting, and learns how many routers have an earlier client. Only the
+node's clock is used, so the routers' clocks may differ.
 
 The entries are only hints, so they are neither logged nor migrated. A router updates its entry
 whenever it reads the key, which it does after each change of the key. Until then the entry may name
@@ -29,8 +29,10 @@ if TYPE_CHECKING:
 
 GROUP: Final = Group("cluster")
 
-MAX_ENTRY_AGE_NS: Final = 3_000_000_000  # a router repeats its readings once a second
-# For this long after two connections have used the command, it replies with ranks instead of null.
+# Older entries are ignored. A router reads the key, and so updates its entry, once a second.
+MAX_ENTRY_AGE_NS: Final = 3_000_000_000
+# After two different connections have used WAIT_RANK, it replies with ranks instead of null for
+# this long.
 SHARED_USE_NS: Final = 600_000_000_000
 
 QueueName = tuple[int, bytes, bytes]
@@ -38,14 +40,17 @@ QueueName = tuple[int, bytes, bytes]
 
 
 class _Entry(NamedTuple):
-    """When a router's first client has arrived, and when the router said so. Both are monotonic."""
+    """When a router's first waiting client arrived, and when the router last reported that.
+
+    Both are times of the monotonic clock.
+    """
 
     arrived_ns: int
     updated_ns: int
 
 
 class WaiterRegistry(ClusterFamily):
-    """The command, and the routers' entries."""
+    """Implements CLUSTER WAIT_RANK, and tracks which routers have clients waiting for a key."""
 
     def __init__(self, engine: Engine, cluster: ClusterMode | None) -> None:
         super().__init__(engine, cluster)
@@ -70,10 +75,12 @@ class WaiterRegistry(ClusterFamily):
         doc_flags=("syscmd",),
     )
     def wait_rank(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Set the connection's entry, or remove it for a wait of 0. Return how many are earlier.
+        """Record how long the router's first client has waited, and return the router's rank.
 
-        The reply is null if no other router uses the command, so the entry need not be removed. A
-        router that has just moved up gets an invalidation, if the key exists.
+        The rank is the number of routers with an earlier client. A wait of 0 removes the router's
+        entry. The reply is null if no other router uses the command, and the entry then need not be
+        removed. A router whose rank has just improved gets an invalidation message, if the key
+        exists.
         """
         if self._cluster is None:
             raise ReplyError(DISABLED)
@@ -98,7 +105,7 @@ class WaiterRegistry(ClusterFamily):
         return earlier if now_ns < self._shared_until_ns else None
 
     def _take_entries(self, name: QueueName) -> dict[int, _Entry]:
-        """Remove a queue, and return those of its entries that still count."""
+        """Remove a queue, and return its entries that are recent and still have a connection."""
         oldest_ns = self.engine.ended_ns - MAX_ENTRY_AGE_NS
         return {
             session_id: entry
@@ -107,7 +114,10 @@ class WaiterRegistry(ClusterFamily):
         }
 
     def _drop_abandoned_queues(self) -> None:
-        """Drop up to two queues. A request adds at most one, so abandoned ones cannot pile up."""
+        """Drop up to two queues whose entries have all expired.
+
+        A request adds at most one queue, so abandoned queues cannot pile up.
+        """
         oldest_ns = self.engine.ended_ns - MAX_ENTRY_AGE_NS
         for name, entries in list(islice(self._queues.items(), 2)):
             if all(entry.updated_ns <= oldest_ns for entry in entries.values()):

@@ -1,4 +1,4 @@
-"""The component for atomic slot migration: connections and the child around the state machine.
+"""The component that performs the I/O for the state machine of atomic slot migration.
 
 Both ends of a move are clients of the hub (:mod:`sentrio.cluster.machine.slot_moves` has the
 protocol). The source connects to the target. Once the target accepts, the source feeds it like a
@@ -62,9 +62,10 @@ if TYPE_CHECKING:
 
 # Poll interval for the child's exit, after its output has ended.
 EXIT_POLL_SECONDS: Final = 0.001
-# How long clients are served before a fork. After a checkpoint, trio may run the hub last.
+# How long clients are served before a fork. A bare checkpoint is not enough, because trio may run
+# the hub last.
 FORK_DELAY_SECONDS: Final = 0.001
-# Bytes of changes that are queued at once for a target that has just got its snapshot.
+# How many bytes of held changes are queued at a time once the target has received the snapshot.
 CHUNK_BYTES: Final = 1 << 20
 UNREADABLE_VALUE: Final = (
     "The target cannot read a value, whose type its log names. Load the same release of each "
@@ -73,7 +74,7 @@ UNREADABLE_VALUE: Final = (
 
 
 class Export:
-    """The connection and the data of a move from this node."""
+    """The connection and the buffered data of a slot migration away from this node."""
 
     def __init__(
         self, move: SlotMove, replica: Replica, log: SlotLog, stream: SlotSnapshot
@@ -82,10 +83,10 @@ class Export:
         self.replica = replica
         self.log = log
         self.stream = stream
-        self.keys = 0  # in the slots, approximately
-        self.has_log = False  # the log collects changes
-        self.ended = False  # the child has exited
-        self.succeeded = False  # and has written everything
+        self.keys = 0  # approximate number of keys in the slots
+        self.has_log = False  # whether `log` has begun to collect changes
+        self.ended = False  # whether the snapshot child has exited
+        self.succeeded = False  # whether the child wrote the whole snapshot
         # Changes since the fork that are yet to be queued for the target, and their size.
         self.held: list[bytes] = []
         self.held_size = 0
@@ -111,9 +112,10 @@ class SlotMigration(TaskComponent, MigrationDriver):
         self._dialer = MigrationDialer(server, cluster)
         self.requests = ImportRequests(self, self._dialer)
         self._exports: dict[SlotMove, Export] = {}
-        self._waiting: list[SlotMove] = []  # exports that need a child
+        self._waiting: list[SlotMove] = []  # exports that wait for their snapshot to start
         self._senders: dict[int, SlotMove] = {}  # moves by the session ID of the other side
-        # The indexes of all databases when a move's slots were hidden.
+        # For each import, the key indexes of all databases at the time its slots were hidden. If
+        # they differ later, the data has been replaced.
         self._indexes: dict[SlotMove, list[KeyIndex | None]] = {}
         self._was_loading = True
         self.exported_bytes = 0
@@ -190,7 +192,8 @@ class SlotMigration(TaskComponent, MigrationDriver):
         """Register the target's session as a replica, and set up the export."""
         session.client_class = CLASS_REPLICA
         session.authenticated = True
-        session.user = self.engine.users.operator  # this node has dialed the target, and logged in
+        # The session is trusted, because this node opened the connection and logged in.
+        session.user = self.engine.users.operator
         self.engine.client_stats.recount(session)
         session.set_gate(GATE_NO_KEYSPACE, True)
         session.set_gate(GATE_REPLY, True)
@@ -243,7 +246,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
             if other is move:
                 self.engine.sessions[number].send(wire)
 
-    # The source: the keys, and their changes.
+    # The source's side: sending the snapshot and the later changes.
 
     def begin_snapshot(self, move: SlotMove) -> None:
         self.spawn(self._start_soon, self._exports[move])
@@ -286,7 +289,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         self.spawn(self._relay, export)
 
     async def _relay(self, export: Export) -> None:
-        """Send what the child writes, then let the changes follow."""
+        """Relay the child's snapshot to the target, then send the changes since the fork."""
         stream = export.stream
         move = export.move
         limit = self._config.output_buffer_limits()["slave"][0] or UNLIMITED
@@ -338,7 +341,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
             self._moves.fail(export.move, "Too many writes: see client-output-buffer-limit")
 
     def _send_held(self, export: Export) -> None:
-        """Queue more of the changes. Called when the output buffer is empty."""
+        """Queue the next chunk of held changes for the target. Called when its buffer is empty."""
         size = 0
         while export.held and size < CHUNK_BYTES:
             data = export.held.pop(0)
@@ -357,9 +360,9 @@ class SlotMigration(TaskComponent, MigrationDriver):
         return limit < 0 or export.held_size + export.replica.unsent <= limit
 
     def _is_changing(self, slots: int) -> bool:
-        """Return whether something that has begun will change the slots.
+        """Return whether a running transaction, FLUSHSLOT or MIGRATE will change the slots.
 
-        A pause stops only requests that have not begun.
+        A write pause stops only requests that have not started yet.
         """
         if self._cluster.transactions.participant.is_using(slots):
             return True
@@ -381,7 +384,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
 
     @property
     def leaving(self) -> int:
-        """The slots, as bits, that their target may have taken over by now."""
+        """The bit mask of the exported slots that the target may already have taken over."""
         return self._pause.slots | self._grants.granted
 
     def _is_granted(self, slot: int) -> bool:
@@ -399,7 +402,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         export = self._exports.get(move)
         return 0 if export is None else export.held_size + export.replica.unsent
 
-    # The target: data that clients do not see yet.
+    # The target's side: importing keys, which stay hidden from clients until the move ends.
 
     def admit(self, session: Session, move: SlotMove) -> None:
         """Treat the session as a migration's source, and execute its commands like a master's."""
@@ -459,13 +462,13 @@ class SlotMigration(TaskComponent, MigrationDriver):
         if move.state == SUCCESS:
             self.subscribers.begin(move)
         if self.engine.blocking.postponed:
-            self.engine.blocking.resume_postponed()  # perhaps another attempt
+            self.engine.blocking.resume_postponed()  # another import of these slots may be waiting
 
     def is_intact(self, move: SlotMove) -> bool:
         return self._indexes.get(move) == self._list_indexes()
 
     def _list_indexes(self) -> list[KeyIndex | None]:
-        """Return the indexes of all databases, which are replaced together with the data."""
+        """Return the key indexes of all databases. A flush or a full resync replaces them."""
         return [db.key_index for db in self.engine.keyspace.databases]
 
     def report_end(self, move: SlotMove) -> None:
@@ -506,7 +509,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
 
 
 def encode_message(words: Sequence[str]) -> bytes:
-    """Return a message of the protocol."""
+    """Encode a control message of the migration protocol as a CLUSTER SYNCSLOTS request."""
     return encode_request([b"CLUSTER", b"SYNCSLOTS", *(word.encode() for word in words)])
 
 

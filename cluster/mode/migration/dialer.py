@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 CONNECT_SECONDS: Final = 5.0
-MAX_REPLY_BYTES: Final = 256 * 1024  # enough for a list of every other slot
+MAX_REPLY_BYTES: Final = 256 * 1024  # enough for a reply that lists every second slot
 
 
 class Rejected(Exception):
@@ -47,7 +47,10 @@ class MigrationDialer:
         return (await self._send(node, request, role, must_agree=True))[0]
 
     async def call(self, node: ClusterNode, request: bytes, role: str) -> Reply:
-        """Return the reply to a request on a new connection, even an error. Raises Rejected."""
+        """Send a request on a new connection, and return the reply, even if it is an error.
+
+        Raises Rejected.
+        """
         stream, reply = await self._send(node, request, role, must_agree=False)
         await trio.aclose_forcefully(stream)
         return reply
@@ -96,7 +99,10 @@ async def _check_identity(stream: trio.abc.Stream, node: ClusterNode, role: str)
 
 
 async def _exchange(stream: trio.abc.Stream, request: bytes, chunk_bytes: int = 1) -> Reply:
-    """Send a request and return its reply. By default, what follows it stays in the stream."""
+    """Send a request and return its reply.
+
+    By default the reply is read byte by byte, so that any data after it stays in the stream.
+    """
     await stream.send_all(request)
     reader = ReplyReader(max_bytes=MAX_REPLY_BYTES, decode=True)
     return await read_reply(stream, reader, chunk_bytes=chunk_bytes)

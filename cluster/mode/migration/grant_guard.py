@@ -1,7 +1,7 @@
-"""Keeps clients away from slots that may belong to another shard by now.
+"""Keeps clients away from slots that the target of a migration may already have taken over.
 
-Under synchronous replication that includes reads, which would be stale once the target has accepted
-a write. Requests are postponed at first, and refused if the sentinels do not decide soon.
+Under synchronous replication this also applies to reads, which would be stale once the target has
+accepted a write. Requests are postponed at first, and refused if the sentinels do not decide soon.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ UNDECIDED: Final = Error(
 
 
 class GrantGuard:
-    """The guard. It is installed only while slots are granted, and also sees scripts' commands."""
+    """Postpones or refuses requests for slots that have been granted to a migration's target.
+
+    The guard is installed only while slots are granted. It also checks the commands of scripts.
+    """
 
     def __init__(self, engine: Engine, redirector: Redirector) -> None:
         self._engine = engine
@@ -31,7 +34,10 @@ class GrantGuard:
         self._refused = 0
 
     def set(self, granted: int, refused: int) -> None:
-        """Withhold exactly the ``granted`` slots, of which ``refused`` are a subset."""
+        """Set the bit mask of the ``granted`` slots, whose requests are postponed.
+
+        ``refused`` is the subset of those slots whose requests get an error instead.
+        """
         if (granted, refused) == (self.granted, self._refused):
             return
         self.granted, self._refused = granted, refused
@@ -41,7 +47,7 @@ class GrantGuard:
         self._engine.blocking.resume_postponed()
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Postpone or refuse a request for keys of the slots."""
+        """Postpone or refuse a request for keys in granted slots."""
         slots = 0
         for each, words in list_requests(session, command, argv):
             for slot in self._redirector.list_slots(each, words):
@@ -57,7 +63,11 @@ class GrantGuard:
 def list_requests(
     session: Session, command: Command, argv: list[bytes]
 ) -> list[tuple[Command, list[bytes]]]:
-    """Return the commands that a client's request executes: none if it is only queued."""
+    """Return the commands that a request executes now, each with its arguments.
+
+    For EXEC these are the queued commands. The list is empty for a command that is only being
+    queued, and for a request from the master.
+    """
     if session.from_master:
         return []
     if session.transaction is None:

@@ -1,7 +1,7 @@
-"""Requests from this node to others for their slots (CLUSTER MIGRATION IMPORT).
+"""Asks other nodes to migrate slots to this node (CLUSTER MIGRATION IMPORT).
 
-The owner of the slots is sent CLUSTER MIGRATESLOTS. It agrees, and then connects to this node with
-the name of the move, which the client gets as its reply.
+This node sends CLUSTER MIGRATESLOTS to the owner of the slots. The owner agrees, and then connects
+to this node with the name of the move. The client gets that name as its reply.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from sentrio.node.engine.blocking import Wait
 from sentrio.node.protocol.resp import Error, Reply, encode_request
 from sentrio.node.protocol.slots import find_ranges
 
-SOURCE_TIMEOUT_SECONDS: Final = 5.0  # from the source's OK until it must connect
+SOURCE_TIMEOUT_SECONDS: Final = 5.0  # how long the source may take to connect after its OK
 SOURCE_TIMED_OUT: Final = Error(b"ERR The source node has agreed, but not connected. See its log.")
 
 
 class ImportRequest:
-    """A request, until the source has begun to send the slots, or refused."""
+    """A request to import slots. It is pending until the source connects or refuses."""
 
     def __init__(self, source: ClusterNode, slots: int, wait: Wait) -> None:
         self.source = source
-        self.slots = slots  # as bits
+        self.slots = slots  # a bit mask
         self.wait: Wait | None = wait  # None once the client has disconnected
         self.answered = trio.Event()
         wait.unblockable = False
@@ -48,20 +48,20 @@ class ImportRequests:
 
     @property
     def slots(self) -> int:
-        """All slots that are asked for, as bits."""
+        """The bit mask of all slots in pending requests."""
         slots = 0
         for request in self._pending:
             slots |= request.slots
         return slots
 
     def send(self, source: ClusterNode, slots: int, wait: Wait) -> None:
-        """Ask for slots. ``wait`` ends with the name of the move, or with an error."""
+        """Ask ``source`` for slots. ``wait`` ends with the name of the move, or with an error."""
         request = ImportRequest(source, slots, wait)
         self._pending.append(request)
         self._owner.spawn(self._send, request)
 
     def answer(self, source: str, slots: int, reply: Reply) -> None:
-        """Note that the source has connected to this node. ``reply`` is for the client."""
+        """End the matching request, since its source has connected. Its client gets ``reply``."""
         for request in list(self._pending):
             if request.source.name == source and request.slots == slots:
                 self._end(request, reply)

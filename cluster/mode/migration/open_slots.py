@@ -1,10 +1,10 @@
-"""Finishes the key-by-key moves that transactions are waiting for.
+"""Finishes the key-by-key slot migrations that transactions are waiting for.
 
-While a slot's keys are on two nodes, it cannot be locked, and a router's request with several of
-its keys may not be served. The tool that has opened the slot may have died. So once such a request
-has waited for `cluster-open-slot-timeout`, the source takes the remaining steps itself
-(:mod:`sentrio.cluster.machine.open_slots`). Each step can be repeated, so a tool that is merely
-slow finds its work done, and a successor of either node can start over.
+While a slot's keys are on two nodes, the slot cannot be locked, and a router's request for several
+of its keys may not be served. The tool that began the migration may have died. So once such a
+request has waited for `cluster-open-slot-timeout`, the source takes the remaining steps itself
+(:mod:`sentrio.cluster.machine.open_slots`). Each step is idempotent, so a tool that is merely slow
+finds its work done, and a successor of either node can start over.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ RETRY_SECONDS: Final = 0.5
 
 
 class OpenSlots(TaskComponent):
-    """The migrating slots that transactions have asked for, and the tasks that finish them."""
+    """Tracks the migrating slots that transactions wait for, and finishes their migrations."""
 
     def __init__(self, server: Server, cluster: ClusterMode, migration: Migration) -> None:
         super().__init__(server.engine)
@@ -46,14 +46,15 @@ class OpenSlots(TaskComponent):
         self._migration = migration
         self._dialer = MigrationDialer(server, cluster)
         self._wanted_at_ns: dict[int, int] = {}  # when a transaction first asked for each slot
-        self._busy_shards: set[str] = set()  # the targets that have a task, one each
-        self._warnings: dict[int, str] = {}  # the last one about each wanted slot
+        self._busy_shards: set[str] = set()  # the target shards for which a task is running
+        self._warnings: dict[int, str] = {}  # the last warning logged for each slot
         cluster.redirector.on_split.append(self._note_wanted)
 
     def note_request(self, locks: Locks) -> bytes:
-        """Note the open slots that keep a transaction from taking these locks.
+        """Note the migrating slots that keep a transaction from taking these locks.
 
-        Return the encoded error that its client gets if this lasts, or b"" if there are none.
+        Return the encoded error for the transaction's client in case the wait lasts too long, or
+        b"" if no such slot is involved.
         """
         migrating = self._cluster.state.migrating
         slots = [slot for slot in locks if slot in migrating]
@@ -134,7 +135,7 @@ class OpenSlots(TaskComponent):
                 return
 
     def _follow_target(self, slot: int) -> ClusterNode:
-        """Let the slot migrate to the current master of the target's shard, and return that."""
+        """Point the slot's migration at the current master of the target shard, and return it."""
         cluster = self._cluster
         self._check_source(slot)
         target = find_target(cluster.state, slot)
@@ -155,7 +156,7 @@ class OpenSlots(TaskComponent):
             raise Obstacle("This node may not change its data now")
 
     async def _check_move(self, slot: int, target: ClusterNode) -> None:
-        """Raise Obstacle if anything has changed while the task was waiting."""
+        """Raise Obstacle if the migration or this node's state changed while the task waited."""
         await wait_for_script(self.engine)
         self._check_source(slot)
         if self._cluster.state.migrating[slot] is not target:
@@ -171,10 +172,11 @@ class OpenSlots(TaskComponent):
         return reply
 
     async def _send_keys(self, slot: int, target: ClusterNode) -> None:
-        """Send the slot's keys in all databases. Raises Obstacle unless some of them have gone."""
+        """Send the slot's keys in all databases. Raises Obstacle unless their number drops."""
         count = self._cluster.count_keys(slot)
         for db, keys in self._cluster.contents.batches([slot]):
-            # A tool, or the repetition of an interrupted MIGRATE, may be sending some of them.
+            # Skip keys that are already in flight, sent by a tool or by the retry of an interrupted
+            # MIGRATE.
             await self._migrate(
                 db, [key for key in keys if not self._migration.is_key_migrating(key)], target
             )
@@ -193,9 +195,10 @@ class OpenSlots(TaskComponent):
             ended.set()
 
         self.engine.refresh()
-        # Clients see this node's value as long as it has the key, so a copy at the target is stale.
+        # Use REPLACE: clients see this node's value as long as it has the key, so any copy at the
+        # target is stale.
         has_begun = self._migration.move(db, [*words, b"REPLACE", b"KEYS", *keys], note_end)
-        self.engine.propagation.settle_background()  # keys may have expired
+        self.engine.propagation.settle_background()  # log the deletion of any expired keys
         if has_begun:
             await ended.wait()
             if type(reply := replies[0]) is Error:
@@ -203,12 +206,14 @@ class OpenSlots(TaskComponent):
 
     async def _assign(self, slot: int, target: ClusterNode) -> None:
         cluster = self._cluster
-        # A successor must not have keys of the slot, and a deposed master must not get further.
+        # Wait for a commit, so that no successor still has keys of the slot, and so that a master
+        # that has been replaced stops here.
         if cluster.machine.shard.is_serving and not await await_commit(cluster.sync):
             raise Obstacle("This node is no longer the master of its shard")
         await self._check_move(slot, target)
         if cluster.count_keys(slot):
-            raise Obstacle("The slot has got new keys")  # an operator has closed and reopened it
+            # This happens if an operator has ended the migration and started it again.
+            raise Obstacle("The slot has got new keys")
         cluster.redirector.finished_slots.add(slot)
         await self._call(target, "SETSLOT", slot, "NODE", target.name)
         self._server.log.notice(

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from sentrio.node.migration.migration import Migration
     from sentrio.node.server.server import Server
 
-TIMEOUT_MS: Final = 60_000  # as redis-cli has it
+TIMEOUT_MS: Final = 60_000  # the same timeout as in redis-cli
 ENDED: Final = Error(b"ERR the slot is no longer migrating")
 
 
@@ -40,8 +40,8 @@ class OtherDatabases:
         self._config = server.config
         self._cluster = cluster
         self._migration = migration
-        self._moving: set[int] = set()  # slots
-        self._failed: dict[int, Error] = {}  # slots whose last keys could not be moved
+        self._moving: set[int] = set()  # the slots with a MIGRATE in flight
+        self._failed: dict[int, Error] = {}  # the error of each slot's failed MIGRATE
 
     def move(self, session: Session, slot: int) -> bool:
         """Begin to move a slot's keys, or a part of them, to the node that imports it.
@@ -60,7 +60,7 @@ class OtherDatabases:
             return False
         for db, keys in self._cluster.contents.batches([slot]):
             if any(map(self._migration.is_key_migrating, keys)):
-                return True  # a client is moving them
+                return True  # a client's MIGRATE is already moving these keys
             words = [*make_migrate(self._config, target, db.index, TIMEOUT_MS), b"KEYS", *keys]
             if self._migration.move(db, words, partial(self._end, session, slot)):
                 self._moving.add(slot)
@@ -70,6 +70,6 @@ class OtherDatabases:
     def _end(self, session: Session, slot: int, reply: Reply) -> None:
         self._moving.discard(slot)
         if type(reply) is not Error and slot not in self._cluster.state.migrating:
-            reply = ENDED  # there may be more keys
+            reply = ENDED  # the slot may still have keys here
         if type(reply) is Error and session.blocked is not None:  # the client still waits
             self._failed[slot] = reply

@@ -1,9 +1,9 @@
 """Makes MIGRATE of a migrating slot safe under synchronous replication.
 
 A MIGRATE that is interrupted, by a timeout or a failover, may leave a copy of a key at the target.
-If a client then deleted the key here, its next read would be sent there, and find the copy. So the
-keys are entered in the slot table before they are sent. Until they have moved, they can be read but
-not changed, and the master sends them again by itself.
+If a client then deleted the key here, its next read would be redirected to the target, and find the
+copy. So the keys are recorded in the shard's slot table before they are sent. Until they have
+moved, they can be read but not changed, and the master resends them by itself.
 
 A request of the interrupted MIGRATE may also arrive much later. So each connection presents a
 *fencing token*, as its client name: the shard, the epoch of its master, and how many transfers have
@@ -42,21 +42,25 @@ FENCED: Final = b"TRYAGAIN A later MIGRATE of the source's shard has replaced th
 
 
 class SentKeys(Component):
-    """Implements :class:`sentrio.node.migration.migration.TransferLog`, and the target's check."""
+    """Records the keys that MIGRATE sends, and checks fencing tokens at the target.
+
+    Implements :class:`sentrio.node.migration.migration.TransferLog`.
+    """
 
     def __init__(self, cluster: ClusterMode, migration: Migration) -> None:
         super().__init__(cluster.engine)
         self._cluster = cluster
         self._shard = cluster.machine.shard
         self._migration = migration
-        self._added: dict[KeyTransfer, list[str]] = {}  # the names that each has entered
+        # The key names that each transfer has added to the shard's table of sent keys.
+        self._added: dict[KeyTransfer, list[str]] = {}
         self._interruptions = 0
         self._is_guarding = False
         self._resend_at_ns = 0
         migration.transfer_logs.append(self)
         cluster.sync.on_take_over.append(self._update_guard)
 
-    # The source.
+    # The source's side: recording and resending keys.
 
     def is_logged(self, transfer: KeyTransfer) -> bool:
         """Return whether the keys belong to a migrating slot of a recorded master."""
@@ -64,7 +68,7 @@ class SentKeys(Component):
         return self._shard.is_serving and key_slot(transfer.keys[0]) in migrating
 
     def begin(self, transfer: KeyTransfer) -> None:
-        """Log the keys, and give the transfer its token."""
+        """Log the transfer's keys as sent, and give the transfer its fencing token."""
         in_sync = self._cluster.sync.in_sync
         if in_sync is None or not self.is_logged(transfer):
             return
@@ -80,7 +84,7 @@ class SentKeys(Component):
             transfer.client_name = token.encode()
 
     def end(self, transfer: KeyTransfer) -> None:
-        """Log which keys have moved, or certainly have no new copy."""
+        """Stop tracking the keys that have moved, or that certainly left no copy at the target."""
         added = self._added.pop(transfer, None)
         if added is None or not self._shard.is_serving:
             return
@@ -102,7 +106,10 @@ class SentKeys(Component):
         self._is_guarding = is_needed
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Refuse to change a key that may have a copy, unless MIGRATE postpones the request."""
+        """Refuse a write to a key that may have a copy at the target.
+
+        If the key's MIGRATE is still in flight, that command postpones the write instead.
+        """
         db = session.db.index
         for each, words in list_requests(session, command, argv):
             if each.name == b"select" and words[1].isdigit():
@@ -130,7 +137,7 @@ class SentKeys(Component):
         return 0.0 if self._is_guarding else MAX_IDLE_SECONDS
 
     def _resend(self) -> None:
-        """Migrate the keys of interrupted transfers again. The value here is the valid one."""
+        """Migrate the keys of interrupted transfers again. This node's values are authoritative."""
         migrating = self._cluster.state.migrating
         databases = self.engine.keyspace.databases
         batches: dict[tuple[int, int], list[bytes]] = {}
@@ -157,7 +164,7 @@ class SentKeys(Component):
             text = reply.text.decode(errors="replace")
             self.engine.log.verbose(f"Keys of an interrupted MIGRATE have not moved yet: {text}")
 
-    # The target.
+    # The target's side: checking fencing tokens.
 
     def installed(self) -> None:
         command = self.engine.table.commands[b"restore-asking"]

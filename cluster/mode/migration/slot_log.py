@@ -1,8 +1,8 @@
 """A command log reader that collects only the changes to certain slots.
 
-The command log is shared by all its readers, and knows no slots. So its requests are parsed again,
-once for each batch. MULTI and EXEC are left out: until the slots have moved as a whole, no client
-of the target sees them.
+The command log is shared by all its readers, and does not track slots. So its requests are parsed
+again, once for each batch. MULTI and EXEC are left out, because no client of the target sees the
+slots until they have moved as a whole.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ FLUSHES: Final = frozenset((b"flushall", b"flushdb"))
 
 
 class SlotLog:
-    """Collects the changes of ``slots``, as bits, from :meth:`begin` to :meth:`end`.
+    """Collects the changes to the bit mask ``slots``, from :meth:`begin` to :meth:`end`.
 
     ``wake`` is called with the first change of a batch, so that the hub runs its barriers.
     """
@@ -40,29 +40,29 @@ class SlotLog:
     def __init__(
         self, engine: Engine, redirector: Redirector, slots: int, wake: Callable[[], None]
     ) -> None:
-        self.flushed = False  # all data were deleted, by FLUSHALL or FLUSHDB
+        self.flushed = False  # whether a FLUSHALL or FLUSHDB has been logged
         self._engine = engine
         self._redirector = redirector
         self._slots = slots
         self._bitmap = slot_bitmap(slots)
         self._wake = wake
-        self._unparsed: list[bytes] = []  # what the log has passed on since the last take()
+        self._unparsed: list[bytes] = []  # requests logged since the last take()
         self._db = b""  # the database that the log has selected
         self._sent_db = b""  # the database last selected in the output of take()
 
     def begin(self) -> None:
-        """Collect all further changes."""
+        """Start collecting changes."""
         self._engine.command_log.attach(self.append)
         self._redirector.exports.append(self._slots)
 
     def end(self) -> None:
-        """Collect no more changes."""
+        """Stop collecting changes."""
         self._engine.command_log.detach(self.append)
         if self._slots in self._redirector.exports:
             self._redirector.exports.remove(self._slots)
 
     def append(self, wire: bytes) -> None:
-        """Take requests from the command log."""
+        """Buffer encoded requests from the command log."""
         if not self._unparsed:
             self._wake()
         self._unparsed.append(wire)

@@ -19,13 +19,13 @@ WRITING_SCRIPTS: Final = frozenset((b"eval", b"evalsha", b"fcall"))
 class SlotPause:
     """The guard that postpones writes to paused slots. It is installed only during a pause.
 
-    ``holds_subscriptions``: it also postpones a router's SSUBSCRIBE (:mod:`.subscribers`).
+    With ``holds_subscriptions``, it also postpones a router's SSUBSCRIBE (:mod:`.subscribers`).
     """
 
     __slots__ = ("slots", "_holds_subscriptions", "_engine", "_redirector")
 
     def __init__(self, engine: Engine, redirector: Redirector, holds_subscriptions: bool) -> None:
-        self.slots = 0  # as bits
+        self.slots = 0  # bit mask of the paused slots
         self._holds_subscriptions = holds_subscriptions
         self._engine = engine
         self._redirector = redirector
@@ -55,7 +55,7 @@ class SlotPause:
             flags |= session.queued_flags
             requests = [(queued.command, queued.argv) for queued in session.transaction.queue]
         elif session.transaction is not None:
-            return None  # it is queued
+            return None  # the command is only being queued
         is_held = self._holds_subscriptions and command.name == b"ssubscribe"
         if not flags & CHANGES and not (is_held and serves_router(session)):
             return None
@@ -70,6 +70,7 @@ class SlotPause:
             return True
         slot = self._redirector.find_slot(command, argv)
         if slot < 0:
-            # A transaction gets no locks on slots that are leaving.
+            # CLUSTER TRANSACTION need not wait, because it cannot lock the slots that are moving
+            # away.
             return command.flags & WRITE != 0 and command.name != b"cluster|transaction"
         return self.slots >> slot & 1 != 0

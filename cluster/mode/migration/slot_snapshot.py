@@ -20,7 +20,7 @@ BATCH_KEYS: Final = 256
 
 
 class SlotSnapshot(ChildStream):
-    """The keys of ``slots``, as bits, on their way to another node."""
+    """A stream of the keys in the bit mask ``slots``, from a forked child to another node."""
 
     __slots__ = ("_slots", "_server", "_child")
 

@@ -22,15 +22,16 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
     from sentrio.node.services.pubsub import PubSub
 
-# The word in ``CAPA subscribers <count>``, which a target that does not know it ignores.
+# The keyword of the message ``CAPA subscribers <count>``. Targets that do not know it ignore it.
 SUBSCRIBERS: Final = "subscribers"
-# The wait ends if none has been renewed for this long, because subscribers may have left.
+# The target stops waiting if no subscription is renewed for this long, because subscribers may have
+# left.
 MAX_SILENCE_NS: Final = 500_000_000
 MAX_WAIT_NS: Final = 3_000_000_000
 
 
 def count_subscriptions(pubsub: PubSub, slots: int) -> int:
-    """Return how many subscriptions routers have to the shard channels of these slots, as bits."""
+    """Return how many subscriptions routers have to shard channels in the bit mask ``slots``."""
     return sum(
         sum(map(serves_router, sessions))
         for channel, sessions in pubsub.shard_channels.items()
@@ -39,7 +40,10 @@ def count_subscriptions(pubsub: PubSub, slots: int) -> int:
 
 
 class _Arrival:
-    """Slots, as bits, that wait for ``expected`` subscriptions. The times are monotonic."""
+    """Newly imported slots (a bit mask) that wait for ``expected`` renewed subscriptions.
+
+    The times are from the monotonic clock.
+    """
 
     def __init__(self, slots: int, expected: int, now_ns: int) -> None:
         self.slots = slots
@@ -53,7 +57,7 @@ class _Arrival:
 
 
 class AwaitedSubscribers:
-    """Postpones writes to the slots that have just arrived, while subscriptions are missing."""
+    """Postpones writes to newly imported slots until routers have renewed their subscriptions."""
 
     def __init__(self, engine: Engine, redirector: Redirector) -> None:
         self._engine = engine
@@ -62,7 +66,7 @@ class AwaitedSubscribers:
 
     @property
     def slots(self) -> int:
-        """The slots that wait, as bits."""
+        """The bit mask of the slots that are waiting for subscribers."""
         return self._pause.slots
 
     def begin(self, move: SlotMove) -> None:
@@ -72,9 +76,9 @@ class AwaitedSubscribers:
         self.review(now_ns)
 
     def note_renewal(self, session: Session, channel: bytes) -> None:
-        """Note that a router has renewed a subscription that a former owner has ended.
+        """Note that a router has renewed a subscription that the slot's former owner ended.
 
-        Any client can claim that, so only a subscription that exists is counted, and only once.
+        Any client can claim a renewal, so only an existing subscription is counted, and only once.
         """
         if channel not in session.subscriptions.shard_channels or not serves_router(session):
             return
@@ -86,7 +90,7 @@ class AwaitedSubscribers:
         self.review(now_ns)
 
     def review(self, now_ns: int) -> None:
-        """Resume the writes to the slots that no longer wait."""
+        """Resume writes to the slots whose subscriptions are renewed, or whose wait timed out."""
         self._arrivals = [each for each in self._arrivals if each.is_waiting(now_ns)]
         slots = 0
         for arrival in self._arrivals:

@@ -2,7 +2,7 @@
 
 A change is a compare-and-set in the sentinels' catalog, followed by copying the result to all
 masters. A cluster without a catalog uses its first master instead. Revisions are always read over a
-link, even this node's own, so only committed ones spread.
+connection, even from this node itself, so that only committed revisions spread.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ from sentrio.node.protocol.slots import SLOTS
 
 
 class Agreement:
-    """One node's side. All methods raise ReplyError if a master refuses for good."""
+    """Reads and updates the metadata of modules on all masters.
+
+    All methods raise ReplyError if a master replies with a permanent error.
+    """
 
     def __init__(
         self, state: State, links: Links, metadata: Metadata, catalog: CatalogedMetadata
@@ -35,7 +38,7 @@ class Agreement:
     def list_masters(self) -> list[ClusterNode]:
         """Return the owners of slots, in the same order on all nodes. Raises Unavailable.
 
-        This node follows if it is a master without slots.
+        If this node is a master without slots, it is added at the end.
         """
         state = self._state
         if state.assigned < SLOTS:
@@ -66,14 +69,20 @@ class Agreement:
         return revisions
 
     async def update(self, execution: Execution, changes: Changes) -> None:
-        """Return when all shards have the changes. Raises Restart if the command must recheck."""
+        """Apply changes to the metadata, and return once all shards have them.
+
+        Raises Restart if the metadata has changed since the command read it, so that the command
+        must start over.
+        """
         retries = Retries(execution)
         can_restart = not execution.has_written
         proposal: Revision | None = None
         while True:
             try:
                 masters = self.list_masters()
-                if proposal is None:  # a master that refuses writes fails the update without effect
+                # Probe all masters first, so that the update fails without effect if one refuses
+                # writes.
+                if proposal is None:
                     await self._ask(masters, [*WRITING, ADOPT, INITIAL.encode()])
                     await self._await_quorum(execution)
                     if not any(changes.values()):
@@ -81,7 +90,9 @@ class Agreement:
                 newest = await self._reconcile_after(proposal, masters)
                 if proposal is not None and proposal.version in newest.lineage:
                     return
-                # A proposal whose parent is still the newest may yet arrive, so it is repeated.
+                # If the last proposal's parent is still the newest revision, that proposal may
+                # still be in flight, so it is sent again unchanged. Otherwise derive a new
+                # proposal.
                 if proposal is None or proposal.lineage[1] != newest.version:
                     if can_restart and _has_missed_change(execution, newest, changes):
                         raise Restart
@@ -96,7 +107,11 @@ class Agreement:
                 await retries.wait(failure)
 
     async def _await_quorum(self, execution: Execution) -> None:
-        """Return once the catalog can be changed. A refusal must not deny earlier writes."""
+        """Wait until the catalog can be changed.
+
+        If the command has already written, the error says that it was interrupted, not that it had
+        no effect.
+        """
         try:
             await self._catalog.await_quorum()
         except ReplyError as error:
@@ -107,7 +122,10 @@ class Agreement:
     async def _reconcile_after(
         self, proposal: Revision | None, masters: list[ClusterNode]
     ) -> Revision:
-        """Like :meth:`reconcile`, but a refusal must not suggest that a proposal has failed."""
+        """Call :meth:`reconcile`, but report an error after a proposal as an interruption.
+
+        The original error would suggest that the proposal has failed.
+        """
         try:
             return await self.reconcile(masters)
         except ReplyError as error:

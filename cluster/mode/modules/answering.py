@@ -36,7 +36,7 @@ NO_USER: Final = b"NOPERM A shard does not know the user %b. Create it on all no
 def answer_call(
     cluster: ClusterMode, modules: Modules, link: Session, argv: list[bytes], request: ShardRequest
 ) -> Reply:
-    """Do the work of the handler for a CALL. Raises ReplyError."""
+    """Run the shard function that a coordinator's CALL names. Raises ReplyError."""
     command = link.running
     assert command is not None
     name, function_name = (each.decode("latin-1") for each in (request.module, request.function))
@@ -56,7 +56,7 @@ def answer_call(
 
 
 def _make_session(link: Session, request: ShardRequest) -> Session:
-    """Return a session that stands for the coordinator's client."""
+    """Return a session with the user, database and protocol of the coordinator's client."""
     engine = link.engine
     user = engine.users.find(request.user)
     if user is None:
@@ -72,7 +72,11 @@ def _make_session(link: Session, request: ShardRequest) -> Session:
 
 
 class Answering:
-    """One call. It covers what this node served when the function last asked for its exclusions."""
+    """One call of a shard function on this node, on behalf of a coordinator.
+
+    The answer covers the slots that this node served when the function last called
+    ``find_exclusions``.
+    """
 
     def __init__(
         self, cluster: ClusterMode, ctx: Context, function: ShardFunction, request: ShardRequest
@@ -96,7 +100,10 @@ class Answering:
         return await call_here(execution, self._call)
 
     async def _await_commits(self) -> None:
-        """Wait for the transactions that are prepared here, since others may have seen them."""
+        """Wait until the transactions that are now prepared on this node have ended.
+
+        They may already have committed on other shards, where clients can see them.
+        """
         engine, participant = self._cluster.engine, self._cluster.transactions.participant
         prepared = [txid for txid, part in participant.parts.items() if part.decider >= 0]
         deadline_ns = engine.ended_ns + LONG_WAIT_NS
@@ -114,7 +121,10 @@ class Answering:
         return self._answer._replace(result=result).encode()
 
     def _find_served(self) -> int:
-        """Return the requested slots that this node can answer for. Writes wait for moves."""
+        """Return the bit mask of the requested slots that this node can answer for.
+
+        A function that writes leaves out the migrating slots, so it waits until they have moved.
+        """
         cluster, state = self._cluster, self._cluster.state
         slots = slot_bits(state.myself.slots)
         if self._function.is_write:

@@ -1,7 +1,8 @@
-"""The catalog's revision of the modules' metadata, which each master follows.
+"""The revision of the modules' metadata that the catalog stores, and that each master follows.
 
-A master also makes revisions by itself: when it is flushed, or has all slots. It proposes those
-once they are committed, as it does those from before the cluster had a catalog.
+A master also creates revisions by itself: when it is flushed, or when it owns all slots. It
+proposes such a revision to the catalog once it is committed. The same applies to a revision from
+before the cluster had a catalog.
 """
 
 from __future__ import annotations
@@ -29,7 +30,10 @@ POLL_SECONDS: Final = 0.005
 
 
 class CatalogedMetadata:
-    """One node's side. The stamp of the entry is the version of its revision."""
+    """Keeps this node's metadata of modules in sync with the catalog's entry for it.
+
+    The stamp of that entry is the version of the revision that it holds.
+    """
 
     def __init__(self, cluster: ClusterMode, metadata: Metadata) -> None:
         self._cluster = cluster
@@ -40,7 +44,7 @@ class CatalogedMetadata:
 
     @property
     def is_in_use(self) -> bool:
-        """Whether the catalog decides on the metadata."""
+        """Whether the catalog is the authority for the modules' metadata."""
         return self._sharing.scope != NOTHING
 
     @property
@@ -62,7 +66,9 @@ class CatalogedMetadata:
         if own.version == decided.version or not myself.is_master:
             return False
         if own.version > decided.version and not myself.slot_count:
-            return False  # the master may have been replaced before that revision was committed
+            # A master without slots proposes nothing, since it may have been replaced before its
+            # revision was committed.
+            return False
         if self._sharing.may_log and own.version < decided.version:
             self._metadata.adopt(decided)
             return False
@@ -71,7 +77,10 @@ class CatalogedMetadata:
         return True
 
     async def await_quorum(self) -> None:
-        """Return if the catalog is not in use, or its sentinels answer. Raises ReplyError."""
+        """Wait until a majority of the sentinels answers. Raises ReplyError after a timeout.
+
+        Return at once if the catalog is not in use.
+        """
         cluster = self._cluster
         deadline = cluster.now() + MAX_PREPARATION_MS
         while self.is_in_use:
@@ -90,7 +99,10 @@ class CatalogedMetadata:
             self._sharing.check_room(len(revision.encode()) - len(self.revision.encode()))
 
     async def propose(self, revision: Revision) -> None:
-        """Return once the catalog has a revision or a rival of it. Raises Unavailable."""
+        """Propose a revision, and wait until the catalog has accepted it or a competing one.
+
+        Raises Unavailable.
+        """
         proposal = Proposal(KEY, revision.version, revision.encode(), revision.lineage[1])
         definitions = self._sharing.definitions
         if proposal not in definitions.proposals:

@@ -1,4 +1,4 @@
-"""The shards as modules see them, and the copying of metadata to masters that lack them."""
+"""Gives modules access to all shards, and copies their metadata to masters that lack it."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from sentrio.cluster.mode.component import ClusterMode
     from sentrio.node.server.server import Server
 
-# How long a master is left alone after it was unavailable, or has refused the metadata.
+# The delays before retrying a master that was unavailable, or that refused the metadata.
 RETRY_SECONDS: Final = 0.5
 REFUSED_RETRY_SECONDS: Final = 10.0
 
@@ -57,12 +57,12 @@ class ClusterShards(TaskComponent):
         self._links = Links(server, cluster)
         self._catalog = CatalogedMetadata(cluster, modules.metadata)
         self._agreement = Agreement(cluster.state, self._links, modules.metadata, self._catalog)
-        # The `_describe` of each other master when its metadata were last compared with ours.
+        # For each other master, what `_describe` returned when its metadata was last reconciled.
         self._compared: dict[ClusterNode, object] = {}
         self._comparing: set[ClusterNode] = set()
         modules.coroutines.shards = self
 
-    # As the coordinator.
+    # The coordinator's side of a module's command.
 
     @property
     def is_alone(self) -> bool:
@@ -92,10 +92,10 @@ class ClusterShards(TaskComponent):
     async def update_metadata(self, execution: Execution, changes: Changes) -> None:
         await self._agreement.update(execution, changes)
 
-    # As a shard.
+    # The shard's side: answering a coordinator.
 
     def receive(self, link: Session, argv: list[bytes]) -> Reply:
-        """Execute a request of :mod:`.messages`. Raises ReplyError."""
+        """Execute a CALL, METADATA, ADOPT or PROPOSE (:mod:`.messages`). Raises ReplyError."""
         assert link.running is not None
         if not self._state.myself.is_master:
             raise ReplyError(IS_REPLICA)
@@ -123,7 +123,7 @@ class ClusterShards(TaskComponent):
         if self._metadata.revision.version <= max_version:
             self._metadata.store(link, revision)
 
-    # In the background, for a cluster that has metadata and no catalog.
+    # Background reconciliation, for a cluster that has metadata but no catalog.
 
     async def run(self) -> None:
         try:
@@ -148,7 +148,10 @@ class ClusterShards(TaskComponent):
         return MAX_IDLE_SECONDS
 
     def _describe(self, node: ClusterNode) -> object:
-        """Return a value that changes when a master may lack something, as after a restart."""
+        """Return a value that changes whenever a master may have missed metadata.
+
+        That is the case after a restart of the master, for example.
+        """
         return self._metadata.revision.version, node.config_epoch, describe_standing(node)
 
     async def _compare(self, node: ClusterNode) -> None:

@@ -1,11 +1,11 @@
-"""Calls a shard function until the results cover each key exactly once.
+"""Calls a shard function on the masters until the results cover each key exactly once.
 
-The coordinator names the slots that a node is to answer for, and the node says for which it has.
-The others are asked for again, wherever they are by then. No result is discarded, so a query also
-ends while slots move all the time.
+The coordinator tells each node which slots to answer for, and the node reports which of them it has
+covered. The remaining slots are requested again from whichever node has them by then. No result is
+discarded, so a query finishes even if slots move all the time.
 
-A slot that moves key by key is answered by its source first, which lists the keys that it has.
-All others are at the target by then, which answers without the listed ones.
+If a slot is migrating key by key, its source answers first, and lists the keys that it still has.
+All other keys are at the target by then, which answers for the slot without the listed keys.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from sentrio.node.protocol.slots import ALL_SLOTS, iterate_slots
 
 
 class Gathering:
-    """One call of `Context.gather`, at the node that has got the command."""
+    """One call of `Context.gather`, on the node that received the client's command."""
 
     def __init__(
         self,
@@ -45,10 +45,14 @@ class Gathering:
         self._request = request
         self._command = (*(WRITING if is_write else READING), CALL)
         self._pending = ALL_SLOTS
-        self._results: list[tuple[int, bytes]] = []  # each after its lowest slot, as a bit
-        self._whole: set[str] = set()  # the shards whose one result stands for any slots
-        self._targets: dict[int, str] = {}  # by slot: the node that the last round has referred to
-        self._answered: dict[int, list[bytes]] = {}  # by slot: the keys that its sources had
+        # Pairs of the bit of a result's lowest slot, which is the sort key, and the result.
+        self._results: list[tuple[int, bytes]] = []
+        # The shards that need no second call, because their first result covers any of their slots.
+        self._whole: set[str] = set()
+        # For each migrating slot, the target that the source named in the last round.
+        self._targets: dict[int, str] = {}
+        # For each migrating slot, the keys that its sources have already answered for.
+        self._answered: dict[int, list[bytes]] = {}
 
     async def run(self, retries: Retries) -> list[bytes]:
         """Return the results, in the order of their slots. Raises ReplyError."""
@@ -60,7 +64,7 @@ class Gathering:
         return [result for _, result in sorted(self._results)]
 
     async def _run_round(self) -> None:
-        """Ask for all pending slots. Raises Unavailable if any are left."""
+        """Call the masters of all pending slots. Raises Unavailable if any slots remain pending."""
         outcomes = await self._links.call_all(self._make_requests())
         failures: dict[ClusterNode, Unavailable] = {}
         for node, outcome in outcomes.items():
@@ -76,12 +80,16 @@ class Gathering:
             raise Unavailable(f"slot {next(iterate_slots(self._pending))} is not served")
 
     async def _update(self, outdated: list[ClusterNode]) -> None:
-        """Give nodes the metadata. An update that cannot be completed must not stop all reads."""
+        """Bring the metadata of the ``outdated`` nodes up to date.
+
+        If that cannot be completed, the request's required version is lowered, so that reads do not
+        all fail.
+        """
         try:
             newest = await self._agreement.reconcile([*self._agreement.list_masters(), *outdated])
         except ReplyError:  # a master refuses writes
             newest = INITIAL
-        # A revision that no master has was never committed.
+        # A revision that no master has was never committed, so stop requiring it.
         self._request = self._request._replace(version=min(self._request.version, newest.version))
 
     def _make_requests(self) -> dict[ClusterNode, list[bytes]]:

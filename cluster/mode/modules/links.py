@@ -1,7 +1,8 @@
 """Connections to the masters, with replication's source address, port, credentials and TLS.
 
-Each carries one request at a time, so none waits behind another. This node is asked like any other,
-which subjects its own part to the same guards, and to the confirmation of replies.
+Each connection carries one request at a time, so no request waits behind another. This node calls
+itself like any other master, so its own part passes the same guards and waits for the same
+confirmation of replies.
 """
 
 from __future__ import annotations
@@ -36,22 +37,25 @@ UNKNOWN_COMMAND: Final = "ERR unknown subcommand 'MODULE"
 
 
 class Links:
-    """The idle connections and the calls in progress."""
+    """A pool of connections to the masters, and the calls in flight on them."""
 
     def __init__(self, server: Server, cluster: ClusterMode) -> None:
         self._server = server
         self._cluster = cluster
-        # Each with the monotonic nanoseconds of its last use, the latest last.
+        # The idle connections to each node, with the monotonic time of their last use in
+        # nanoseconds. The most recently used connection comes last.
         self._idle: dict[ClusterNode, list[tuple[AsyncConnection, int]]] = {}
         self._calls: dict[trio.CancelScope, ClusterNode] = {}
-        self._standings: dict[ClusterNode, object] = {}  # of each node in use, when that began
+        # For each node in use, the value of `describe_standing` at the time of the first call to
+        # the node.
+        self._standings: dict[ClusterNode, object] = {}
 
     async def call_all(
         self, requests: Mapping[ClusterNode, Sequence[bytes]]
     ) -> dict[ClusterNode, bytes | Unavailable]:
         """Send each node its request, and return the outcomes in the same order.
 
-        Raises ReplyError as soon as a node replies with an error that would not go away.
+        Raises ReplyError as soon as a node replies with a permanent error.
         """
         outcomes: dict[ClusterNode, bytes | Unavailable] = {}
         errors: list[ReplyError] = []
@@ -97,7 +101,7 @@ class Links:
         connection = idle.pop()[0] if idle else await self._open(address)
         (reply,) = await connection.pipeline([request], MAX_CALL_SECONDS)
         if isinstance(reply, ErrorReply) and _refuses_login(reply):
-            connection.close()  # the next one has the credentials of that time
+            connection.close()  # the next connection will use the credentials configured by then
             raise WrongPassword
         idle = self._idle.setdefault(node, [])
         idle.append((connection, self._server.clock.monotonic_ns()))
@@ -120,7 +124,7 @@ class Links:
         return connection
 
     def _is_live_master(self, node: ClusterNode) -> bool:
-        # A master that has returned keeps its FAIL for a while, but answers pings.
+        # A master that has recovered keeps its FAIL flag for a while, but answers pings.
         is_down = node.suspect or (node.failed and node.pong_received <= node.failed_at)
         is_known = self._cluster.state.find(node.name) is node
         return is_known and node.is_master and node.has_address and not is_down
@@ -152,7 +156,7 @@ class Links:
 
 
 def describe_standing(node: ClusterNode) -> object:
-    """Return a value that changes when the bus reconnects to a master, or that is replaced."""
+    """Return a value that changes when a master is replaced, or the bus reconnects to it."""
     return node.link, node.slot_count > 0
 
 

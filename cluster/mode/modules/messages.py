@@ -1,9 +1,9 @@
-"""What nodes send each other with CLUSTER MODULE and CLUSTER MODULE_RO. Redis has neither.
+"""The messages of CLUSTER MODULE and CLUSTER MODULE_RO, which Redis does not have.
 
-CALL ShardRequest    runs a shard function. The reply is a ShardAnswer
-METADATA             returns the node's revision of the metadata
-ADOPT revision       stores a revision if it is newer than the node's, and returns the node's
-PROPOSE revision     the same, but only if the node has nothing newer than the revision's parent
+    CALL ShardRequest   runs a shard function. The reply is a ShardAnswer
+    METADATA            returns the node's revision of the metadata
+    ADOPT revision      stores the revision if it is newer, and returns the node's revision
+    PROPOSE revision    like ADOPT, but only if the node has nothing newer than its parent
 
 Sets of slots are bit masks. The parsers raise ValueError.
 """
@@ -28,10 +28,11 @@ OUTDATED: Final = "TRYAGAIN The node does not have the latest metadata of module
 class ShardRequest(NamedTuple):
     """A call of a shard function, for a client's ``command``, ``user`` and ``db``.
 
-    version    the least version of the metadata that the node must have
-    slots      those that it is to answer for
-    asking     those among them whose owner has referred to it, as with ASK
-    answered   keys of these slots that another node has answered for
+    - ``version``: the minimum version of the metadata that the node must have.
+    - ``slots``: the slots that the node is to answer for.
+    - ``asking``: the subset of ``slots`` whose owner has referred the coordinator to this node, as
+      with ASK.
+    - ``answered``: the keys in these slots that another node has already answered for.
     """
 
     module: bytes
@@ -53,7 +54,7 @@ class ShardRequest(NamedTuple):
 
 
 class Referral(NamedTuple):
-    """A slot that moves key by key: the node has answered for ``keys``, ``target`` has the rest."""
+    """A slot that migrates key by key: the node answered for ``keys``, ``target`` has the rest."""
 
     slot: int
     target: str
@@ -63,7 +64,8 @@ class Referral(NamedTuple):
 class ShardAnswer(NamedTuple):
     """A shard function's ``result``, which covers ``slots`` except as the ``referrals`` say.
 
-    ``is_whole``: the function has not asked for its exclusions, so a second call would add nothing.
+    ``is_whole`` is True if the function never called ``find_exclusions``. A second call on the same
+    shard would then add nothing.
     """
 
     result: bytes
@@ -81,7 +83,7 @@ class ShardAnswer(NamedTuple):
 
 
 def parse_request(data: bytes) -> ShardRequest:
-    """Return an encoded request."""
+    """Decode a :class:`ShardRequest`."""
     module, function, argument, command, user, answered, *numbers = unpack_words(data)
     db, protocol, version, slots, asking = map(int.from_bytes, numbers)
     request = ShardRequest(
@@ -91,7 +93,7 @@ def parse_request(data: bytes) -> ShardRequest:
 
 
 def parse_answer(data: bytes) -> ShardAnswer:
-    """Return an encoded answer."""
+    """Decode a :class:`ShardAnswer`."""
     result, slots, is_whole, *rest = unpack_words(data)
     referrals = [
         Referral(int.from_bytes(slot), target.decode(), keys)

@@ -1,4 +1,4 @@
-"""Keeps a replica in sync while it has another release of a module than its master.
+"""Keeps a replica in sync while it runs a different release of a module than its master.
 
 Each node lists on the bus which releases of modules it runs, and which formats of their data types
 it can read (:meth:`sentrio.node.module_api.component.Modules.list_features`). While another node of
@@ -9,7 +9,7 @@ its shard has a different list, a master:
 - refuses to write values in a format that the other node cannot read, and all writes of scripts.
   The error is TRYAGAIN, so a router hides the few seconds between the restarts of a shard's nodes.
 
-A node that is down holds up nothing.
+A node that is down does not block any writes.
 """
 
 from __future__ import annotations
@@ -37,7 +37,11 @@ UNREADABLE: Final = (
 
 
 class MixedReleases(Component):
-    """Publishes the features of this node's modules, and applies the rules above."""
+    """Announces the features of this node's modules, and handles peers with other releases.
+
+    While a node of the shard runs a different release, results are logged instead of requests, and
+    writes that it could not read are refused.
+    """
 
     def __init__(self, cluster: ClusterMode, modules: Modules) -> None:
         super().__init__(cluster.engine)
@@ -65,8 +69,8 @@ class MixedReleases(Component):
     def _review(self) -> None:
         myself = self._state.myself
         myself.module_features = self._features
-        # A replica prepares as well, since it may be promoted between two ticks. For the same
-        # reason the shard's ID counts: a former master is not yet known as a replica.
+        # A replica does this too, since it may be promoted between two ticks. Peers are selected by
+        # shard ID, because right after a promotion the former master is not yet known as a replica.
         others = {
             node: node.module_features.split(",")
             for node in self._state.nodes.values()
@@ -77,7 +81,7 @@ class MixedReleases(Component):
         unreadable: dict[str, bytes] = {}
         for module, server, source in self._modules.loaded.values():
             if not source:
-                continue  # bundled modules keep their formats, and Redis has them, too
+                continue  # bundled modules never change their formats, which Redis also reads
             declared, binding = module._declared, server._binding
             binding.logs_results = any(declared.release not in each for each in others.values())
             texts = {
@@ -100,7 +104,7 @@ class MixedReleases(Component):
             return None
         formats = self._list_formats(command, argv)
         if session.caller is not None and command.flags & WRITE:
-            # A script is asked only at its first write, and may call the module after that.
+            # A script is checked only at its first write, and may call any module after that.
             formats = list(self._unreadable)
         elif command.name == b"exec" and session.transaction is not None:
             for queued in session.transaction.queue:

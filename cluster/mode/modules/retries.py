@@ -10,9 +10,10 @@ from sentrio.node.module_api.execution import Execution
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError
 
-# Less than the timeout after which redis-py sends again. A router then repeats the command.
+# This is shorter than the timeout after which redis-py resends a command. When the wait ends, a
+# router retries the command.
 MAX_WAIT_SECONDS: Final = 3.0
-# A command that has had an effect cannot be repeated, so it must outlast a failover by itself.
+# A command that has already written cannot be retried, so its wait must outlast a failover.
 MAX_WRITE_WAIT_SECONDS: Final = 30.0
 MIN_DELAY_SECONDS: Final = 0.005
 MAX_DELAY_SECONDS: Final = 0.2
@@ -25,14 +26,14 @@ class Unavailable(Exception):
 
 
 class Retries:
-    """The pauses between a command's attempts. Its time runs from the first failure."""
+    """The backoff between a command's attempts. The timeout counts from the first failure."""
 
     def __init__(self, execution: Execution) -> None:
         self._execution = execution
         self._failed_at: float | None = None
 
     async def wait(self, failure: Unavailable) -> None:
-        """Return when it is time for the next attempt. Raises ReplyError if there is none."""
+        """Sleep until the next attempt is due. Raises ReplyError once the timeout has passed."""
         now = trio.current_time()
         if self._failed_at is None:
             self._failed_at = now

@@ -32,7 +32,10 @@ FSYNC_POLL_SECONDS: Final = 0.5
 
 
 class CutRecovery(TaskComponent):
-    """The recovery of one node. ``steps`` is its side as a participant."""
+    """Rolls back the transactions left incomplete when this shard lost the end of its log.
+
+    This class starts and coordinates the recovery. ``steps`` is the node's side as a participant.
+    """
 
     def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
         super().__init__(server.engine)
@@ -45,9 +48,9 @@ class CutRecovery(TaskComponent):
         self._is_recovering = False
         self._loading_at = 0  # when another master was last seen loading, in Unix milliseconds
         self._retry_at = 0.0  # the earliest time of the next attempt
-        self._obstacle = ""  # why the last attempt has failed
-        self._has_gaps = False  # as last logged
-        self._durable_commits = 0  # how many of the log's commits all shards are known to keep
+        self._obstacle = ""  # why the last attempt failed
+        self._has_gaps = False  # whether the log had gaps at the last tick
+        self._durable_commits = 0  # how many logged commits are known to be durable on all shards
         cluster.sync.on_take_over.append(self._take_over)
         node.aof.delay_base = self._delay_base
 
@@ -89,7 +92,7 @@ class CutRecovery(TaskComponent):
             for peer in peers:
                 await peer.aclose()
 
-    # Closing gaps.
+    # Recovery attempts, which close the gaps in the log.
 
     async def _recover(self) -> None:
         delay = RETRY_SECONDS
@@ -109,11 +112,16 @@ class CutRecovery(TaskComponent):
         self._is_recovering = False
 
     async def _attempt(self, peers: list[Peer]) -> None:
-        """Close all gaps, unless that is up to another master. Raises Unavailable."""
+        """Make one attempt to close the log gaps of all shards. Raises Unavailable.
+
+        Do nothing if a master that comes earlier in ``peers`` also has gaps, since that master
+        coordinates the recovery.
+        """
         state = self._cluster.state
         own = next((peer for peer in peers if peer.node is state.myself), None)
         if own is None or len(peers) == 1:
-            # A shard syncs its log before it gives slots away, so it has lost nothing of those.
+            # This shard has no slots, or it is the only shard. A shard syncs its log before it
+            # gives slots away, so it has lost no writes to the slots that other shards own now.
             if self._cluster.machine.shard.is_decided and self.steps.may_write():
                 self._participant.close_gaps(NOTHING_TO_DO.encode())
             return
@@ -134,7 +142,8 @@ class CutRecovery(TaskComponent):
         try:
             await attempt.run(partial(self._decide, txid))
         except Unavailable:
-            # Attempts that keep failing must leave the other shards most of their time.
+            # An attempt locks the other shards, so back off in proportion to its duration. Repeated
+            # failures then leave those shards available most of the time.
             self._retry_at = began + RETRY_FACTOR * (trio.current_time() - began)
             raise
 
@@ -150,7 +159,10 @@ class CutRecovery(TaskComponent):
     # Rewrites of the append-only file.
 
     def _delay_base(self, seconds: float, install: Callable[[], None]) -> bool:
-        """Keep the old files for as long as a commit in them may have to be rolled back."""
+        """Delay installing a rewritten AOF base while a commit in the old files may be rolled back.
+
+        Return True if ``install`` will be called later, after at most ``seconds``.
+        """
 
         async def wait() -> None:
             with trio.move_on_after(seconds):

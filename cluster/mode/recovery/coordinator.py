@@ -1,4 +1,4 @@
-"""One attempt to close the gaps of all shards, as a transaction that this master decides."""
+"""One attempt to close the log gaps of all shards, as a transaction that this master decides."""
 
 from __future__ import annotations
 
@@ -23,12 +23,17 @@ KEEP_ALIVE_SECONDS: Final = COORDINATOR_TIMEOUT_MS / 4000
 LOCK_TIMEOUT_SECONDS: Final = 2.0
 NOTHING_TO_DO: Final = "no transaction across shards was incomplete"
 
-# Logs the decision. It gets the slots and the LSNs of the prepared parts, and PREPARE's last words.
+# A callback that logs the commit decision. Its arguments are one slot of each shard involved, the
+# LSNs of the prepared parts, the rollback flag (b"0" or b"1") and the report.
 Decide = Callable[[list[int], list[bytes], bytes, bytes], None]
 
 
 class RecoveryAttempt:
-    """``slots`` has one slot of each of the ``peers``, which include this master, ``own``."""
+    """One attempt to roll back incomplete transactions on all shards.
+
+    ``peers`` are the masters, including this node, which is ``own``. ``slots`` maps each peer to
+    one of its slots.
+    """
 
     def __init__(
         self, txid: bytes, peers: Sequence[Peer], own: Peer, slots: dict[Peer, int], window_ms: int
@@ -67,7 +72,7 @@ class RecoveryAttempt:
         raise Unavailable(peer.node, "a transaction keeps its slots locked")
 
     async def _keep_alive(self, peer: Peer) -> None:
-        with contextlib.suppress(Unavailable):  # the next step finds that out, too
+        with contextlib.suppress(Unavailable):  # the next step will notice the failure too
             while True:
                 await trio.sleep(KEEP_ALIVE_SECONDS)
                 await peer.call(messages.POLL, self._txid)
@@ -108,7 +113,10 @@ class RecoveryAttempt:
         decide(slots, list(prepared.values()), *words)
 
     async def _trace(self, gaps: list[Gap]) -> None:
-        """Collect the void transactions. Raises CannotRollBack."""
+        """Collect the transactions to roll back, until no shard finds any more.
+
+        Raises CannotRollBack.
+        """
         words = (b"%d" % self._window_ms, messages.encode_gaps(gaps))
         is_growing = True
         while is_growing:
@@ -120,7 +128,7 @@ class RecoveryAttempt:
                 self._void[commit.txid] = commit
 
     async def _work(self, step: bytes, *words: bytes) -> list[bytes]:
-        """Let all shards do a step, and return their results. Raises CannotRollBack."""
+        """Run a step on all shards, and return their results. Raises CannotRollBack."""
 
         async def work(peer: Peer) -> Reply:
             await peer.call(step, self._txid, *words)

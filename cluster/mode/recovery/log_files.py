@@ -1,4 +1,4 @@
-"""Reads a running node's own append-only file, in chunks between which other tasks run."""
+"""Reads a running node's own append-only file in chunks, and lets other tasks run in between."""
 
 from __future__ import annotations
 
@@ -25,9 +25,10 @@ CHUNK_BYTES: Final = 32 * 1024
 
 
 class LogFiles:
-    """The files of the log, as far as they are written now. Methods raise CannotRollBack.
+    """A reader for the append-only files, up to their size when the reader was created.
 
-    ``sources`` has the keys from which each key was computed, in the part that has been read.
+    ``sources`` maps each key to the keys that it was computed from, in the part read so far.
+    Methods raise CannotRollBack.
     """
 
     def __init__(self, server: Server, aof: AppendOnlyFile) -> None:
@@ -48,9 +49,10 @@ class LogFiles:
         on_records: Callable[[list[Record]], None] | None = None,
         first: LogUnit | None = None,
     ) -> None:
-        """Pass on each unit, and the keys of a snapshot, if they are wanted.
+        """Read the log, and call ``on_unit`` for each unit (a request or a MULTI).
 
-        ``first`` is the unit with which to begin. It must have a ``start``.
+        ``on_records``, if given, gets the keys of a snapshot. Reading begins with the unit
+        ``first``, if given, which must have a ``start`` offset.
         """
         for file, path in enumerate(self._paths):
             if first is not None and file < first.file:

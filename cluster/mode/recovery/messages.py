@@ -1,17 +1,21 @@
 """The requests of a recovery, which are ``CLUSTER TRANSACTION_RECOVERY <step> ...``.
 
-| Step | Arguments | Reply |
-| --- | --- | --- |
-| STATUS | | The number of gaps, the replication offset, and how much of that is on the disk |
-| LOCK | ID, a slot, the number of slots | Null while it waits for the whole shard, then its gaps |
-| TRACE | ID, the window in milliseconds, gaps, void transactions | OK. The work begins |
-| RESTORE | ID | OK. The work begins |
-| SETASIDE | ID, a file's name | OK. The work begins |
-| POLL | ID | Null during the work. Then why it is impossible or "", and its result |
-| PREPARE | ID, the decider's slot, 1 to roll back, the report | The LSN, or null without changes |
+- ``STATUS`` returns the number of gaps in the log, the replication offset, and the offset that is
+  on disk.
+- ``LOCK <ID> <a slot> <number of slots>`` returns null while it waits to lock the whole shard, and
+  then the shard's gaps.
+- ``TRACE <ID> <window in milliseconds> <gaps> <void transactions>`` starts background work, and
+  returns OK. Its result is the newly found void transactions, which must be rolled back.
+- ``RESTORE <ID>`` starts background work, and returns OK.
+- ``SETASIDE <ID> <file name>`` starts background work, and returns OK. Its result is the number of
+  void writes.
+- ``POLL <ID>`` returns null during background work. Afterwards it returns why the work was
+  impossible (or ""), and the result.
+- ``PREPARE <ID> <decider's slot> <1 to roll back> <report>`` returns the LSN, or null if the shard
+  has no changes.
 
-The result of TRACE is the new void transactions, and that of SETASIDE the number of void writes.
-Lists of gaps and of transactions are one word, in which each is encoded like a request.
+A list of gaps or of transactions is a single argument, in which each item is encoded like a
+request.
 """
 
 from __future__ import annotations
@@ -33,7 +37,7 @@ PREPARE: Final = b"PREPARE"
 
 
 def encode_gaps(gaps: Iterable[Gap]) -> bytes:
-    """Return a list of gaps as one word."""
+    """Encode a list of gaps as a single argument."""
     return b"".join(encode_request(gap.encode()) for gap in gaps)
 
 
@@ -43,7 +47,7 @@ def decode_gaps(word: bytes) -> list[Gap]:
 
 
 def encode_commits(commits: Iterable[Commit]) -> bytes:
-    """Return a list of transactions as one word."""
+    """Encode a list of transactions as a single argument."""
     return b"".join(encode_request([each.txid, b"%d" % each.time, each.lsns]) for each in commits)
 
 

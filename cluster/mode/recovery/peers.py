@@ -44,14 +44,16 @@ def list_masters(state: State) -> list[ClusterNode]:
 
 
 class Peer:
-    """A master. Its connection opens with the first request. Methods raise Unavailable."""
+    """The connection to a master, opened by the first request. Methods raise Unavailable."""
 
     def __init__(self, node: ClusterNode, dialer: MigrationDialer) -> None:
         self.node = node
         self._dialer = dialer
         self._stream: trio.abc.Stream | None = None
         self._reader = ReplyReader()
-        self._is_broken = False  # a late reply could be taken for that of the next request
+        # Set while a reply is outstanding. If the request fails, the connection cannot be reused,
+        # because a late reply could be mistaken for the reply to the next request.
+        self._is_broken = False
         self._turn = trio.StrictFIFOLock()
 
     async def fetch_status(self) -> Status | None:
@@ -87,7 +89,7 @@ class Peer:
         return reply
 
     async def aclose(self) -> None:
-        """Close the connection, which ends a part that is not prepared."""
+        """Close the connection. The master then aborts its part, unless that is prepared."""
         if self._stream is not None:
             await trio.aclose_forcefully(self._stream)
 

@@ -1,4 +1,4 @@
-"""One shard's share of a rollback: what is void, and what its keys were without that."""
+"""One shard's part of a rollback: finds the writes to undo, and recomputes their keys."""
 
 from __future__ import annotations
 
@@ -29,13 +29,14 @@ if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
     from sentrio.node.server.server import Server
 
-BOOKMARK_BYTES: Final = 64 * 1024  # of the log between two places at which a pass can begin
-MAX_RESTORED_BYTES: Final = 256 * 1024 * 1024  # they are logged, and applied, at once
+BOOKMARK_BYTES: Final = 64 * 1024  # bytes of log between two bookmarks, at which a pass can begin
+# The limit for all restored values, because they are logged and applied in one step.
+MAX_RESTORED_BYTES: Final = 256 * 1024 * 1024
 UNITS_PER_TURN: Final = 200
 
 
 class ShardRollback:
-    """The work of one attempt, whose ``part`` has locked the whole shard.
+    """One shard's work in a rollback attempt, whose ``part`` has locked the whole shard.
 
     Call :meth:`trace` until no shard finds anything new, and then :meth:`restore`. Both raise
     CannotRollBack.
@@ -50,11 +51,12 @@ class ShardRollback:
         self._aof = aof
         self._log: LogFiles | None = None
         self._trace: Trace | None = None
-        # Units with which a pass can begin, each with the latest time of a transaction before it.
+        # The places in the log at which a later pass can begin. Each has the time of the latest
+        # transaction before that place, and the unit that starts there.
         self._bookmarks: list[tuple[int, LogUnit]] = []
 
     async def trace(self, gaps: list[Gap], void: dict[bytes, Commit], window_ms: int) -> Trace:
-        """Find the writes that are void because of these gaps and transactions."""
+        """Find the writes that must be undone because of these log gaps and void transactions."""
         dependencies = self._cluster.transactions.participant.dependencies
         trace = self._trace = Trace(dependencies.shard, gaps, void, window_ms)
         if self._log is not None:
@@ -90,7 +92,7 @@ class ShardRollback:
         await log.read(add)
 
     async def restore(self, scratch: ScratchEngine) -> None:
-        """Give the part the changes that take the void writes back."""
+        """Add the changes that undo the void writes to this shard's part of the transaction."""
         trace, log = self._trace, self._log
         if trace is None or log is None or not trace.tainted:
             return
@@ -122,7 +124,7 @@ class ShardRollback:
         add_change(self.part, EFFECT, old.index, 2, words)
 
     async def set_aside(self, name: str) -> int:
-        """Write the void units to a file in `dir`, as commands. Return how many there are."""
+        """Save the rolled-back writes as commands in a file in `dir`. Return their count."""
         units = [] if self._trace is None else self._trace.units
         if not units:
             return 0
@@ -154,7 +156,7 @@ def _list_requests(unit: LogUnit) -> list[list[bytes]]:
 
 
 def _add_sources(keys: Iterable[bytes], sources: dict[bytes, set[bytes]]) -> set[bytes]:
-    """Return the keys, and all from which they were computed, directly or not."""
+    """Return ``keys`` and all keys that they were computed from, directly or indirectly."""
     found = set(keys)
     pending = list(found)
     while pending:
@@ -165,7 +167,7 @@ def _add_sources(keys: Iterable[bytes], sources: dict[bytes, set[bytes]]) -> set
 
 
 async def _replay(log: LogFiles, trace: Trace, scratch: ScratchEngine, keys: set[bytes]) -> None:
-    """Load some keys from the log into the scratch engine, without the void units."""
+    """Replay the log for ``keys`` in the scratch engine, skipping the writes to roll back."""
     engine = scratch.begin_replay()
     replay = AofReplay(engine)
     inserter = RecordInserter(scratch.keyspace, 0, "", keep_expired=True)

@@ -38,7 +38,7 @@ FILE_NAME: Final = re.compile(rb"(rolled-back|incomplete)-\w+\.aof")
 
 
 class RecoverySteps(TaskComponent):
-    """Executes the steps of the attempt that has locked this shard."""
+    """A master's side of a recovery: executes the steps that the coordinator sends."""
 
     def __init__(self, server: Server, cluster: ClusterMode, aof: AppendOnlyFile) -> None:
         super().__init__(server.engine)
@@ -47,7 +47,7 @@ class RecoverySteps(TaskComponent):
         self._aof = aof
         self._participant = cluster.transactions.participant
         self._rollback: ShardRollback | None = None
-        self._link: Session | None = None  # of the attempt's coordinator
+        self._link: Session | None = None  # the connection of the attempt's coordinator
         self._work: trio.CancelScope | None = None  # set while a step is in progress
         self._result: list[bytes] = []
         self._scratch: ScratchEngine | None = None
@@ -94,9 +94,11 @@ class RecoverySteps(TaskComponent):
 
     def _report_status(self) -> Reply:
         if self._participant.dependencies.gaps and not self.may_write():
-            raise ReplyError(NO_WRITES)  # otherwise each attempt would lock the others in vain
+            # Otherwise each attempt would lock the other shards, only to fail here.
+            raise ReplyError(NO_WRITES)
         offset = self._cluster.sync.written()
-        # A shard that promises no durability is not waited for.
+        # A shard that never syncs its log reports everything as durable, so that nobody waits for
+        # it.
         is_durable = self._aof.state == ON and self._aof.writer.policy != NEVER
         durable = self._aof.durable_offset if is_durable else offset
         return [len(self._participant.dependencies.gaps), offset, durable]
@@ -122,7 +124,7 @@ class RecoverySteps(TaskComponent):
         return messages.encode_gaps(self._participant.dependencies.gaps)
 
     def _renew(self, txid: bytes) -> ShardRollback:
-        """Keep an attempt's part from timing out, and return its work. Raises ReplyError."""
+        """Keep an attempt's lock from timing out, and return its rollback. Raises ReplyError."""
         rollback, link = self._rollback, self._link
         if (
             rollback is None
@@ -142,7 +144,8 @@ class RecoverySteps(TaskComponent):
                     self._result = [b"", await work()]
                 except CannotRollBack as error:
                     self._result = [str(error).encode(), b""]
-                except Exception:  # the log may have anything, and the shard must serve again
+                except Exception:
+                    # The log may contain anything, and the shard must be able to serve again.
                     self._server.log.unexpected_error("a rollback", traceback.format_exc())
                     self._result = [b"a master has logged an unexpected error", b""]
             if self._work is scope:
@@ -168,9 +171,10 @@ class RecoverySteps(TaskComponent):
         rolls_back: bytes,
         report: bytes,
     ) -> bool:
-        """Prepare or commit an attempt's part, which closes all gaps. Raises ReplyError.
+        """Prepare or commit this shard's part of a recovery, which closes the gaps in its log.
 
-        Return False if the part has been released instead, because it has nothing to change.
+        Return False if the part was released instead, because it has nothing to change. Raises
+        ReplyError.
         """
         part = self._renew(txid).part
         if rolls_back != b"1":

@@ -1,13 +1,15 @@
-"""What the nodes share besides slots, so that routers can present them as one server.
+"""The settings, users and functions that all nodes share, so that they appear as one server.
 
-A change that comes through a router runs at one node, which enters the result in the sentinels'
-catalog. All nodes follow the catalog, also those that restart or join later. Without synchronous
-replication there is no catalog, and the router sends the change to each node that is up.
+A change that comes through a router runs at one node, which stores the result in the sentinels'
+catalog. All nodes follow the catalog, including nodes that restart or join later. Without
+synchronous replication there is no catalog, and the router sends the change to each node that is
+up.
 
-- :mod:`.scope`: which requests take that way.
+- :mod:`.scope`: which requests go through the catalog.
 - :mod:`.component`: proposes changes, and tells the other parts when the catalog has changed.
 - :mod:`.settings`: directives and users, which nodes keep in memory.
-- :mod:`.baseline`: notices which of them the operator has since edited in a node's own files.
+- :mod:`.baseline`: detects which shared settings the operator has since edited in a node's own
+  files.
 - :mod:`.libraries`: function libraries, which shards keep in their logs.
 
 The definitions of search indexes are in `cluster/mode/modules/agreement.py`.

@@ -1,9 +1,9 @@
-"""Notices which shared settings the operator has edited in a node's own configuration.
+"""Detects which shared settings the operator has edited in a node's own configuration.
 
-A node that restarts gets the directives and users that are in the catalog. But a value that
-was edited in its file or command line since is newer, and must stay. To tell the two cases apart,
-the node records a checksum of its configured value for each setting that is shared. The record has
-no values, and so no passwords.
+A node that restarts gets the directives and users that are in the catalog. But a value that has
+since been edited in the node's file or command line is newer, and must stay. To tell the two cases
+apart, the node records a checksum of its configured value for each shared setting. The record
+contains no values, and therefore no passwords.
 """
 
 from __future__ import annotations
@@ -28,35 +28,39 @@ CHECKSUM_DIGITS: Final = 8
 
 
 class Baseline:
-    """The record of one node. It must be made before any setting changes."""
+    """Checksums of a node's configured settings, which reveal edits between two runs.
+
+    The object must be created before any setting changes.
+    """
 
     def __init__(self, server: Server, salt: str) -> None:
         self._server = server
         self._salt = salt
         self._path = server.config.path("cluster-config-file") + SUFFIX
-        # The values at the start, and those that were last written to files. A command line
-        # overrides a rewritten file, so the next start may have either.
+        # The values at startup, and the values last written to the configuration files. The command
+        # line overrides a rewritten file, so the next start may see either.
         self._started = self._read_values(DIRECTIVE) | self._read_values(USER)
         self._saved = dict(self._started)
-        self._stamps: dict[Key, int] = {}  # of the catalog's entries, as last seen
-        self._overridden: dict[Key, int] = {}  # the stamps of the entries that an edit overrides
+        self._stamps: dict[Key, int] = {}  # the last seen stamp of each catalog entry
+        # The stamps of the catalog entries that a local edit overrides.
+        self._overridden: dict[Key, int] = {}
         self._is_dirty = False
         self._was_damaged = False
-        self._has_file = False  # that this process has read or written
+        self._has_file = False  # whether this process has read or written the file
 
     @property
     def has_users(self) -> bool:
-        """Whether the catalog is known to have users, or the record of that has been lost."""
+        """Whether the catalog is known to have users, or may have since the file was damaged."""
         return self._was_damaged or any(kind == USER for kind, _ in self._stamps)
 
     def load(self) -> dict[Key, int]:
-        """Return the stamps of the entries that are older than an edit of this node's files."""
+        """Read the file, and return the stamps of the catalog entries that local edits override."""
         server = self._server
         try:
             content = COMMENT_SEAL.check(read_file(self._path, server.files))
             for kind, name, stamp, was_edited, *checksums in json.loads(content):
                 key = kind, name.encode("latin-1")
-                if kind in (DIRECTIVE, USER):  # earlier versions wrote numbers
+                if kind in (DIRECTIVE, USER):  # earlier versions wrote numeric kinds
                     self._stamps[key] = int(stamp)
                     if was_edited or self._checksum(self._started, key) not in checksums:
                         self._overridden[key] = int(stamp)
@@ -74,7 +78,7 @@ class Baseline:
         return dict(self._overridden)
 
     def add_to(self, scrub: Scrub) -> None:
-        """Have the scrub verify the file."""
+        """Register the file with the scrub, which verifies its checksum."""
         add_sealed_file(scrub, self._path, COMMENT_SEAL, self._rewrite, lambda: self._has_file)
 
     def _rewrite(self) -> None:
@@ -88,7 +92,7 @@ class Baseline:
             self._is_dirty = True
 
     def note_saved(self, kind: str) -> None:
-        """Note that the node's files now have the current values of a kind."""
+        """Note that the node's current directives or users (``kind``) were saved to its files."""
         others = {key: value for key, value in self._saved.items() if key[0] != kind}
         self._saved = others | self._read_values(kind)
         self._is_dirty |= bool(self._stamps)

@@ -26,10 +26,11 @@ if TYPE_CHECKING:
 
 
 class Sharing(TaskComponent):
-    """Proposes definitions, and has them applied.
+    """Proposes definitions to the catalog, and has this node apply the catalog's definitions.
 
-    Each of the ``followers`` applies the definitions of its kinds, and proposes what it has logged.
-    It returns whether work is left, and is then called again with the next tick.
+    Definitions are directives, users, function libraries and the metadata of modules. Each callback
+    in ``followers`` applies some kinds of them, and proposes the changes that this node has logged.
+    It returns whether it has work left, and if so is called again at the next tick.
     """
 
     def __init__(self, server: Server, cluster: ClusterMode) -> None:
@@ -38,8 +39,8 @@ class Sharing(TaskComponent):
         self._server = server
         self._cluster = cluster
         self._proposer = int(server.run_id, 16) % (1 << PROPOSER_BITS)
-        self._last_ms = 0  # of this node's last stamp
-        self._is_behind = False  # a follower has work left
+        self._last_ms = 0  # the time in this node's latest stamp
+        self._is_behind = False  # whether a follower has work left
         self._uncommitted: set[Proposal] = set()
         self._has_warned = False
 
@@ -49,7 +50,7 @@ class Sharing(TaskComponent):
 
     @property
     def scope(self) -> str:
-        """What this node enters in the catalog: a constant of :mod:`.scope`."""
+        """What this node shares through the catalog: NOTHING, NO_PASSWORDS or EVERYTHING."""
         catalog = self._cluster.machine.catalog
         if not (catalog.is_enabled and catalog.is_binding and self.is_trusted):
             return NOTHING
@@ -61,7 +62,10 @@ class Sharing(TaskComponent):
 
     @property
     def is_trusted(self) -> bool:
-        """Whether it is as hard to write to the catalog as to this node. It can create users."""
+        """Whether the catalog is at least as well protected as this node.
+
+        This matters because anyone who can write to the catalog can create users.
+        """
         default = self.engine.users.default
         return not self._cluster.machine.catalog.is_open or (default.is_open and default.unlimited)
 
@@ -77,7 +81,7 @@ class Sharing(TaskComponent):
         is_master = self._cluster.state.myself.is_master and not self._server.loading
         return is_master and self._cluster.transactions.may_log()
 
-    # Following.
+    # Applying the catalog's definitions.
 
     def tick(self, now_ns: int) -> None:
         self.review()
@@ -86,7 +90,7 @@ class Sharing(TaskComponent):
         return 0.0 if self._is_behind else MAX_IDLE_SECONDS
 
     def review(self) -> None:
-        """Let the followers do their work."""
+        """Call the followers, which apply the catalog's definitions, if that is safe now."""
         if not self._cluster.machine.catalog.epoch:
             self._is_behind = False
         elif not self.is_trusted:
@@ -104,10 +108,13 @@ class Sharing(TaskComponent):
                 "a password and a sentinel has none. Give all sentinels a password."
             )
 
-    # Proposing.
+    # Proposing changes to the catalog.
 
     def prepare(self, session: Session, argv: list[bytes], growth: int) -> bool:
-        """Return whether a router's change may run now, or else postpone it. Raises ReplyError."""
+        """Return True if a router's change may run now. Otherwise postpone it and return False.
+
+        ``growth`` is how many bytes the change adds to the catalog. Raises ReplyError.
+        """
         self.check_room(growth)
         if self._cluster.changes.prepare(session):
             return True
@@ -116,29 +123,32 @@ class Sharing(TaskComponent):
         return False
 
     def check_room(self, size: int) -> None:
-        """Raise ReplyError unless the definitions may grow by that many bytes."""
+        """Raise ReplyError unless the catalog's definitions have room for ``size`` more bytes."""
         if size > 0 and self.definitions.size + size > MAX_DEFINITION_BYTES:
             raise ReplyError(refusals.CATALOG_IS_FULL)
 
     def make_stamp(self, key: Key) -> int:
-        """Return a stamp that is later than the entry's, and than all that this node has made."""
+        """Return a stamp later than the entry's current one and all that this node has issued.
+
+        A stamp orders changes. It combines a time in milliseconds with the proposer's ID.
+        """
         known_ms = max(self._last_ms, self.definitions.find_stamp(key) >> PROPOSER_BITS)
         self._last_ms = max(known_ms + 1, self.engine.keyspace.now)
         return self._last_ms << PROPOSER_BITS | self._proposer
 
     def has_made(self, stamp: int) -> bool:
-        """Return whether a stamp is one of this node's."""
+        """Return whether this node issued the stamp."""
         return stamp % (1 << PROPOSER_BITS) == self._proposer
 
     def propose(self, proposals: Sequence[Proposal]) -> None:
-        """Enter changes in the catalog. They stay in ``definitions.proposals`` until then."""
+        """Propose changes to the catalog. They stay in ``definitions.proposals`` until decided."""
         self.definitions.propose(proposals)
         self._cluster.settle()
 
     def propose_logged(self, proposals: Sequence[Proposal]) -> None:
         """Propose changes that this master has logged, once they are committed.
 
-        A master that is replaced first proposes nothing. Repeated calls have no further effect.
+        If the master is replaced before the commit, it proposes nothing. The method is idempotent.
         """
         known = {*self._uncommitted, *self.definitions.proposals}
         new = [each for each in proposals if each not in known]

@@ -1,11 +1,11 @@
 """Keeps the function libraries of a shard equal to those in the catalog.
 
-Libraries are part of a shard's data, so its master logs each change, and with it the stamp that the
-library now has. A change through a router is first logged, and proposed once that is committed. If
-the master fails in between, its successor finds the change in the log, and proposes it.
+Libraries are part of a shard's data, so its master logs each change together with the library's new
+stamp. A change through a router is logged first, and proposed to the catalog once it is committed.
+If the master fails in between, its successor finds the change in the log, and proposes it.
 
-Cluster clients and transactions change a library at each master themselves. Such a library is
-removed from the catalog, whose code would be outdated.
+Cluster clients and transactions change a library directly at each master. Such a library is removed
+from the catalog, because the catalog's code would be outdated.
 """
 
 from __future__ import annotations
@@ -35,15 +35,18 @@ if TYPE_CHECKING:
 LOG_NAME: Final = b"sentrio-libraries"
 
 # The states of a library.
-ADOPTED: Final = "adopted"  # the catalog has had its stamp
-CHANGED: Final = "changed"  # the catalog is to get its code
-WITHDRAWN: Final = "withdrawn"  # the catalog is to drop it
+ADOPTED: Final = "adopted"  # this version has reached the catalog
+CHANGED: Final = "changed"  # its code must still be proposed to the catalog
+WITHDRAWN: Final = "withdrawn"  # it must still be removed from the catalog
 
 States = dict[bytes, tuple[int, str]]  # the stamp and the state, by the library's name
 
 
 class SharedLibraries(Component):
-    """Records and applies changes of libraries. Their states are a :class:`LoggedState`."""
+    """Proposes changed function libraries to the catalog, and loads the catalog's libraries.
+
+    The libraries' stamps and states are a :class:`LoggedState`.
+    """
 
     def __init__(self, cluster: ClusterMode, functions: Functions) -> None:
         super().__init__(cluster.engine)
@@ -51,7 +54,8 @@ class SharedLibraries(Component):
         self._sharing = cluster.sharing
         self._functions = functions
         self._session = make_session(self.engine)
-        self._session.from_master = True  # the code has been accepted once, so no limit applies
+        # The code has already been accepted by one node, so no limits apply to it.
+        self._session.from_master = True
         self._states: States = {}
         self._reviewed = -1  # the version of the definitions with which all states agree
         self._sharing.followers.append(self._follow)
@@ -68,11 +72,12 @@ class SharedLibraries(Component):
     def _list_code(self) -> dict[bytes, bytes]:
         found = {}
         for code in self.engine.keyspace.libraries:
-            with contextlib.suppress(ReplyError):  # a file may have a library of another engine
+            # A loaded file may contain a library for another engine.
+            with contextlib.suppress(ReplyError):
                 found[parse_library_shebang(code)[0]] = code
         return found
 
-    # Changes at this node.
+    # Changes made by commands at this node.
 
     def _execute(
         self,
@@ -81,7 +86,7 @@ class SharedLibraries(Component):
         ctx: Session,
         argv: list[bytes],
     ) -> Reply:
-        """Run a command's own handler, and log what the catalog is to learn of it."""
+        """Run a FUNCTION command's original handler, and log the changes for the catalog."""
         sharing = self._sharing
         if ctx.is_replaying or not self._cluster.state.myself.slot_count:
             return handler(ctx, argv)
@@ -116,7 +121,7 @@ class SharedLibraries(Component):
             if state != ADOPTED
         ]
 
-    # Changes of the catalog.
+    # Applying the catalog's libraries.
 
     def _follow(self) -> bool:
         sharing = self._sharing
@@ -134,7 +139,7 @@ class SharedLibraries(Component):
         return True
 
     def _merge(self, entries: dict[bytes, Definition]) -> States:
-        """Return the states of the catalog's libraries, and of changes that its copy lacks."""
+        """Return the states of the catalog's libraries, merged with newer local changes."""
         states = {name: (entry.stamp, ADOPTED) for name, entry in entries.items()}
         for name, (stamp, state) in self._states.items():
             is_later = name in entries and stamp > entries[name].stamp
@@ -143,7 +148,7 @@ class SharedLibraries(Component):
         return states
 
     def _adopt(self, states: States, entries: dict[bytes, Definition]) -> None:
-        """Log new states, in one transaction with the code that belongs to them."""
+        """Load or delete libraries as the catalog says, and log that atomically with ``states``."""
         present = self._list_code()
         outdated = [
             name
@@ -180,7 +185,7 @@ class SharedLibraries(Component):
         else:
             self.engine.propagation.log_background(self._session.db, argv)
 
-    # The logged state.
+    # Logging and loading the libraries' states (the LoggedState interface).
 
     def _log(self, states: States) -> None:
         self._states, self._reviewed = states, -1

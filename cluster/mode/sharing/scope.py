@@ -1,4 +1,4 @@
-"""Which requests of a router change the catalog, and which concern each node by itself."""
+"""Decides which of a router's requests go through the catalog, and which go to each node."""
 
 from __future__ import annotations
 
@@ -8,13 +8,15 @@ from sentrio.node.acl.users import DEFAULT
 from sentrio.node.config.syntax import decode
 from sentrio.node.engine.command import Command
 
-# What a node shares, as `cluster_catalog_sharing` of CLUSTER INFO says.
+# What a node shares through the catalog, as `cluster_catalog_sharing` in CLUSTER INFO shows it.
 NOTHING: Final = "no"
-NO_PASSWORDS: Final = "no-passwords"  # anyone may read the catalog, and write to the nodes
+# Passwords are not shared, because anyone may read the catalog and write to the nodes.
+NO_PASSWORDS: Final = "no-passwords"
 EVERYTHING: Final = "yes"
 
-# The beginnings of directives that name a node's own addresses, files or place, and of those that
-# it needs before it has the catalog: to reach the sentinels, or to load the right data file.
+# Prefixes of the directives that are never shared. They name a node's own addresses, files or
+# location, or the node needs them before it has the catalog: to reach the sentinels, or to load the
+# right data file.
 NODE_DIRECTIVES: Final = (
     *("availability-zone", "bind", "cluster-announce-", "dbfilename", "dir", "metrics-", "port"),
     *("replica-announce-", "tls-", "sync-replication", "sync-sentinel", "appendonly"),
@@ -38,14 +40,14 @@ def is_shared_directive(name: str, scope: str) -> bool:
 def is_shared_user(name: bytes, scope: str) -> bool:
     """Return whether the catalog stores a user.
 
-    A restriction of the default user ends a node's trust in an open catalog, so it could not be
-    lifted again there.
+    A catalog without a password does not store the default user. Once that user is restricted,
+    nodes no longer trust such a catalog, so the restriction could never be lifted through it.
     """
     return scope == EVERYTHING or (scope == NO_PASSWORDS and name != DEFAULT)
 
 
 def is_shared(command: Command, argv: list[bytes], scope: str) -> bool:
-    """Return whether a router sends a request to only one node, which changes the catalog."""
+    """Return whether a request goes through the catalog, so a router sends it to only one node."""
     if scope == NOTHING:
         return False
     if command.name == b"config|set":

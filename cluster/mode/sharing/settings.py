@@ -1,7 +1,7 @@
-"""Enters the directives and users that are set through a router in the catalog, and applies them.
+"""Shares the directives and users that are set through a router, by way of the catalog.
 
 The node that gets a change runs the command as usual, proposes the result, and replies when the
-sentinels have decided. A change made at a node's own port stays there, as in Redis, until the
+sentinels have decided. A change made at a node's own port stays local, as in Redis, until the
 catalog's entry changes or the node restarts.
 """
 
@@ -43,7 +43,8 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
     from sentrio.node.services.access.commands import AccessControl
 
-# Returns the new contents after a request that has succeeded. None removes an entry.
+# A function that returns the new contents of the catalog entries that a successful request has
+# changed. A content of None removes the entry.
 Recorder = Callable[[list[bytes]], dict[Key, bytes | None]]
 
 CATCHING_UP: Final = Error(b"LOADING Redis is loading the dataset: the cluster's users come first")
@@ -52,7 +53,7 @@ REQUIREPASS: Final = DIRECTIVE, b"requirepass"
 
 
 class SharedSettings(Component):
-    """Records the changes of routers' clients, and applies those in the catalog."""
+    """Proposes directives and users set through routers to the catalog, and applies its entries."""
 
     def __init__(
         self, server: Server, cluster: ClusterMode, access: AccessControl, scrub: Scrub
@@ -63,7 +64,8 @@ class SharedSettings(Component):
         self._sharing = cluster.sharing
         self._access = access
         self._scrub = scrub
-        self._stamps: dict[Key, int] = {}  # of the entries that need not be applied again
+        # The stamps of the catalog entries that need not be applied again.
+        self._stamps: dict[Key, int] = {}
         self._reviewed = -1  # the version of the definitions that has been applied
         self._refusing_until_ns = 0
         self._sharing.followers.append(self._follow)
@@ -86,7 +88,8 @@ class SharedSettings(Component):
         self._baseline = Baseline(self._server, self._cluster.state.myself.name)
         self._stamps = self._baseline.load()
         self._baseline.add_to(self._scrub)
-        # A node that joins later has no record of the edit, and would get the former password.
+        # If the default password was edited locally, remove it from the catalog. A node that joins
+        # later knows nothing of the edit, and would get the former password.
         self._removals = [
             Proposal(key, stamp, None, stamp)
             for key, stamp in self._stamps.items()
@@ -108,7 +111,7 @@ class SharedSettings(Component):
     def idle_time(self) -> float:
         return MAX_IDLE_SECONDS
 
-    # Changes at this node.
+    # Changes made by commands at this node.
 
     def _execute(
         self,
@@ -118,7 +121,7 @@ class SharedSettings(Component):
         ctx: Session,
         argv: list[bytes],
     ) -> Reply:
-        """Run a command's own handler, and propose the change if a router has brought it."""
+        """Run a command's original handler, and propose the change if it came through a router."""
         sharing = self._sharing
         scope = sharing.scope if ctx.is_proxy else NOTHING
         is_awaited = is_shared(command, argv, scope)
@@ -131,7 +134,8 @@ class SharedSettings(Component):
         changes = self._restrict(changes, scope) if ctx.is_proxy else {}
         if not changes:
             return reply
-        # The outcome depends on the user's rules, so these must not have changed meanwhile.
+        # The result of an ACL change depends on the user's previous rules, so it is proposed as a
+        # compare-and-set.
         is_relative = is_awaited and command.name in USER_CHANGES
         proposals = []
         for key, content in changes.items():
@@ -152,7 +156,11 @@ class SharedSettings(Component):
         return sum(ENTRY_OVERHEAD_BYTES + len(word) for word in words)
 
     def _restrict(self, changes: dict[Key, bytes | None], scope: str) -> dict[Key, bytes | None]:
-        """Remove the entries whose new contents are not shared, or restarts would restore them."""
+        """Filter changes down to the settings that are shared in ``scope``.
+
+        If the catalog has an entry for a setting that is not shared, the entry is removed.
+        Otherwise a restart would restore the old value.
+        """
         restricted: dict[Key, bytes | None] = {}
         for key, content in changes.items():
             if key[0] == DIRECTIVE:
@@ -192,11 +200,11 @@ class SharedSettings(Component):
         return {}
 
     def _record_acl_load(self, argv: list[bytes]) -> dict[Key, bytes | None]:
-        """Let each node's own file decide again."""
+        """Remove all users from the catalog after ACL LOAD, so each node's own file applies."""
         self._baseline.note_saved(USER)
         return dict.fromkeys(self._sharing.definitions.select(USER))
 
-    # Changes of the catalog.
+    # Applying the catalog's directives and users.
 
     def _follow(self) -> bool:
         definitions = self._sharing.definitions
@@ -214,7 +222,8 @@ class SharedSettings(Component):
         due = sorted(key for key in entries.keys() - proposed if not self._has(key, entries[key]))
         named = self.engine.users.named if self._reviewed < 0 else {}
         users = {name: user.describe() for name, user in named.items()}
-        # A directive may depend on another one of the same CONFIG SET.
+        # Try each entry twice, because a directive may depend on another one of the same CONFIG
+        # SET.
         for key in [key for key in due if self._apply(key, entries[key])]:
             if fault := self._apply(key, entries[key]):
                 self.engine.log.warning(
@@ -232,7 +241,7 @@ class SharedSettings(Component):
         return self._stamps.get(key) == entry.stamp
 
     def _apply(self, key: Key, entry: Definition) -> str:
-        """Apply an entry. Return why that has failed, or nothing."""
+        """Apply a catalog entry. Return the error message if that fails, and otherwise ""."""
         fault = ""
         try:
             if key[0] == DIRECTIVE:
@@ -240,7 +249,7 @@ class SharedSettings(Component):
             else:
                 self._apply_user(key[1], entry.content)
         except LoadingError:
-            return ""  # the entry stays due
+            return ""  # the entry is applied again later
         except (SetError, UsersFileError) as error:
             fault = str(error)
         self._stamps[key] = entry.stamp
@@ -260,10 +269,10 @@ class SharedSettings(Component):
         elif known is not None and known is not users.default:
             self._access.remove(known)
 
-    # Outdated users after a start.
+    # After a start, the configured users may be outdated until the catalog has been applied.
 
     def _revoke_logins(self, before: dict[bytes, bytes]) -> None:
-        """Disconnect the clients whose users had these rules, and now have others."""
+        """Disconnect the clients whose user's rules differ from those in ``before``."""
         users = self.engine.users.named
         known = [users[name] for name in before if name in users]
         changed = [user for user in known if user.describe() != before[user.name]]

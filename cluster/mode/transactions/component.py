@@ -1,4 +1,4 @@
-"""The driver of the participant: connects it with the engine, the log and the other nodes."""
+"""Connects the participant's state machine with the engine, the log and the other nodes."""
 
 from __future__ import annotations
 
@@ -48,13 +48,19 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
 
-STALL_MS: Final = COORDINATOR_TIMEOUT_MS // 2  # a gap between ticks, and the grace that follows it
-MAX_QUESTIONS: Final = 1_000  # in one request to another node
-QUESTION_TIMEOUT_SECONDS: Final = 1.0  # then the slot may have another owner
+# A longer gap between two ticks counts as a stall of this node. For the same time after a stall, no
+# coordinator is considered silent.
+STALL_MS: Final = COORDINATOR_TIMEOUT_MS // 2
+MAX_QUESTIONS: Final = 1_000  # the most transactions in one CLUSTER TRANSACTION_STATUS
+# The timeout of CLUSTER TRANSACTION_STATUS. After it, the slot may have a new owner to ask.
+QUESTION_TIMEOUT_SECONDS: Final = 1.0
 
 
 class ShardTransactions(TaskComponent):
-    """The ``participant`` of this node, and its state as a :class:`LoggedState`."""
+    """Drives this node's ``participant`` in transactions over several slots.
+
+    It also logs the participant's state, as a :class:`LoggedState`.
+    """
 
     def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
         super().__init__(server.engine)
@@ -68,12 +74,15 @@ class ShardTransactions(TaskComponent):
         self._guard = LockGuard(engine, cluster.redirector, self.participant)
         self._is_guarding = False
         self._is_loaded = False
-        self._needs_sync = False  # the append-only file has a part that must be durable at once
-        self._may_be_committing = False  # a part may have released its locks, but not its keys
-        self._ticked_at = 0  # when the last tick came, or the guarding began, in milliseconds
-        self._stalled_at = 0  # when the last tick came that was late
+        self._needs_sync = False  # whether the append-only file must be synced before replying
+        # True while a commit may be running. A part may then have released its locks, but still
+        # needs its staged keys.
+        self._may_be_committing = False
+        # The time of the last tick, or of the guard's installation, in milliseconds.
+        self._ticked_at = 0
+        self._stalled_at = 0  # the time of the last tick that came late
         self._dialer = MigrationDialer(server, cluster)
-        self._asked: set[ClusterNode] = set()  # nodes whose answers are outstanding
+        self._asked: set[ClusterNode] = set()  # nodes with a status query in flight
         self._last_warning = ""
         engine.keyspace.logged_states[LOG_NAME] = self
         node.loading.expired_key_checks.append(self._needs_expired_keys)
@@ -112,12 +121,13 @@ class ShardTransactions(TaskComponent):
         elif participant.is_active and not is_master:
             participant.end()
 
-    # Requests.
+    # Requests from coordinators and other participants.
 
     def receive(self, link: Session, request: TransactionRequest, obstacle: bytes) -> bytes:
         """Return the encoded reply to a coordinator's request. Raises ValueError or IndexError.
 
-        ``obstacle`` is the encoded error that explains why its locks are unavailable, or b"".
+        ``obstacle`` is the encoded error that explains why the requested locks are unavailable, or
+        b"".
         """
         if not self._is_guarding:
             self._start_guarding()
@@ -135,12 +145,13 @@ class ShardTransactions(TaskComponent):
         time = 0
         if part is not None:
             time = part.time
-            part.heard = self._now()  # the coordinator has had to wait for the steps
+            # The time spent on the steps does not count as the coordinator's silence.
+            part.heard = self._now()
         lsn = self.participant.dependencies.latest
         return encode_response(status, self.participant.token, time, lsn, replies)
 
     def answer(self, slot: int, txid: bytes) -> str:
-        """Return the state of a transaction to a node that takes this one for a slot's owner."""
+        """Return a transaction's state to a node that believes this node owns ``slot``."""
         machine = self._cluster.machine
         is_owner = machine.state.owners[slot] is machine.myself
         if (
@@ -188,17 +199,18 @@ class ShardTransactions(TaskComponent):
 
     def _pass_locks_on(self) -> None:
         """Resume the requests and transactions for which slots have become free."""
-        if self._needs_sync:  # before the replies of the batch
+        if self._needs_sync:  # this runs before the batch's replies are sent
             self._needs_sync = False
             self._cluster.sync.sync_aof()
         if not self._guard.is_due or self.engine.suspension.is_active:
             return
         self._guard.resume()
         for part in self.participant.grant(self._now()):
-            if not part.txid.startswith(RECOVERY_PREFIX):  # its coordinator polls
+            # A recovery's coordinator polls, so it needs no notification.
+            if not part.txid.startswith(RECOVERY_PREFIX):
                 self.engine.sessions[part.link].send(b"%b%b\r\n" % (GRANTED, part.txid))
 
-    # Time.
+    # Periodic work.
 
     def tick(self, now_ns: int) -> None:
         participant = self.participant
@@ -207,7 +219,8 @@ class ShardTransactions(TaskComponent):
         if not self._is_guarding:
             return
         now = now_ns // 1_000_000
-        # After a slow command, the coordinators only seem silent: their requests are still unread.
+        # After a slow command, coordinators may seem silent only because their requests are still
+        # unread.
         if now - self._ticked_at > STALL_MS:
             self._stalled_at = now
         self._ticked_at = now
@@ -221,7 +234,7 @@ class ShardTransactions(TaskComponent):
     def idle_time(self) -> float:
         return 0.0 if self._is_guarding else MAX_IDLE_SECONDS
 
-    # The participant's driver.
+    # The driver interface, which the participant calls.
 
     def may_lock(self, locks: Locks) -> bool:
         cluster = self._cluster
@@ -233,7 +246,8 @@ class ShardTransactions(TaskComponent):
         shrinking = cluster.migration.list_shrinking_slots()
         for slot in locks:
             if slot == WHOLE_SHARD:
-                # Coordinators know masters by their slots, and would miss the keys at a new one.
+                # Coordinators find masters by their slots, so they would miss keys that have
+                # migrated to a master that has no slots yet.
                 if leaving or any(not node.slot_count for node in state.migrating.values()):
                     return False
             elif (
@@ -281,7 +295,8 @@ class ShardTransactions(TaskComponent):
         self.engine.propagation.log_entry(LOG_NAME, entry)
 
     def logged(self, part: TransactionPart) -> None:
-        # A rollback could not take these rare parts back, so a power cut must not tear them.
+        # A rollback could not undo a recovery, FLUSHALL, FLUSHDB or SWAPDB. These rare parts are
+        # therefore synced at once, so that a power cut cannot leave them incomplete.
         if part.txid.startswith(RECOVERY_PREFIX) or changes_all_keys(part):
             self._needs_sync = bool(self.participant.dependencies.shard)
 
@@ -340,10 +355,14 @@ class ShardTransactions(TaskComponent):
             source = self._node.scripts.find_source(argv[1], is_digest)
         return [source, self._node.scripts.runner.memory_limit]
 
-    # The logged state. A master that reloads its data (DEBUG RELOAD) keeps it.
+    # The LoggedState interface. A master that reloads its data (DEBUG RELOAD) keeps its
+    # transactions.
 
     def _needs_expired_keys(self, aux: dict[bytes, bytes]) -> bool:
-        """Return whether keys of a snapshot may be locked. Those expire only after the commit."""
+        """Return whether expired keys must be loaded from a snapshot, since they may be locked.
+
+        Locked keys expire only after their transaction has committed.
+        """
         return PREPARE_RECORD in aux.get(LOG_NAME, b"") or bool(self.participant.parts)
 
     def dump(self) -> bytes:

@@ -14,7 +14,10 @@ from sentrio.node.protocol.slots import key_slot
 
 
 class Expirations(KeyspaceObserver):
-    """The times are in Unix milliseconds. Evictions count, too, which does no harm."""
+    """The time of the latest expiry in each slot, in Unix milliseconds.
+
+    Evictions count as expiries too, which does no harm.
+    """
 
     __slots__ = ("_keyspace", "_times", "_known_since")
 
@@ -29,7 +32,10 @@ class Expirations(KeyspaceObserver):
         self._times[key_slot(request[1])] = self._times[WHOLE_SHARD] = self._keyspace.now
 
     def restart(self) -> None:
-        """Note that keys have come from another master, which may have let some expire."""
+        """Assume that keys may have expired in any slot until now.
+
+        Call this when keys have come from another master, whose expiries are unknown here.
+        """
         self._known_since = self._keyspace.now
 
     def has_any_after(self, locks: Locks, time: int) -> bool:

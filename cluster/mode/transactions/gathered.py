@@ -1,8 +1,9 @@
-"""Executes a command whose keys are on several shards, after the others have sent theirs.
+"""Executes a command whose keys are on several shards, once the other shards have sent theirs.
 
-The command runs in a scratch engine. That holds the *given* keys of other shards, copies of this
-shard's keys that may change, and this shard's large values themselves where they are only read.
-Large values of other shards arrive beforehand, and large results leave later (:mod:`.transfers`).
+The command runs in a scratch engine, which holds the *given* keys of other shards and copies of
+this shard's keys that may change. This shard's large values are not copied if the command only
+reads them. Large values of other shards arrive beforehand, and large results are sent afterwards
+(:mod:`.transfers`).
 """
 
 from __future__ import annotations
@@ -37,10 +38,12 @@ OTHER_DATABASES: Final = (b"copy", b"move")  # commands that may use keys of any
 
 
 class GatheredCommands:
-    """The steps that move whole values. ``given`` and ``used`` apply to the next command.
+    """Executes the transaction steps that move whole values between shards.
 
-    given   other shards' keys, each with its value in the form of a step
-    used    keys of this shard that the command may use without naming them
+    Two attributes apply to the next command:
+
+    - ``given``: the keys of other shards, each with its value as encoded in a step.
+    - ``used``: the keys of this shard that the command may use without naming them.
     """
 
     def __init__(self, engine: Engine, data_groups: Sequence[Group], transfers: Transfers) -> None:
@@ -49,8 +52,9 @@ class GatheredCommands:
         self._engine = engine
         self._transfers = transfers
         self._data_groups = data_groups
-        self._scratch: ScratchEngine | None = None  # most nodes never need it
-        self._lent: list[tuple[int, bytes, Collection, int]] = []  # with the accounted bytes
+        self._scratch: ScratchEngine | None = None  # created on demand; most nodes never need it
+        # The values that the scratch engine has borrowed: database, key, value and accounted bytes.
+        self._lent: list[tuple[int, bytes, Collection, int]] = []
 
     def _get_scratch(self) -> ScratchEngine:
         if self._scratch is None:
@@ -59,7 +63,7 @@ class GatheredCommands:
         return self._scratch
 
     def run_without_data(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Return a command's reply in an empty database, or None if it concerns more than data."""
+        """Return a command's reply in an empty database, or None unless it is a data command."""
         scratch = self._get_scratch()
         if not scratch.has(command):
             return None
@@ -68,7 +72,11 @@ class GatheredCommands:
         return reply
 
     def fetch(self, session: Session, key: bytes, max_bytes: int) -> Reply:
-        """Return a key's value, or None. Above ``max_bytes`` or a chunk, return its size."""
+        """Return a key's serialized value, or None if the key does not exist.
+
+        If the value is larger than a chunk, or than a nonzero ``max_bytes``, return its size
+        instead.
+        """
         value = session.db.find(key)
         if value is None:
             return None
@@ -78,7 +86,7 @@ class GatheredCommands:
         return _serialize(session.db, key, value)
 
     def receive(self, part: TransactionPart, name: bytes, chunk: bytes, is_first: bool) -> None:
-        """Add a chunk to a large value that a later command is given."""
+        """Add a chunk to a large value that is the input of a later command."""
         self._transfers.receive(part, self._get_scratch(), name, chunk, is_first)
 
     def apply(
@@ -94,7 +102,11 @@ class GatheredCommands:
     def export(
         self, part: TransactionPart, session: Session, command: Command, argv: list[bytes]
     ) -> Reply:
-        """Execute any command, keep its small changes of local keys, and return the others."""
+        """Execute a command that may write, and return its reply and the values to export.
+
+        Small changes of this shard's keys are added to ``part``. Changes of other shards' keys, and
+        large values, are exported.
+        """
         scratch = self._get_scratch()
         try:
             has_stand_in = command.name in MOVING_COMMANDS and self._use_stand_in(session, argv[1])
@@ -133,7 +145,10 @@ class GatheredCommands:
             self._clear(scratch)
 
     def _use_stand_in(self, session: Session, key: bytes) -> bool:
-        """Return whether a value is only moved, and is large, so that a command need not see it."""
+        """Return whether the command can run on a placeholder instead of the key's value.
+
+        This applies to a large value, which RENAME and COPY only move without looking at it.
+        """
         if key not in self.given:
             value = session.db.peek(key)
             if value is not None and object_memory(value) > self._transfers.chunk_bytes:
@@ -143,7 +158,10 @@ class GatheredCommands:
     def adopt(
         self, part: TransactionPart, session: Session, key: bytes, db: int, events: list[bytes]
     ) -> None:
-        """Give a key the value that a command has left, or delete it. Raises StepRefused."""
+        """Store the value that a command on another shard produced for a key, or delete the key.
+
+        The change is added to ``part``. Raises StepRefused.
+        """
         fetched = self.given.pop(key, b"")
         if fetched.startswith(RECEIVED):
             deadline, name = _split_received(fetched)
@@ -168,7 +186,7 @@ class GatheredCommands:
         except ValueError:
             named = []  # the handler reports the error
         is_write = command.flags & WRITE != 0
-        # Whether each key may be changed in place.
+        # Maps each key to whether the command may modify its value in place.
         keys = dict.fromkeys(self.used, is_write and command.flags & MODULE != 0)
         overwritten: list[bytes] = []
         for at, flags in named:
@@ -213,11 +231,12 @@ class GatheredCommands:
     def _lend(
         self, db: Database, key: bytes, value: Value, deadline: int, may_change: bool
     ) -> None:
-        """Put a value into the scratch engine, or a copy if the command could harm it."""
+        """Put a value into the scratch engine. Large values that are only read are not copied."""
         is_large = isinstance(value, ModuleValue) or (
             isinstance(value, Collection) and len(value) > MAX_COPIED_ELEMENTS
         )
-        # A read may delete the expired fields of a hash, which is what needs an index.
+        # A hash with expiring fields (`needs_index`) is copied even for a read, because the read
+        # may delete expired fields.
         if is_large and isinstance(value, Collection) and not (may_change or value.needs_index()):
             self._lent.append((db.index, key, value, value.accounted))
         elif may_change or isinstance(value, Collection):

@@ -17,9 +17,9 @@ from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 from sentrio.node.protocol.slots import SLOTS
 
-# A lock is usually held for a millisecond. After this long, its holder has probably met a failure.
+# A lock is usually held for a millisecond. After this long, its holder has probably hit a failure.
 LONG_WAIT_NS: Final = 50_000_000
-MAX_WAIT_NS: Final = 3_000_000_000  # less than the timeout after which redis-py sends again
+MAX_WAIT_NS: Final = 3_000_000_000  # shorter than the timeout after which redis-py resends
 IS_LOCKED: Final = Error(
     b"TRYAGAIN The slot is locked by a transaction over several slots. If this lasts, a shard of "
     b"that transaction has no master."
@@ -42,7 +42,7 @@ INSPECTING_COMMANDS: Final = frozenset(
 
 
 class _Reservation:
-    """A request that waits for a lock on ``slot`` to go, since ``began_ns``."""
+    """A request that has been waiting since ``began_ns`` for a lock on ``slot`` to be released."""
 
     __slots__ = ("slot", "is_exclusive", "began_ns", "wait", "is_stale")
 
@@ -55,10 +55,13 @@ class _Reservation:
 
 
 class LockGuard:
-    """The guard. It must be installed while locks are held. ``is_due`` asks for :meth:`resume`.
+    """Postpones requests that conflict with the slot locks of transactions.
 
-    A request is refused after MAX_WAIT_NS. A proxy's is refused after LONG_WAIT_NS, because other
-    clients' requests wait behind it. The proxy sends it again.
+    The guard must be installed while locks are held. ``is_due`` is set when :meth:`resume` should
+    be called.
+
+    A request is refused after MAX_WAIT_NS. A proxy's request is refused after LONG_WAIT_NS, because
+    other clients' requests wait behind it. The proxy then resends it.
     """
 
     def __init__(self, engine: Engine, redirector: Redirector, participant: Participant) -> None:
@@ -72,7 +75,8 @@ class LockGuard:
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Postpone or refuse a request that conflicts with a lock."""
         if len(argv) == FIRST_STEP and command.name == b"cluster|transaction_ro":
-            if argv[ENDING_INDEX] == RELEASE:  # a later guard may refuse it, with BUSY for example
+            # Note a RELEASE now, because a later guard may refuse it, for example with BUSY.
+            if argv[ENDING_INDEX] == RELEASE:
                 self._participant.note_release(argv[2])
         if self._participant.parts or self._participant.outcomes or self._locks.is_closed:
             for each, words in list_requests(session, command, argv):
@@ -84,7 +88,7 @@ class LockGuard:
         return None
 
     def _find_conflict(self, session: Session, command: Command, argv: list[bytes]) -> int:
-        """Return the slot, or WHOLE_SHARD, for which a command must wait. -1: none."""
+        """Return the slot (or WHOLE_SHARD) that a command must wait for, or -1 if it may run."""
         name = command.name
         if name in SLOT_COMMANDS:
             number = parse_integer(argv[2])
@@ -101,7 +105,8 @@ class LockGuard:
         if slots:
             return -1
         if command.flags & NO_MANDATORY_KEYS:
-            # A script without keys may use any. A router's is rolled back if it meets a lock.
+            # A script that declares no keys may use any key. A router's script need not wait,
+            # because it is rolled back if it hits a lock.
             if session.is_proxy:
                 return -1
         elif not command.flags & WRITE:
@@ -120,7 +125,8 @@ class LockGuard:
             self.forget(session)
             error = IS_CLOSED if self._locks.is_closed else IS_LOCKED
             return self._redirector.refuse(session, command, error)
-        # Renewing a reservation would make this request due again, without end.
+        # Keep an existing reservation for the same slot. Renewing it would set `is_due`, and the
+        # request would be retried in an endless loop.
         if earlier is None or earlier.slot != slot:
             self.forget(session)
             self._locks.reserve(slot)
@@ -137,21 +143,24 @@ class LockGuard:
         return -1 if age_ns > LONG_WAIT_NS else LONG_WAIT_NS
 
     def forget(self, session: Session) -> None:
-        """End a client's reservation, if it has one."""
+        """Drop a client's slot reservation, if it has one."""
         reservation = self.waiting.pop(session, None)
         if reservation is not None:
             self._locks.unreserve(reservation.slot)
             self.is_due = True
 
     def resume(self) -> None:
-        """Let the requests run whose slots are free. They stay reserved until then."""
+        """Retry the requests whose slots are no longer locked.
+
+        Each slot stays reserved until its request runs.
+        """
         self.is_due = False
         for reservation in list(self.waiting.values()):
             if not self._locks.find_holder(reservation.slot, reservation.is_exclusive):
                 self._retry(reservation.wait)
 
     def tick(self) -> None:
-        """Check all waiting requests again, and forget those that another guard has dealt with."""
+        """Retry all waiting requests, and forget those that another guard has handled."""
         for session, reservation in list(self.waiting.items()):
             if not self._retry(reservation.wait):
                 if reservation.is_stale:

@@ -1,12 +1,12 @@
-"""Lets open transactions see their own changes, at a cost that follows what they touch.
+"""Lets open transactions see their own changes, at a cost proportional to what they touch.
 
 A write whose reply is needed before the commit runs on the real key, under an undo log. The key's
-slot is locked, so no other request sees the change. What the command would have logged and emitted
-becomes the part's *changes*.
+slot is locked, so no other request sees the change. The commands and events that the write would
+have logged and emitted become the *changes* of this shard's part of the transaction.
 
-The changes alone define a part. What is in place is only a cache of them: it is undone before the
-part is prepared or committed, and whenever something needs the committed data of the whole shard,
-as a snapshot does. The part's next step then applies its changes again.
+The changes alone define a part. The writes in place are only a cache of them. They are undone
+before the part is prepared or committed, and whenever something needs the committed data of the
+whole shard, as a snapshot does. The part's next step then applies its changes again.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ from sentrio.node.protocol.resp import Error, Reply, ReplyError
 from sentrio.node.structures.collection import Collection
 
 # A change is a list of words: one of these kinds, a database, a protocol, and a request or event.
-DEFERRED: Final = b"command"  # a client's command, whose reply is wanted
-EFFECT: Final = b"effect"  # what a command has logged. Each is for one slot
+DEFERRED: Final = b"command"  # a client's command that runs at the commit, and has a reply
+EFFECT: Final = b"effect"  # a single-slot command that a write would have logged
 EVENT: Final = b"event"  # a key and an event that a command has emitted
 PUBLICATION: Final = b"message"  # a PUBLISH or SPUBLISH whose reply has already been given
 
-WORD_BYTES: Final = 48  # the memory of an argument, besides its length
+WORD_BYTES: Final = 48  # the memory overhead of each argument
 
 
 def add_change(
@@ -43,7 +43,7 @@ def add_change(
 
 
 class _Applied:
-    """The first ``count`` changes of a part are in place, and ``undo`` can take them back."""
+    """Tracks that the first ``count`` changes of a part are applied. ``undo`` can revert them."""
 
     __slots__ = ("undo", "count")
 
@@ -53,17 +53,18 @@ class _Applied:
 
 
 class InPlaceWrites:
-    """The uncommitted changes in one node's keyspace.
+    """The uncommitted changes of transactions in one node's keyspace.
 
-    ``writer`` is the ID of the part that is executing a write, or b"". Its keys may then expire.
+    ``writer`` is the ID of the transaction that is executing a write, or b"". That transaction's
+    keys may expire during the write.
     """
 
     def __init__(self, engine: Engine) -> None:
         self.writer = b""
         self._engine = engine
-        self._applied: dict[bytes, _Applied] = {}  # by the ID of the part
+        self._applied: dict[bytes, _Applied] = {}  # by transaction ID
         self._replaying = make_session(engine)
-        self._replaying.id = 0  # its commands have been accepted before
+        self._replaying.id = 0  # ID 0 marks commands that have already been accepted
 
     def write(
         self, part: TransactionPart, session: Session, command: Command, argv: list[bytes]
@@ -93,7 +94,7 @@ class InPlaceWrites:
         return reply
 
     def try_write(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Return the reply to a write, and take it back. Earlier changes stay in place."""
+        """Execute a write, undo it at once, and return its reply. Earlier changes stay in place."""
         engine = self._engine
         values = [session.db.stored(argv[at]) for at in command.key_positions(argv)]
         journals = [(each, each.journal) for each in values if isinstance(each, Collection)]
@@ -109,7 +110,7 @@ class InPlaceWrites:
                 value.journal = journal
 
     def catch_up(self, part: TransactionPart) -> None:
-        """Apply those changes of a part that are not in place, so that a step can see them."""
+        """Apply the part's changes that are not in place yet, so that its next step sees them."""
         applied = self._applied.get(part.txid)
         if len(part.changes) == (0 if applied is None else applied.count):
             return
@@ -153,13 +154,13 @@ class InPlaceWrites:
         return is_done
 
     def undo(self, txid: bytes) -> None:
-        """Take back what one part has changed in place."""
+        """Undo the in-place changes of one transaction."""
         applied = self._applied.pop(txid, None)
         if applied is not None:
             applied.undo.roll_back()
 
     def undo_all(self) -> None:
-        """Leave only committed data in the keyspace, except for a write that is running."""
+        """Undo all uncommitted changes, except those of a transaction that is writing now."""
         for txid in list(self._applied):
             if txid != self.writer:
                 self.undo(txid)
@@ -178,12 +179,13 @@ class InPlaceWrites:
     def _resume(self, applied: _Applied) -> None:
         engine = self._engine
         if not engine.command_log.readers:
-            engine.command_log.readers.append(_ignore)  # or the commands would name no effects
+            # Without a reader of the log, commands would not record their effects.
+            engine.command_log.readers.append(_ignore)
         engine.propagation.begin_unit()
         applied.undo.resume()
 
     def _end(self, applied: _Applied) -> list[tuple[int, list[bytes]]]:
-        """Return what has been logged since :meth:`_resume`, instead of logging it."""
+        """Stop capturing, and return the commands that would have been logged since `_resume`."""
         engine = self._engine
         applied.undo.suspend()
         effects = engine.propagation.clear_unit()
@@ -193,7 +195,10 @@ class InPlaceWrites:
 
 
 def _delete_expired_keys(db: Database, command: Command, argv: list[bytes]) -> None:
-    """Delete keys that a pause has kept from expiring. The effects of a write would find them."""
+    """Delete a command's expired keys, which a pause has kept from being deleted.
+
+    Otherwise the write's effects would find these keys when they are replayed.
+    """
     try:
         positions = command.key_positions(argv)
     except ValueError:
@@ -204,4 +209,4 @@ def _delete_expired_keys(db: Database, command: Command, argv: list[bytes]) -> N
 
 
 def _ignore(wire: bytes) -> None:
-    """Read the command log, and do nothing with it."""
+    """Discard logged commands. This is a placeholder reader of the command log."""

@@ -1,4 +1,7 @@
-"""Groups the commands of an append-only file into units, and finds the keys of each."""
+"""Groups the commands of an append-only file into units, and finds the keys of each.
+
+A *unit* is the commands that take effect together: one request, or one MULTI.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from sentrio.node.persistence.aof_parser import AofParser
 from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, take_requests
 
 GLOBAL_COMMANDS: Final = (b"flushall", b"flushdb", b"swapdb")
-# What these do to one key does not depend on their other keys.
+# Multi-key commands whose effect on one key does not depend on their other keys.
 INDEPENDENT_COMMANDS: Final = (b"del", b"unlink", b"mset")
 UNNAMED_KEYS: Final = STAGED_PREFIX + b"*"
 """A placeholder among a write's source keys, for the keys that SORT looks up by a pattern."""
@@ -27,13 +30,13 @@ UNCOUNTED_COMMANDS: Final = (b"select", b"publish", b"spublish")
 
 
 def changes_all_keys(part: TransactionPart) -> bool:
-    """Return whether a part has one of the GLOBAL_COMMANDS."""
-    # Those have at most three words, which follow the three that begin each change.
+    """Return whether a transaction's part contains a FLUSHALL, FLUSHDB or SWAPDB."""
+    # Each change begins with three header words, and these commands have at most three more.
     return any(len(each) <= 6 and each[3].lower() in GLOBAL_COMMANDS for each in part.changes)
 
 
 def read_entry(unit: LogUnit, entry: bytes) -> None:
-    """Note in a unit what an entry of the participant says about other shards."""
+    """Parse a logged transaction entry, and store its commit and other shards' LSNs in ``unit``."""
     records: list[list[bytes]] = []
     take_requests(entry, MAX_LOGGED_BULK_BYTES, records)
     for record in records:
@@ -44,10 +47,11 @@ def read_entry(unit: LogUnit, entry: bytes) -> None:
 
 
 class UnitParser:
-    """Parses one file from the beginning of a unit, at ``offset``, to ``total`` bytes.
+    """Parses one append-only file into units, from ``offset`` up to ``total`` bytes.
 
-    ``start`` has the file's place, and the database and the time at that offset. For each key that
-    a command computes from other keys, those are added to ``sources``.
+    A unit must begin at ``offset``. ``start`` has the file's index, and the database and the time
+    at that offset. If a command computes a key from other keys, those keys are added to ``sources``
+    under that key.
     """
 
     def __init__(
@@ -64,13 +68,14 @@ class UnitParser:
         self._file = start.file
         self._db = start.db
         self._time = start.time
-        self._start = offset  # of the next unit
-        # The commands since then, each with its end, and whether a MULTI is open.
+        self._start = offset  # the offset at which the next unit begins
+        # The commands of the unfinished unit, each with its end offset, and whether a MULTI is
+        # open.
         self._pending: list[tuple[Command, list[bytes], int]] = []
         self._is_open = False
 
     def feed(self, data: bytes) -> list[LogUnit]:
-        """Return the units that are complete. b"" ends the file.
+        """Parse more data, and return the units that it completes. Pass b"" at the end of the file.
 
         Raises AofFormatError and CannotRollBack.
         """
@@ -97,7 +102,7 @@ class UnitParser:
         return units
 
     def _close(self, units: list[LogUnit]) -> None:
-        """Turn the pending commands into one unit for each request that the log tells apart."""
+        """Turn the pending commands into units, one for each request that can be told apart."""
         pending, self._pending = self._pending, []
         starts = _find_requests(pending) if len(pending) > 2 else []
         unit = LogUnit(self._file, self._db, self._time)
@@ -134,7 +139,8 @@ class UnitParser:
             if name == b"sort" and any(b"*" in word for word in argv[2:]):
                 for key in written:
                     self._sources.setdefault(key, set()).add(UNNAMED_KEYS)
-            # The name of a temporary key is used again and again, by unrelated transactions.
+            # Temporary keys do not count as written, because unrelated transactions reuse their
+            # names.
             written = [key for key in written if not key.startswith(STAGED_PREFIX)]
             for db in _list_databases(self._db, name, argv):
                 unit.keys += [(db, key) for key in keys]
@@ -151,9 +157,10 @@ def _list_databases(db: int, name: bytes, argv: list[bytes]) -> list[int]:
 
 
 def _find_requests(commands: list[tuple[Command, list[bytes], int]]) -> list[int]:
-    """Return where each request of a MULTI but the first begins, in descending order.
+    """Return the positions at which new requests begin within a logged MULTI.
 
-    The numbers in the log are those of :meth:`.CommandLog.describe_held`.
+    The positions are in descending order, and omit the first request. The log describes the
+    requests in the format of :meth:`.CommandLog.describe_held`.
     """
     counted: list[int] = []
     for at, (command, argv, _) in enumerate(commands):
@@ -161,7 +168,7 @@ def _find_requests(commands: list[tuple[Command, list[bytes], int]]) -> list[int
             line = argv[1][len(REQUESTS_PREFIX) : argv[1].index(b"\n")]
             numbers = [int(word) for word in line.split()]
             if numbers[0] != len(counted):
-                break  # a replica may log other commands than its master
+                break  # a replica's log may have different commands than its master's
             inner: set[int] = set()
             for group in range(1, len(numbers), 2):
                 inner.update(range(numbers[group] + 1, numbers[group + 1]))

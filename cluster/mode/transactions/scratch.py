@@ -1,4 +1,4 @@
-"""An engine of its own, in which commands run unseen on the keys of several shards."""
+"""A private engine in which commands run on keys from several shards, invisible to clients."""
 
 from __future__ import annotations
 
@@ -24,12 +24,15 @@ from sentrio.node.protocol.resp import (
 from sentrio.node.structures.collection import Value
 
 ALL_EVENTS: Final = (1 << 30) - 1
-# Not 0, which stands for a client whose commands have been accepted before.
+# The ID is not 0, because 0 marks a client whose commands have already been accepted.
 SESSION_ID: Final = -1
 
 
 def make_session(engine: Engine) -> Session:
-    """Return a session for the commands of transactions. It never blocks, and time stands still."""
+    """Return a session for the commands of transactions.
+
+    As inside EXEC, its commands never block, and the clock does not advance.
+    """
     session = Session(engine, SESSION_ID, engine.keyspace.databases[0])
     session.in_exec = True
     session.info.name = ROUTER_NAME  # the router reports these commands to its monitors
@@ -37,16 +40,18 @@ def make_session(engine: Engine) -> Session:
 
 
 class ScratchEngine(KeyspaceObserver):
-    """Has the ``real`` engine's databases and ``groups``, without the limits of cluster mode.
+    """A private engine that runs commands on copies of keys, without the limits of cluster mode.
 
-    After :meth:`run`, these describe what the command has done. Each entry begins with a database's
-    number:
+    It has as many databases as the ``real`` engine, and the commands of ``groups``. After
+    :meth:`run`, two attributes describe what the command did. Each of their entries begins with a
+    database's number:
 
-    events    its keyspace events, as key and event, if the real engine emits any
-    changed   the keys that it has changed
+    - ``events``: the command's keyspace events, as key and event, if the real engine emits any.
+    - ``changed``: the keys that the command changed.
 
-    A module's command may also leave ``messages``, its PUBLISH requests. If it declares no keys, it
-    may use only the ``available`` ones, and leaves the others that it has tried in ``missing``.
+    The PUBLISH requests of a module's command are collected in ``messages``. If such a command
+    declares no keys, it may use only the keys in ``available``. Any other keys that it tried to use
+    are listed in ``missing``.
     """
 
     def __init__(self, real: Engine, groups: Sequence[Group]) -> None:
@@ -74,7 +79,7 @@ class ScratchEngine(KeyspaceObserver):
         real.on_modules_changed.append(self._adopt_modules)
 
     def _adopt_modules(self) -> None:
-        """Share the commands of modules, which reach the data only through their sessions."""
+        """Reuse the real engine's module commands, which access data only through their session."""
         for name, command in self._original.table.list_originals().items():
             if command.flags & MODULE:
                 self._engine.table.lookup[name] = command
@@ -94,14 +99,14 @@ class ScratchEngine(KeyspaceObserver):
         return self._original.tentative.count_subscribers(argv)
 
     def begin(self) -> None:
-        """Take the real engine's time and policy. Call this before keys are copied here."""
+        """Copy the real engine's time and eviction policy. Call this before adding keys."""
         keyspace, real = self.keyspace, self._original.keyspace
         keyspace.now = real.now
         keyspace.lfu, keyspace.lru = real.lfu, not real.lfu
         keyspace.notify_flags = real.notify_flags
 
     def has(self, command: Command) -> bool:
-        """Return whether a built-in command of the real engine works on data alone."""
+        """Return whether this engine has a built-in command, that is, if it only works on data."""
         return (command.container or command).name in self._engine.table.commands
 
     def run(self, client: Session, command: Command, argv: list[bytes]) -> Reply:
@@ -118,13 +123,16 @@ class ScratchEngine(KeyspaceObserver):
         engine.command_log.selected = -1
         own = engine.table.find(command.name.split(b"|"))
         if command.name == b"memory|usage":
-            own = command  # it needs nothing but the session's database
+            own = command  # MEMORY USAGE needs only the session's database
         if type(own) is not Command:
             raise ValueError(f"{command.name!r} cannot run on copies of keys")
         return engine.call(session, own, argv)
 
     def build(self, key: bytes, value: Value | None, requests: list[list[bytes]]) -> Value:
-        """Return what logged requests for ``key`` make of its value. Raises StepRefused."""
+        """Apply logged requests for ``key`` to ``value``, and return the resulting value.
+
+        Raises StepRefused.
+        """
         engine, session, keyspace = self._engine, self._session, self.keyspace
         db = session.db = keyspace.databases[0]
         session.gate = keyspace.notify_flags = 0
@@ -153,7 +161,7 @@ class ScratchEngine(KeyspaceObserver):
         return type(self._engine.call(self._session, command, argv)) is not Error
 
     def begin_replay(self) -> Engine:
-        """Turn off events, logging and expiry for good, and return the engine to replay a log."""
+        """Turn off events, logging and expiry for good. Return the engine, to replay a log."""
         self.begin()
         self.keyspace.unobserve(self)
         self.keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, True)
@@ -177,7 +185,8 @@ class ScratchEngine(KeyspaceObserver):
             elif argv[0] not in (b"MULTI", b"EXEC"):
                 command = self._engine.table.find(argv)
                 if type(command) is Command and command.spec.group == "stream":
-                    # A change of a consumer group reaches no observer.
+                    # Observers are not notified when a consumer group changes, so detect that from
+                    # the log.
                     for at in command.key_positions(argv):
                         self.changed[db, argv[at]] = None
 

@@ -3,14 +3,14 @@
 A value travels in chunks, as the requests that recreate it (``DataType.rewrite``). The receiver
 executes them as they arrive, so neither side works for longer than a chunk takes.
 
-An *input* of a command is built in the receiver's memory alone. A value that is to be stored is
+An *input* of a command is built only in the receiver's memory. A value that is to be stored is
 *staged*: it is built under a temporary key in its destination's slot, and those requests are logged
 at once. The commit only renames that key, whatever its size, and so do the replicas.
 
-A staged key has expired from the start. So clients cannot see it, here or on any kind of replica,
-while logged commands can. The lock on its slot keeps it from being deleted. Without that lock, it
-disappears like any expired key, so no failure can leave it behind. Unlike other expired keys, it is
-not counted (:mod:`sentrio.node.keyspace.listing`).
+A staged key has a deadline in the past from the start. So clients cannot see it, here or on any
+kind of replica, while logged commands can. The lock on its slot keeps it from being deleted.
+Without that lock, it disappears like any expired key, so no failure can leave it behind. Unlike
+other expired keys, it is not counted (:mod:`sentrio.node.keyspace.listing`).
 """
 
 from __future__ import annotations
@@ -45,14 +45,18 @@ from sentrio.node.protocol.resp import (
 )
 from sentrio.node.structures.collection import Collection, Value
 
-MAX_COPIED_ELEMENTS: Final = 512  # a collection with more is lent to whatever only reads it
+# A collection with more elements is not copied for a step that only reads it.
+MAX_COPIED_ELEMENTS: Final = 512
 # The first byte of a chunk tells whether it ends with a whole request.
 WHOLE: Final = b"+"
 PARTIAL: Final = b"-"
 
 
 class _Sender:
-    """Cuts the requests of a value into chunks. ``key`` has the value, unless that is a copy."""
+    """Splits the requests that recreate a value into chunks.
+
+    ``key`` is the key that stores the value, or None if the value is not borrowed from a key.
+    """
 
     __slots__ = ("value", "deadline", "key", "_requests", "_batch", "_at")
 
@@ -83,12 +87,13 @@ class _Sender:
 
 
 class _PartTransfers:
-    """What one part sends and receives, one value at a time in each direction.
+    """The transfers of one transaction on this node, one value at a time in each direction.
 
-    results   values that commands have left, with their deadlines, until they are sent
-    inputs    received values, by the names of their keys
-    staged    the temporary key that is being built
-    partial   received chunks that do not end with a whole request
+    - ``results``: the values that commands have produced, with their deadlines, until they are
+      sent.
+    - ``inputs``: the received values, by the names of their keys.
+    - ``staged``: the temporary key that is being built.
+    - ``partial``: the received chunks that do not end with a whole request.
     """
 
     __slots__ = ("sender", "results", "inputs", "staged", "partial", "is_logging")
@@ -99,10 +104,11 @@ class _PartTransfers:
         self.inputs: dict[bytes, Value] = {}
         self.staged = b""
         self.partial: list[bytes] = []
-        self.is_logging = True  # otherwise the value that is being staged becomes changes
+        # Whether staged chunks are logged at once. If not, they are added to the part's changes.
+        self.is_logging = True
 
     def list_values(self) -> list[Value]:
-        """Return the values that no key has."""
+        """Return the values that this object owns, because no key stores them."""
         values = [*self.inputs.values(), *[each[0] for each in self.results if each is not None]]
         if self.sender is not None and self.sender.key is None:
             values.append(self.sender.value)
@@ -110,16 +116,17 @@ class _PartTransfers:
 
 
 class Transfers:
-    """The transfers of one node. Steps raise TransferFailed, or ValueError if they are malformed.
+    """Sends and receives the large values of transactions on one node.
 
-    chunk_bytes   the size of a chunk, and of the largest value that needs none
+    ``chunk_bytes`` is the size of a chunk, and of the largest value that is sent in one message.
+    Steps raise TransferFailed, or ValueError if they are malformed.
     """
 
     def __init__(self, engine: Engine, in_place: InPlaceWrites) -> None:
         self.chunk_bytes = 0
         self._engine = engine
         self._in_place = in_place
-        self._parts: dict[bytes, _PartTransfers] = {}  # by the ID of the part
+        self._parts: dict[bytes, _PartTransfers] = {}  # by transaction ID
 
     def _get(self, part: TransactionPart) -> _PartTransfers:
         state = self._parts.get(part.txid)
@@ -130,7 +137,7 @@ class Transfers:
     # Sending.
 
     def keep_result(self, part: TransactionPart, value: Value, deadline: int) -> bytes:
-        """Keep a value that no key has, and return the source by which it can be sent, once."""
+        """Keep a command's large result, and return the source name with which to send it once."""
         results = self._get(part).results
         results.append((value, deadline))
         return b"%b%d" % (RESULT_SOURCE, len(results) - 1)
@@ -138,7 +145,10 @@ class Transfers:
     def send(
         self, part: TransactionPart, db: Database, source: bytes, name: bytes, is_first: bool
     ) -> Reply:
-        """Return a chunk that builds a value as ``name``. After the last, return its deadline."""
+        """Return the next chunk of the requests that rebuild a value under the key ``name``.
+
+        After the last chunk, return the value's deadline instead.
+        """
         state = self._get(part)
         if is_first:
             state.sender = self._open(part, db, source, name)
@@ -168,7 +178,8 @@ class Transfers:
         value = db.peek(key)
         if value is None:
             raise TransferFailed
-        # The part's own changes may be undone and applied again between two chunks.
+        # Copy a value that this part has changed, because those changes may be undone and reapplied
+        # between two chunks.
         is_changed = any(key in change for change in part.changes)
         is_lent = isinstance(value, Collection) and len(value) > MAX_COPIED_ELEMENTS
         if is_changed or (isinstance(value, Collection) and not is_lent):
@@ -191,7 +202,7 @@ class Transfers:
         chunk: bytes,
         is_first: bool,
     ) -> None:
-        """Add a chunk to an input."""
+        """Add a chunk to the value ``name``, which is the input of a later command."""
         state = self._get(part)
         if is_first and name in state.inputs:
             self._engine.keyspace.trash.discard(state.inputs.pop(name))
@@ -200,7 +211,7 @@ class Transfers:
             state.inputs[name] = scratch.build(name, state.inputs.pop(name, None), requests)
 
     def get_input(self, part: TransactionPart, name: bytes) -> Value:
-        """Return a value that has been received. It stays until the part ends."""
+        """Return a value that has been received. It is kept until the part ends."""
         value = self._get(part).inputs.get(name)
         if value is None:
             raise ValueError(f"{name!r} has not been received")
@@ -229,10 +240,12 @@ class Transfers:
                 raise ValueError(f"{name!r} is not the name of a temporary key")
             if db.stored(name) is not None and db.deadline(name) != STAGED_DEADLINE_MS:
                 raise StepRefused(encode_error(refusals.RESERVED_KEY % name))
-            # The commit executes the earlier changes first, and a flush would delete the key.
+            # The commit executes the part's earlier changes first, and a flush among them would
+            # delete the temporary key. In that case the chunks become changes too, instead of being
+            # logged now.
             state.is_logging = not any(each[0] == DEFERRED or name in each for each in part.changes)
             state.staged = name
-            requests.insert(0, [b"UNLINK", name])  # an earlier attempt may have left it
+            requests.insert(0, [b"UNLINK", name])  # an earlier attempt may have left the key
         elif state.staged != name:
             raise ValueError(f"{name!r} is not being staged")
         if not state.is_logging:
@@ -270,7 +283,7 @@ class Transfers:
                 raise StepRefused(encode_error(refusals.VALUE_NOT_REBUILT % argv[0]))
         return requests
 
-    # The end.
+    # Cleanup.
 
     def discard(self, part: TransactionPart) -> None:
         """Free the values of a part that has no further steps. Its temporary keys stay."""
@@ -290,7 +303,7 @@ class Transfers:
                 self._engine.propagation.settle_background()
 
     def measure(self) -> int:
-        """Return the bytes of the values that no key has."""
+        """Return the memory in bytes of the values in transfer that no key stores."""
         values = [value for state in self._parts.values() for value in state.list_values()]
         return sum([object_memory(value) for value in values])
 

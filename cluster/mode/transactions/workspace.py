@@ -65,14 +65,18 @@ from sentrio.node.services.clients.connection import WRONG_PASSWORD
 
 LOG_NAME: Final = b"sentrio-transactions"
 
-MAX_REPLY_BYTES: Final = 1 << 30  # of one request. The connection's limit applies to each step
-MAX_LOGINS: Final = 1_000  # that are remembered
+# The limit for all replies to one request. The connection's own limit applies to each step.
+MAX_REPLY_BYTES: Final = 1 << 30
+MAX_LOGINS: Final = 1_000  # the size of the cache of verified logins
 NO_DATABASE: Final = b"ERR DB index is out of range"
 NO_LOGIN: Final = b"NOAUTH Authentication required."
 
 
 class Workspace:
-    """The steps of all parts of one node. ``check_script`` replies to the CHECK of a script."""
+    """Executes the steps of all transactions on one node.
+
+    ``check_script`` returns the reply to a CHECK step for a script.
+    """
 
     def __init__(
         self,
@@ -83,27 +87,28 @@ class Workspace:
         self.in_place = InPlaceWrites(engine)
         self.transfers = Transfers(engine, self.in_place)
         self.gathered = GatheredCommands(engine, data_groups, self.transfers)
-        self.max_script_bytes = 0  # of the changes that scripts make while memory is full; 0: any
+        # The limit for the changes that scripts make while memory is full, or 0 for no limit.
+        self.max_script_bytes = 0
         self._engine = engine
         self._check_script = check_script
         self._session = make_session(engine)
         self._link: Session | None = None
-        self._has_child = False  # a step of the request has got one
-        self._is_checked = False  # the steps are checked against the rights of the session's user
-        self._origin = b""  # the context of their denials in ACL LOG
-        self._allows_oom = False  # they may run although memory is full
-        self._reply_limit = 0  # of each step
+        self._has_child = False  # whether a step of this request was offloaded to a child
+        self._is_checked = False  # whether steps are checked against the ACL of the session's user
+        self._origin = b""  # the context that ACL LOG shows for denied steps
+        self._allows_oom = False  # whether steps may run although memory is full
+        self._reply_limit = 0  # the maximum bytes of one step's reply
         self._reply_room = 0  # bytes that the replies of the request may still take
         self._logins: dict[tuple[bytes, bytes], User] = {}
 
     def use_link(self, link: Session | None) -> None:
-        """Set the connection for which the next steps or changes are executed, if it has one."""
+        """Set the coordinator's connection, if there is one, for the next steps or changes."""
         self._link = link
         self._has_child = False
         limit = 0 if link is None else self._engine.output_limits.find_reply_limit(link)
         self._reply_limit = limit or MAX_REPLY_BYTES
         self._reply_room = MAX_REPLY_BYTES
-        self._session.stream = None if link is None else link.stream  # for PUBLISH
+        self._session.stream = None if link is None else link.stream  # needed by PUBLISH
         self._session.socket.address = b"?:0" if link is None else link.socket.address
 
     def execute(
@@ -175,7 +180,8 @@ class Workspace:
         given, used = gathered.given, gathered.used
 
         def read() -> Reply:
-            gathered.given, gathered.used = given, used  # APPLY consumes them
+            # Restore these for each run, because an APPLY step consumes them.
+            gathered.given, gathered.used = given, used
             return self._run(part, kind, words)
 
         link = self._link
@@ -188,7 +194,8 @@ class Workspace:
             link, self._session, command, words, read, may_fork
         )
         if reply is CROWDED and self._has_child:
-            return read()  # the request's own children may be all, so waiting would not help
+            # All children may be busy with this same request, so waiting for one would not help.
+            return read()
         self._has_child |= type(reply) is Error and reply.text.startswith(TICKET)
         return reply
 
@@ -200,7 +207,7 @@ class Workspace:
         self._reply_room -= len(wire)
         return wire
 
-    # Checks.
+    # Checks of logins, permissions and memory.
 
     def _set_context(self, words: list[bytes]) -> None:
         session = self._session
@@ -222,7 +229,8 @@ class Workspace:
     def _log_in(self, name: bytes, password: bytes) -> User:
         """Return a client's user. As on a connection, a login outlasts a change of the password.
 
-        The router has verified the login. It needs no token, since it may send unchecked steps.
+        The router has already verified the login. It need not prove that with a token, since it may
+        send unchecked steps anyway.
         """
         users = self._engine.users
         if not name and not password:
@@ -230,7 +238,8 @@ class Workspace:
                 raise _refuse(NO_LOGIN)
             return users.default
         if name in (b"", DEFAULT) and users.operator.accepts(password):
-            # Steps of several clients share the session, so it never gets the reserved commands.
+            # Several clients' steps share the session. It gets a copy of the operator, which cannot
+            # run the commands that are reserved for operators.
             return users.operator.copy()
         user = users.find(name) if name else users.default
         if user is None or self._logins.get((name, password)) is not user:
@@ -281,10 +290,13 @@ class Workspace:
         return b"" if denial is None else b"NOPERM " + denial.explain(session.user.name)
 
     def _admit_write(self, part: TransactionPart, command: Command, argv: list[bytes]) -> None:
-        """Apply the rules of memory and disk, as to a client's command or to a script's."""
+        """Raise StepRefused if the state of memory or disk forbids a write.
+
+        The rules are the same as for a client's command, or for a command in a script.
+        """
         session = self._session
         first = STAGE_SYNC if self._allows_oom else STAGE_MEMORY
-        session.running = command  # so that no guard postpones it
+        session.running = command  # this keeps guards from postponing the command
         refusal = self._engine.guards.ask(first, STAGE_REPLICA, session, command, argv)
         session.running = None
         if self._allows_oom and command.flags & commands.DENYOOM:
@@ -295,14 +307,17 @@ class Workspace:
             raise _refuse(refusal.text)
 
     def _is_allowed(self, command: Command, argv: list[bytes]) -> bool:
-        """Return whether a step gets around neither `rename-command` nor `enable-debug-command`."""
+        """Return whether a command may run as a step.
+
+        A step must not bypass `rename-command` or `enable-debug-command`.
+        """
         if command.flags & commands.NO_MANDATORY_KEYS or command.name == b"migrate":
             return False
         if command.spec.keys or command.name == b"bgsave":
             return self._is_checked or len(command.spec.keys) > 0
         return not command.flags & commands.ADMIN and self._engine.table.find(argv) is command
 
-    # Steps.
+    # The handlers of individual steps.
 
     def _permit(self, context: bytes, argv: list[bytes]) -> Reply:
         command = self._find_command(argv)
@@ -313,7 +328,7 @@ class Workspace:
 
     def _check(self, part: TransactionPart, command: Command, argv: list[bytes]) -> Reply:
         if self._engine.table.find_flags(command, argv) & commands.WRITE:
-            self._admit_write(part, command, argv)  # also if it turns out to change nothing
+            self._admit_write(part, command, argv)  # even if the write turns out to change nothing
         if not command.flags & commands.NO_MANDATORY_KEYS:
             return self.gathered.run_without_data(self._session, command, argv)
         try:
@@ -323,7 +338,7 @@ class Workspace:
 
     def _read(self, part: TransactionPart, command: Command, argv: list[bytes]) -> Reply:
         session = self._session
-        session.in_exec = command.name != b"bgsave"  # in a transaction, it would be postponed
+        session.in_exec = command.name != b"bgsave"  # inside EXEC, BGSAVE would be postponed
         reply = self._engine.call(session, command, argv)
         session.in_exec = True
         self._engine.keyspace.now = part.time
@@ -350,12 +365,12 @@ class Workspace:
         self.gathered.adopt(part, self._session, key, db.index, words[2:])
         return OK
 
-    # The end.
+    # Committing.
 
     def commit(
         self, part: TransactionPart, make_entry: Callable[[list[bytes]], bytes]
     ) -> list[bytes]:
-        """Execute a part's changes as one unit of the log. Return the deferred ones' replies."""
+        """Execute a part's changes, and log them atomically. Return deferred commands' replies."""
         engine = self._engine
         keyspace = engine.keyspace
         replies: list[bytes] = []

@@ -26,7 +26,7 @@ _PUBLISHED: Final = re.compile(r":(\d+)->\d+/tcp")
 
 @dataclass(frozen=True, slots=True)
 class Container:
-    """The container of a node or a sentinel. ``port`` is the published one."""
+    """The container of a node or a sentinel. ``port`` is its published client port."""
 
     service: str
     name: str
@@ -40,7 +40,7 @@ class Container:
 
 
 def list_command(project: str) -> list[str]:
-    """Return the command that lists the containers of a project, or of all if it is empty."""
+    """Return the command that lists a compose project's containers. "" selects all projects."""
     label = f"com.docker.compose.project{f'={project}' if project else ''}"
     return ["docker", "ps", "--no-trunc", "--filter", f"label={label}", "--format", PS_FORMAT]
 

@@ -1,4 +1,4 @@
-"""A deployment as a run sees it over the network: its health, its roles, and clients for it."""
+"""The deployment under test, as seen over the network: its health, its roles and its clients."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ VIEW_TIMEOUT_SECONDS: Final = 1.0
 
 
 class ChaosDeployment(Protocol):
-    """The servers of a run. All members tell what :meth:`await_healthy` has last found."""
+    """The servers under test. All members reflect the last result of :meth:`await_healthy`."""
 
     @property
     def is_synchronous(self) -> bool:
@@ -27,11 +27,14 @@ class ChaosDeployment(Protocol):
         ...
 
     async def await_healthy(self, limit: float) -> None:
-        """Wait until it is healthy. Raises Failed after ``limit`` seconds, with the problem."""
+        """Wait until the deployment is healthy.
+
+        Raises Failed after ``limit`` seconds, with the remaining problem.
+        """
         ...
 
     def locate(self, place: Victim) -> Address:
-        """Return the address of the server that has a role. Raises Failed if none has."""
+        """Return the address of the server in the role ``place``. Raises Failed if none is."""
         ...
 
     def make_client(self, pool: NodePool) -> MasterClient:
@@ -40,13 +43,13 @@ class ChaosDeployment(Protocol):
 
 
 class ClusterDeployment:
-    """A cluster, with or without sentinels. ``pool`` is for the checks of its health."""
+    """A cluster, with or without sentinels. ``pool`` is used for health checks."""
 
     def __init__(self, pool: NodePool, target: ChaosTarget) -> None:
         self._target = target
         self._health = HealthChecker(pool, target.size, target.entries, target.sentinels)
         self._topology = Topology({})
-        self._slots: Sequence[int] = ()  # one of each shard, in the order of the clients' shards
+        self._slots: Sequence[int] = ()  # one slot of each shard, in the clients' order of shards
 
     @property
     def is_synchronous(self) -> bool:

@@ -34,7 +34,7 @@ class ExternalTarget:
         pool = NodePool(network, self.entries[0], credentials, SURVEY_TIMEOUT_SECONDS)
         with closing(pool):
             pool.entry = await find_entry(pool, self.entries)
-            if pool.entry not in self.entries:  # they are routers
+            if pool.entry not in self.entries:  # the given entries are routers, not nodes
                 self.entries = [each.address for each in (await pool.survey()).in_order()]
             health = HealthChecker(pool, self.size, self.entries, ())
             await health.survey()
@@ -60,6 +60,6 @@ class ExternalTarget:
 
 
 async def wait_for_end_of_input() -> None:
-    """Wait until standard input is closed. Unlike a signal, that passes through `docker exec`."""
+    """Wait until standard input is closed, which unlike a signal passes through `docker exec`."""
     while await trio.to_thread.run_sync(os.read, 0, 4096, abandon_on_cancel=True):
         pass

@@ -70,7 +70,7 @@ class HealthChecker:
             await trio.sleep(POLL_INTERVAL_SECONDS)
 
     async def _find_problem(self, topology: Topology) -> str:
-        """Return the first problem, or an empty text if there is none."""
+        """Return the cluster's first problem, or an empty string if there is none."""
         answers = await self._pool.broadcast(topology.members.values(), [["INFO", "replication"]])
         infos = {
             node_id: parse_info(replies[0])
@@ -86,7 +86,7 @@ class HealthChecker:
                 return f"{master.address} {problem}"
         self.is_synchronous = all("sync_state" in infos.get(master.id, {}) for master in owners)
         for sentinel in self._sentinels:
-            # A Redis sentinel refuses: it monitors masters, but not clusters.
+            # A Redis sentinel refuses this request, because it monitors only masters, not clusters.
             with contextlib.suppress(Refused):
                 problem = find_disagreement(
                     await fetch_monitored_clusters(self._pool, sentinel), topology
@@ -107,7 +107,7 @@ class HealthChecker:
 
 
 def find_node_problem(topology: Topology, size: ClusterSize, links: Mapping[str, str]) -> str:
-    """Return the first problem of the nodes, or an empty text.
+    """Return the first problem of the nodes, or an empty string.
 
     ``links`` has the `master_link_status` of the replicas by node ID.
     """
@@ -131,10 +131,10 @@ def find_node_problem(topology: Topology, size: ClusterSize, links: Mapping[str,
 
 
 def find_sync_problem(info: Mapping[str, str], replicas: int) -> str:
-    """Return why a master could not be replaced now, or an empty text.
+    """Return why a master could not be replaced now, or an empty string.
 
-    ``info`` is its INFO replication. With synchronous replication, ``replicas`` must be in sync,
-    except for those that take no part in it.
+    ``info`` is the master's INFO replication. With synchronous replication, the master needs
+    ``replicas`` replicas that are either in sync or asynchronous.
     """
     if "sync_state" not in info:
         return ""
@@ -146,7 +146,7 @@ def find_sync_problem(info: Mapping[str, str], replicas: int) -> str:
 
 
 def find_disagreement(monitored: Sequence[ReportedCluster], topology: Topology) -> str:
-    """Return how a sentinel's view differs from that of the nodes, or an empty text."""
+    """Return how a sentinel's view differs from that of the nodes, or an empty string."""
     ports = {master.me.address.port for master in topology.masters() if master.me.slots}
     for one in monitored:
         for shard in one.shards:

@@ -1,6 +1,6 @@
-"""The course of a run: its failovers, its outages, and the load in each second.
+"""The timeline of a chaos run: its failovers, its outages, and the load in each second.
 
-All times are seconds of one clock.
+All times are in seconds, on the same clock.
 """
 
 from __future__ import annotations

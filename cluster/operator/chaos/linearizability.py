@@ -61,7 +61,8 @@ MAX_SHOWN_VALUES: Final = 6
 class ListAppend:
     """An RPUSH of a value that is unique in its list.
 
-    ``server`` has replied. ``position`` is its reply, the list's new length, if acknowledged.
+    ``server`` is the node that replied. If the RPUSH was acknowledged, ``position`` is its reply,
+    the list's new length.
     """
 
     client: int
@@ -120,10 +121,10 @@ class Anomaly:
 
 @dataclass(slots=True)
 class Analysis:
-    """The anomalies of a history in the order of time, and how many operations it has.
+    """The anomalies of a history in chronological order, and the counts of its operations.
 
-    ``writes`` and ``reads`` count acknowledged operations; ``refused`` and ``unknown`` the other
-    writes.
+    ``writes`` and ``reads`` count acknowledged operations. ``refused`` and ``unknown`` count the
+    other writes.
     """
 
     writes: int = 0
@@ -161,10 +162,10 @@ def _choose_higher(first: _Ranked, second: _Ranked) -> _Ranked:
 
 
 class _ListChecker:
-    """Checks one list.
+    """Checks the history of one list.
 
     An operation's *rank* is its place in the only possible order: 2n for the append of element n,
-    and 2n + 1 for a read of n elements. Operations that contradict the final list have none.
+    and 2n + 1 for a read of n elements. Operations that contradict the final list have no rank.
     """
 
     def __init__(self, key: str, history: ListHistory, final: ListRead) -> None:
@@ -182,7 +183,7 @@ class _ListChecker:
         ranked += [(2 * len(r.values) + 1, r) for r in history.reads if self._is_prefix(r)]
         ranked.sort(key=lambda entry: entry[1].end)
         self._ends = [operation.end for _, operation in ranked]
-        # For each end, the operation with the highest rank among those that had ended by then.
+        # For each time in `_ends`, the highest-ranked operation that had ended by then.
         self._latest = list(accumulate(ranked, _choose_higher))
 
     def find_anomalies(self) -> Iterator[Anomaly]:
@@ -193,7 +194,7 @@ class _ListChecker:
             yield from self._check_read(read)
 
     def _check_values(self) -> Iterator[Anomaly]:
-        """Find values that must not exist, or not so often. Each counts once."""
+        """Find values that were never appended, were refused, or occur twice. Report each once."""
         reported: set[str] = set()
         others = [read for read in self._history.reads if not self._is_prefix(read)]
         for read in (self._final, *others):
@@ -274,6 +275,6 @@ def _describe_call(operation: ListAppend | ListRead) -> str:
 
 
 def _format_values(values: Sequence[str]) -> str:
-    """Return the end of a list, where it differs from other versions of itself."""
+    """Format the last few values of a list, since versions of a list differ at the end."""
     omitted = "... " if len(values) > MAX_SHOWN_VALUES else ""
     return f"[{omitted}{' '.join(values[-MAX_SHOWN_VALUES:])}]"

@@ -1,4 +1,4 @@
-"""What all clients of the workload share: sending to a master, and telling what became of it."""
+"""The base of the workload's clients: sends requests to masters, and classifies the outcome."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class OutcomeUnknown(Exception):
 class MasterClient(abc.ABC):
     """Sends requests to the master of each shard, following failovers and redirects.
 
-    A shard is identified by its index. ``tags`` has a hash tag for the keys of each, and
+    A shard is identified by its index. ``tags`` has a hash tag for each shard's keys, and
     ``failovers`` lists the changes of master seen so far. Subclasses find the masters.
     """
 
@@ -50,10 +50,10 @@ class MasterClient(abc.ABC):
 
     @abc.abstractmethod
     async def refresh(self, start: float) -> None:
-        """Update the masters. The times of failovers are relative to ``start``."""
+        """Look up the current masters, and record failovers with times relative to ``start``."""
 
     async def follow(self, start: float, interval: float) -> None:
-        """Update the masters forever: after failures, and every ``interval`` seconds."""
+        """Refresh the masters in a loop: after each failure, and every ``interval`` seconds."""
         while True:
             with trio.move_on_after(interval):
                 await self._refresh_requested.wait()
@@ -106,5 +106,6 @@ class MasterClient(abc.ABC):
                 self._refresh_requested.set()
                 raise OutcomeUnknown(str(error)) from None
             if isinstance(replies[0], ErrorReply) and replies[0].code == "READONLY":
-                connection.close()  # as the server may have, which the next request would suffer
+                # The server may have closed the connection, which would fail the next request.
+                connection.close()
             return replies

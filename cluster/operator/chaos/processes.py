@@ -57,7 +57,10 @@ POLL_INTERVAL_SECONDS: Final = 0.1
 
 
 class LocalTarget:
-    """The cluster in a folder of `sentrio up`. Raises Refused if there is none."""
+    """Injects faults into the cluster that `sentrio up` runs in ``folder``.
+
+    Raises Refused if the folder has no cluster, or the system is not Linux.
+    """
 
     def __init__(self, folder: Path) -> None:
         if sys.platform != "linux":
@@ -77,7 +80,7 @@ class LocalTarget:
         }
         self._folder = folder
         self._stopped: dict[int, int] = {}
-        self._full: dict[int, int] = {}  # processes whose writes fail, by port
+        self._full: dict[int, int] = {}  # by port, the PIDs whose disk writes are made to fail
         self._partitioned: set[int] = set()
         self._slow: set[int] = set()
         self._is_lossy = False
@@ -105,9 +108,9 @@ class LocalTarget:
         await run(["iptables", "-w", "-n", "-L", "INPUT"])
 
     async def _try_slow(self) -> None:
-        """Check that packets can be delayed, or else dropped.
+        """Check that packets can be delayed, and fall back to packet loss if they cannot.
 
-        Raises Failed, with the reason why they cannot be delayed, if neither is possible.
+        Raises Failed if neither works. The error says why packets cannot be delayed.
         """
         try:
             require_program("tc")
@@ -153,7 +156,7 @@ class LocalTarget:
 
     async def end(self, kind: str, port: int) -> None:
         if kind == KILL:
-            # `sentrio up` restarts the process, so that it remains its child.
+            # Let `sentrio up` do the restart, so that the process stays its child.
             await ask(self._folder, "start", str(port))
         elif kind == STOP:
             with contextlib.suppress(ProcessLookupError):
@@ -221,7 +224,7 @@ class LocalTarget:
     async def _set_chain(self) -> None:
         if not self._has_chain:
             self._has_chain = True
-            # Remove the rules that a killed run has left.
+            # Remove any rules left over from an earlier run that was killed.
             for words in DELETE_CHAIN:
                 with contextlib.suppress(Failed):
                     await run(words)
@@ -247,9 +250,10 @@ class LocalTarget:
 
 
 def find_process(home: Path, port: int, proc: Path = Path("/proc")) -> int | None:
-    """Return the ID of a node's or sentinel's process, or None if it is not running.
+    """Return the PID of a node or sentinel, or None if it is not running.
 
-    The process has the folder as its working directory, and the port in its command line.
+    The process is recognized by its working directory, ``home``, and by the port in its command
+    line.
     """
     for folder in proc.iterdir():
         if not folder.name.isdigit():
@@ -299,7 +303,8 @@ def slow_commands(ports: Sequence[int]) -> list[list[str]]:
     if not ports:
         return []
     device = ["dev", "lo"]
-    # All packets go to the first band, unless a filter sends them to the last, which delays them.
+    # Packets go to the first band of the `prio` qdisc by default. The filters below send the
+    # packets of ``ports`` to the fourth band, which delays them.
     everything = ["bands", "4", "priomap", *["0"] * 16]
     commands = [
         ["tc", "qdisc", "add", *device, "root", "handle", "1:", "prio", *everything],

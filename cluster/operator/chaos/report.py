@@ -1,4 +1,4 @@
-"""The report of a run: as text, as JSON, and as a verdict."""
+"""The report of a chaos run: as text, as JSON, and as a verdict."""
 
 from __future__ import annotations
 
@@ -60,10 +60,10 @@ class FaultRecord:
 
 @dataclass(frozen=True, slots=True)
 class Tolerance:
-    """The anomalies of asynchronous replication that the verdict tolerates.
+    """How many anomalies of asynchronous replication a run may have and still pass.
 
-    ``lost`` counts writes. ``stale`` counts reads that are stale, and those of writes that were
-    rolled back. Nothing excuses the other kinds.
+    ``lost`` is the limit for lost writes. ``stale`` is the limit for stale reads and reads of
+    rolled-back writes together. Any other kind of anomaly fails the run.
     """
 
     lost: int = 0
@@ -72,7 +72,10 @@ class Tolerance:
 
 @dataclass(slots=True)
 class ChaosReport:
-    """The result of one run. Times are in seconds since its start; it took ``seconds``."""
+    """The result of one chaos run, which lasted ``seconds``.
+
+    All times are in seconds since the start of the run.
+    """
 
     seed: int
     size: ClusterSize

@@ -1,4 +1,4 @@
-"""One run: waits for a healthy cluster, injects faults under load, and collects the results."""
+"""A chaos run: waits for a healthy cluster, injects faults under load, and collects the results."""
 
 from __future__ import annotations
 
@@ -55,15 +55,18 @@ class ChaosSettings:
     tolerance: Tolerance
     keep: bool
     probe_interval: float = 0.05
-    refresh_interval: float = 0.5  # of the clients that do not wait for a failure to refresh
+    # How often half of the clients look up the masters. The other half look them up only after a
+    # request has failed.
+    refresh_interval: float = 0.5
 
 
 class Chaos:
     """One run of faults against a target. ``log`` prints a line of progress.
 
-    Half of the clients ask for the masters at short intervals. The others stay with a master until
-    it fails them, as most libraries do, and so find out what a deposed master still answers. They
-    connect through ``second_network``, if there is one: the other side of partitions.
+    Half of the clients look up the masters at short intervals. The other half stay with a master
+    until a request fails, as most client libraries do, and so test what a deposed master still
+    answers. If ``second_network`` is given, this second half connects through it, from the other
+    side of any partition.
     """
 
     def __init__(
@@ -95,9 +98,10 @@ class Chaos:
         self._start = 0.0
 
     async def run(self, until: Callable[[], Awaitable[None]] | None = None) -> ChaosReport:
-        """Carry out the faults, or only wait for ``until``, and return the report.
+        """Inject the faults under load, and return the report.
 
-        Raises Refused if the cluster was not healthy before the first fault, and other ToolErrors.
+        If ``until`` is given, it is awaited in place of injecting faults. Raises Refused if the
+        cluster was not healthy before the first fault, and other ToolErrors.
         """
         try:
             return await self._run(until or self._inject)
@@ -185,7 +189,7 @@ class Chaos:
         return trio.current_time() - self._start
 
     async def _await_recovery(self) -> str:
-        """Wait until the cluster is healthy. Return the remaining problem, or an empty text."""
+        """Wait until the cluster is healthy. Return the remaining problem, or "" if none."""
         try:
             await self._deployment.await_healthy(self._settings.recovery_timeout)
         except Failed as error:

@@ -89,9 +89,9 @@ def generate_schedule(
     """Generate faults that do not overlap, with ``pause`` to twice ``pause`` seconds between them.
 
     The same arguments always give the same schedule. All faults end within ``seconds``, unless
-    ``count`` is given: then there are exactly that many. ``length`` is the minimum and maximum
-    duration of a fault, in seconds. A target may have ``kinds`` of its own, and a kind that is
-    listed twice is drawn twice as often.
+    ``count`` is given: then there are exactly ``count`` faults. ``length`` is the minimum and
+    maximum duration of a fault, in seconds. ``kinds`` may include kinds that only one target
+    supports, and a kind that is listed twice is drawn twice as often.
     """
     source = random.Random(seed)
     faults: list[Fault] = []

@@ -19,7 +19,7 @@ from sentrio.node.protocol.slots import key_slot
 
 
 def find_tag(slots: Iterable[int]) -> str:
-    """Return a hash tag whose slot is one of these."""
+    """Return a hash tag that maps to one of ``slots``."""
     wanted = frozenset(slots)
     return next(str(n) for n in itertools.count() if key_slot(b"%d" % n) in wanted)
 
@@ -39,11 +39,11 @@ def choose_owner(views: Iterable[View], slot: int) -> tuple[int, Address] | None
 
 
 class ShardClient(MasterClient):
-    """A client for a cluster.
+    """A client that tracks the master of each shard of a cluster.
 
-    A shard's index is that among the initial masters, sorted by address. Its master is whichever
-    node owns the slot of its tag, which is in ``slots``. ``view_timeout`` is how many seconds a
-    node may take to report its view.
+    Shards are numbered in the order of their initial masters' addresses. Each shard has a hash tag,
+    whose slot is in ``slots``, and the shard's master is whichever node owns that slot.
+    ``view_timeout`` is how many seconds a node may take to report its view of the cluster.
     """
 
     def __init__(self, pool: NodePool, topology: Topology, view_timeout: float) -> None:
@@ -57,7 +57,7 @@ class ShardClient(MasterClient):
         self._views: dict[Address, View] = {}
 
     async def refresh(self, start: float) -> None:
-        """Ask all known nodes for their views, and update the owners."""
+        """Ask all known nodes for their view of the cluster, and update each shard's master."""
         async with trio.open_nursery() as nursery:
             for address in self._addresses:
                 nursery.start_soon(self._fetch_view, address)

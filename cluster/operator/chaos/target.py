@@ -28,7 +28,7 @@ class ChaosTarget(Protocol):
         ...
 
     async def begin(self, kind: str, port: int) -> None:
-        """Begin a fault. Raises Failed if nothing was done."""
+        """Inject a fault into the server on ``port``. Raises Failed if nothing was done."""
         ...
 
     async def end(self, kind: str, port: int) -> None:

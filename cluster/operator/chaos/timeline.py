@@ -1,5 +1,6 @@
-"""Draws a run as SVG: load and latency by the second, and below them faults, failovers and
-outages.
+"""Draws the timeline of a chaos run as SVG.
+
+It shows load and latency for each second, and below them the faults, failovers and outages.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ class _Canvas:
         )
 
     def mark(self, time: float, y: float, title: str) -> None:
-        """Mark a moment."""
+        """Draw the triangle that marks a failover at ``time``."""
         x = self.x(time)
         self.parts.append(
             f'<path d="M{x} {y} l5 {ROW - 6} l-10 0 z" fill="{FAILOVER}">'

@@ -38,12 +38,12 @@ DELETE_BATCH_KEYS: Final = 100
 
 
 class Workload:
-    """Concurrent clients on every shard. Each stays with one shard, and never repeats an operation.
+    """Concurrent clients on every shard. Each client uses one shard, and never retries.
 
-    The clients take turns at using the ``routes`` to the masters. The first route also probes the
-    shards, every ``probe_interval`` seconds, and reads the final data. ``rate`` is the maximum
-    number of operations per second of all clients together. ``replicas`` is how many replicas must
-    confirm a write (WAIT) before it counts as acknowledged.
+    ``routes`` are the connections to the masters, which are assigned to the clients round-robin.
+    The first route also probes the shards, every ``probe_interval`` seconds, and reads the final
+    data. ``rate`` is the maximum number of operations per second of all clients together.
+    ``replicas`` is how many replicas must confirm a write (WAIT) before it counts as acknowledged.
     """
 
     def __init__(
@@ -62,7 +62,7 @@ class Workload:
         self.load = LoadRecorder(0.0)
         self.probes: list[list[tuple[float, bool]]] = [[] for _ in self._tags]
         self._lists: list[dict[str, ListHistory]] = [{} for _ in self._tags]
-        self._appends = [0] * len(self._tags)  # how many have begun on each shard
+        self._appends = [0] * len(self._tags)  # the number of appends started on each shard
         self._routes = routes
         self._run = run
         self._seed = seed
@@ -152,7 +152,8 @@ class Workload:
     def _record_read(
         self, client: int, begin: float, server: Address, values: list[bytes]
     ) -> ListRead:
-        # An hour's reads have millions of elements, but only a few different ones.
+        # Intern the elements to save memory: an hour of reads returns millions of them, but only a
+        # few distinct values.
         texts = tuple(sys.intern(value.decode(errors="replace")) for value in values)
         return ListRead(client, begin, self.now(), sys.intern(str(server)), texts)
 

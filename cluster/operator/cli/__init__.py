@@ -1,1 +1,1 @@
-"""What the command lines of the operator's programs share: options, output and questions."""
+"""Options, output and prompts that the operator's command-line programs share."""

@@ -40,7 +40,7 @@ PLAIN_WIDTH: Final = 200
 
 
 class Display:
-    """The operator's console. With ``yes``, every confirmation is assumed to be given."""
+    """The operator's terminal output and prompts. ``yes`` skips all confirmations."""
 
     def __init__(self, as_json: bool = False, yes: bool = False, dry_run: bool = False) -> None:
         self.as_json = as_json
@@ -160,7 +160,7 @@ class Display:
 
 
 class EventDisplay(Display):
-    """Shows the output of `sentrio cluster` commands as events. Tables are left out."""
+    """A display that passes each line of a `sentrio cluster` command to ``log``, without tables."""
 
     def __init__(self, log: Callable[[str], None]) -> None:
         super().__init__(yes=True)
@@ -189,7 +189,7 @@ def _refuse_on_eof(text: str) -> Iterator[None]:
     try:
         yield
     except click.Abort as end:
-        # Click raises the same exception for both.
+        # Click raises Abort both for Ctrl-C and for the end of the input.
         if isinstance(end.__context__, KeyboardInterrupt):
             raise KeyboardInterrupt from None
         raise Refused(text) from None
@@ -229,7 +229,7 @@ class ProgressMeter:
         self._show()
 
     def estimate(self, source: str, keys: int) -> None:
-        """Set the estimated number of keys that ``source`` has sent, but `add` has not counted."""
+        """Set the estimate of keys that ``source`` has sent and that `add` has not yet counted."""
         self._estimates[source] = keys
         self._show()
 
@@ -251,7 +251,7 @@ class ProgressMeter:
 
     @property
     def fraction(self) -> float:
-        """The part of the work that is done: of the keys, or if there are none, of the slots."""
+        """The fraction of the keys that have moved, or of the slots if there are no keys."""
         return (
             self._keys_shown / self._keys if self._keys else self.slots_done / max(self._slots, 1)
         )

@@ -1,7 +1,11 @@
-"""Finds the server with which a command begins, and how to log in to it.
+"""Finds the server that a command connects to first, and the login for that server.
 
-That is the argument ENTRY, or else the cluster of `sentrio up` that --dir names, or else the
-variable SENTRIO_URL, or else the cluster that `sentrio up` runs in the working directory.
+The first of these that applies is used:
+
+1. The argument ENTRY.
+2. The `sentrio up` cluster in the folder that --dir names.
+3. The environment variable SENTRIO_URL.
+4. The cluster that `sentrio up` runs in the working directory.
 """
 
 from __future__ import annotations
@@ -43,9 +47,9 @@ def choose_entries(
 ) -> list[Address]:
     """Return the addresses to try, and add their login and TLS files to ``options``.
 
-    A plain ``entry`` on a host that SENTRIO_URL names uses the login and the files of that URL.
-    ``fallback`` is used if nothing else names a server. With ``prefers_router``, the router of
-    `sentrio up` comes before its nodes. Raises ClickException.
+    If ``entry`` is a plain address on a host that SENTRIO_URL names, the login and TLS files of
+    that URL are used. ``fallback`` is used if nothing else names a server. With ``prefers_router``,
+    the router of `sentrio up` comes before its nodes. Raises ClickException.
     """
     folder = options.pop("up_folder")
     if isinstance(entry, ServerUrl):
@@ -68,7 +72,10 @@ def choose_entries(
 
 
 def adopt_url(url: Address, options: dict[str, Any]) -> None:
-    """Set the options that a URL implies. Its password wins over that of the environment."""
+    """Copy a URL's login and TLS settings into ``options``.
+
+    A password in the URL overrides one from the environment.
+    """
     if not isinstance(url, ServerUrl):
         return
     user, password = url.credentials

@@ -55,7 +55,7 @@ class EntryCommand(CliCommand):
     """A command whose argument ENTRY may be left out, even if other arguments follow it."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parse the arguments with ENTRY, or if they do not fit, without it."""
+        """Parse the arguments with ENTRY. If that fails, try again without ENTRY."""
         try:
             return super().parse_args(ctx, list(args))
         except click.BadParameter as error:
@@ -80,13 +80,14 @@ class EntryCommand(CliCommand):
 
 
 def _is_mistyped_entry(error: click.BadParameter, args: Sequence[str]) -> bool:
-    """Return whether the word in ENTRY's place was meant as an address, although it is none.
+    """Return whether the word in ENTRY's position looks like a mistyped address.
 
-    The command must not go on with another cluster then. A path is never meant so.
+    In that case the command must fail, and not fall back to the default cluster. A path never
+    counts as a mistyped address.
     """
     if isinstance(error, click.MissingParameter) or not error.param or error.param.name != "entry":
         return False
-    if "'s3'" in error.message:  # the scheme of an archive
+    if "'s3'" in error.message:  # an s3:// URL names an archive, not a server
         return False
     word = next((each for each in args if f"'{each}'" in error.message), ":")
     is_path = ("/" in word and "://" not in word) or Path(word).exists()
@@ -94,13 +95,17 @@ def _is_mistyped_entry(error: click.BadParameter, args: Sequence[str]) -> bool:
 
 
 def _lacks_path(error: click.BadParameter, entry: Address | None) -> bool:
-    """Return whether an address was given without the path after it, for which it must not pass."""
+    """Return whether ENTRY was given, but the path argument after it is missing or invalid.
+
+    The arguments must not be parsed again without ENTRY then, or the address would be taken as the
+    path.
+    """
     needs_path = error.param is not None and isinstance(error.param.type, click.Path)
     return needs_path and entry is not None and "/" not in entry.host
 
 
 def describe_folder(folder: Path) -> str:
-    """Return the option that names the folder of `sentrio up`; empty for the default one."""
+    """Return the --dir option that names ``folder``, or "" for the default folder."""
     return "" if folder == DEFAULT_FOLDER else f" --dir {shlex.quote(str(folder))}"
 
 
@@ -139,7 +144,7 @@ def auth_options(function: F) -> F:
 
 
 def common_options(function: F) -> F:
-    """Add the options that all commands with a JSON document have."""
+    """Add the connection options and --json."""
     as_json = click.option(
         "--json", "as_json", is_flag=True, help="Print one JSON document to standard output."
     )

@@ -7,9 +7,9 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 
 
 def format_data(data: bytes | str | int, limit: int = 200, keep: str = "") -> str:
-    r"""Return up to ``limit`` bytes as text, with escapes for all that a reader could not see.
+    r"""Return up to ``limit`` bytes as text, with unprintable characters escaped.
 
-    That includes the characters that reverse the direction of text, but not those in ``keep``.
+    Characters that reverse the direction of text are escaped too. Characters in ``keep`` are not.
 
     >>> print(format_data("caf\u00e9\n\u202e".encode() + b"\xff"))
     café\n\u202e\xff

@@ -72,7 +72,10 @@ class CommandRunner:
             self.pool.entry = await find_entry(self.pool, self.entries)
 
     async def observe(self) -> DeploymentObserver:
-        """Log in, and return an observer that has reached a server. Raises Refused, Unreachable."""
+        """Log in, and return an observer that has reached the entry server.
+
+        Raises Refused, Unreachable.
+        """
         with closing(self.pool):
             await self.log_in()
         observer = self.create_observer()
@@ -103,7 +106,7 @@ class CommandRunner:
         return await self.display.ask(question, log_in, variable, hidden=True)
 
     def __call__(self, work: Callable[[], Awaitable[Outcome]]) -> None:
-        """Log in, and continue as :func:`run_command`."""
+        """Log in and run ``work`` through :func:`run_command`, which ends the process."""
         run_command(partial(self._work, work), self.display)
 
     async def _work(self, work: Callable[[], Awaitable[Outcome]]) -> Outcome:

@@ -1,4 +1,4 @@
-"""Tells whether the live view can be used."""
+"""Checks whether the terminal supports an interactive display."""
 
 from __future__ import annotations
 

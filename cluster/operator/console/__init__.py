@@ -1,14 +1,18 @@
-"""`sentrio console`: a deployment in the browser. It reaches the servers as any client does.
+"""`sentrio console`: a web interface for a deployment. It connects like any other client.
 
 :mod:`.command` is the command line, and :mod:`.server` the web application. Every request passes
-the :mod:`.guard`, and is handled by one of the :mod:`.pages`, which render `templates/`.
+the security checks in :mod:`.guard`, and is handled by one of the :mod:`.pages`, which render
+`templates/`.
 
-What all users share is in :mod:`.state`: one observer, the :mod:`.samples` for the charts, and the
-running one of the :mod:`.jobs`. The pages that show it send nothing to the nodes, so more tabs cost
-them nothing. One stream of server-sent events tells a browser when to fetch such a page again.
+:mod:`.state` holds what all users share: one observer, the :mod:`.samples` for the charts, and the
+running job (:mod:`.jobs`). Pages that show this state send nothing to the nodes, so more browser
+tabs put no load on the nodes. One stream of server-sent events tells a browser when to reload such
+a page.
 
-Everything else is requested with the rights of one of the :mod:`.accounts`: the :mod:`.keyspace`
-with its :mod:`.values` and their :mod:`.analysis`, the :mod:`.prompt`, and the :mod:`.reports`.
+Everything else is requested with the rights of the logged-in user (:mod:`.accounts`): the
+:mod:`.keyspace` with its :mod:`.values` and their :mod:`.analysis`, the :mod:`.prompt`, and the
+:mod:`.reports`.
 
-Under `sentrio up`, the :mod:`.playground` injects faults while a :mod:`.shop` counts their cost.
+Under `sentrio up`, the :mod:`.playground` injects faults, while a sample :mod:`.shop` counts the
+orders that fail or are lost.
 """

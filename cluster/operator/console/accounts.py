@@ -1,7 +1,8 @@
-"""Who uses the console. Users are those of the deployment, whose servers enforce their rights.
+"""The console's logins and sessions.
 
-A session is a random token in a cookie. The password stays in the console's memory, and is
-verified again every few seconds, so changing it or disabling the user ends the session.
+Users log in as ACL users of the deployment, so the servers enforce their rights. A session is a
+random token in a cookie. The password stays in the console's memory, and is verified again every
+few seconds, so changing the password or disabling the user ends the session.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ second.
 
 
 class Account:
-    """The connections of one user, and what was read with that user's rights."""
+    """One user's connections, and the data that was read with that user's rights."""
 
     def __init__(
         self,
@@ -80,7 +81,7 @@ class Account:
         return NodePool(settings.network, entry, self.credentials, settings.timeout)
 
     async def call(self, address: Address, *words: Word) -> Reply:
-        """Send a request that may be repeated. Raises ErrorReply, Unreachable."""
+        """Send a request that is safe to retry. Raises ErrorReply, Unreachable."""
         (reply,) = await self.pool.send_repeatable(address, [words])
         if isinstance(reply, ErrorReply):
             reply.origin = str(address)
@@ -88,10 +89,11 @@ class Account:
         return reply
 
     async def require_right(self, *words: str, master: Address | None = None) -> None:
-        """Raise Refused unless the user may run a command. For what no node would check itself.
+        """Raise Refused unless the user's ACL allows the command ``words``.
 
-        Sentinels may monitor unrelated masters, each with its own users. So with ``master``, it is
-        that one or one of its replicas that has to know the user.
+        Use this for actions that no node would check against the user's rights. Sentinels may
+        monitor unrelated masters, each with its own users. If ``master`` is given, the user is
+        therefore checked on that master or one of its replicas.
         """
         if self.credentials == self._settings.credentials:
             return
@@ -116,7 +118,7 @@ class Account:
 def find_working_node(observer: DeploymentObserver, master: Address | None = None) -> Address:
     """Return a node that answers, preferably a healthy one. Raises Failed.
 
-    With ``master``, it is that one or one of its replicas.
+    If ``master`` is given, only that master and its replicas are considered.
     """
     nodes = [
         node
@@ -129,7 +131,7 @@ def find_working_node(observer: DeploymentObserver, master: Address | None = Non
 
 
 class Accounts:
-    """All sessions. Without a login, everyone has the account of the console itself."""
+    """All login sessions. If no login is required, everyone shares the console's own account."""
 
     def __init__(
         self,
@@ -142,7 +144,8 @@ class Accounts:
         self._observer = observer
         self._create = partial(Account, settings, observer, nursery, on_change)
         self._shared = None if settings.needs_login else self._create(settings.credentials)
-        # By token, with the time of the last request. The least recently used comes first.
+        # Each session's account and the time of its last request, by token. The least recently used
+        # session comes first.
         self._sessions: dict[str, tuple[Account, float]] = {}
         self._login_lock = trio.Lock()
 
@@ -161,7 +164,8 @@ class Accounts:
         self._sessions[token] = account, now
         if now - account.verified_at > VERIFY_INTERVAL_SECONDS:
             account.verified_at = now
-            # The console is needed most while nodes are down, so that must not lock anyone out.
+            # Keep the session if no node can verify the password in time. The console is needed
+            # most while nodes are down.
             with trio.move_on_after(VERIFY_TIMEOUT_SECONDS), suppress(Failed, Unreachable):
                 try:
                     await self._verify(account.credentials)
@@ -197,7 +201,10 @@ class Accounts:
             account.close()
 
     async def _verify(self, credentials: Credentials) -> None:
-        """Raise Refused unless the user may see all that the observer does."""
+        """Check the password, and that the user may run the commands that the observer runs.
+
+        Raises Refused if either check fails.
+        """
         name = credentials.user or "default"
         requests = [("INFO", "cluster")]
         if self._observer.survey.is_cluster:
@@ -215,9 +222,9 @@ class Accounts:
                 raise Refused(f"The user {name} needs the right to run {' '.join(request)}.")
 
     async def _require_password(self, name: str, password: str) -> None:
-        """Raise Refused if the servers accept any password for a user, or if it is empty.
+        """Raise Refused if ``password`` is empty, or the servers accept any password for the user.
 
-        With an empty one, connections would send no AUTH, and have the default user's rights.
+        With an empty password, connections would send no AUTH, and get the default user's rights.
         """
         node = find_working_node(self._observer)
         (login,) = await _try_password(self._settings, node, name, secrets.token_hex())

@@ -37,7 +37,10 @@ class RankedKey(NamedTuple):
 
 
 class Prefix(NamedTuple):
-    """The keys whose names begin alike. An empty ``name`` stands for all others."""
+    """The count and total memory of the keys with one prefix.
+
+    An empty ``name`` stands for all other keys.
+    """
 
     name: bytes
     keys: int
@@ -45,10 +48,11 @@ class Prefix(NamedTuple):
 
 
 class KeyAnalysis:
-    """The last analyses of one user. ``slot`` runs them.
+    """The results of one user's latest key analyses, which run as jobs in ``slot``.
 
-    The figures of ``biggest`` are bytes. Those of ``hottest`` are microseconds of processor time
-    if ``is_timed``, and otherwise LFU counters. Each is None until its analysis was started.
+    ``biggest`` ranks keys by their size in bytes. ``hottest`` ranks them by microseconds of CPU
+    time if ``is_timed``, and otherwise by their LFU counters. Each list is None until its analysis
+    has been started.
     """
 
     def __init__(self, keyspace: Keyspace, slot: JobSlot) -> None:
@@ -64,7 +68,7 @@ class KeyAnalysis:
 
     @property
     def totals(self) -> Prefix:
-        """The keys that have been measured so far."""
+        """The number and total memory of the keys measured so far."""
         return Prefix(b"", self._keys.total(), self._memory.total())
 
     @property
@@ -134,7 +138,10 @@ class KeyAnalysis:
     async def _track(
         self, masters: Sequence[NodeStatus], database: int, job: Job
     ) -> list[RankedKey]:
-        """Have the masters measure their keys. They stop by themselves, whatever happens here."""
+        """Run HOTKEYS on the masters, and return the keys that used the most CPU time.
+
+        Tracking has a DURATION, so the masters stop by themselves even if this job is cancelled.
+        """
         start = ("START", "METRICS", 1, "CPU", "COUNT", TOP_KEYS, "DURATION", TRACKING_SECONDS)
         for master in masters:
             await self._ask(master, "HOTKEYS", *start)
@@ -148,7 +155,8 @@ class KeyAnalysis:
             flat = parse_pairs(report).get("by-cpu-time-us", [])
             keys = [KeyRef(name, database, master.address) for name in flat[::2]]
             found += _rank(keys, flat[1::2])
-            with suppress(ErrorReply):  # Someone else may have started already.
+            # RESET may fail because someone else has already started tracking again.
+            with suppress(ErrorReply):
                 await self._ask(master, "HOTKEYS", "RESET")
         return found
 
@@ -158,7 +166,7 @@ class KeyAnalysis:
 
 
 def _rank(keys: Sequence[KeyRef], replies: Sequence[Reply]) -> list[RankedKey]:
-    """Pair keys with figures, and leave out those that are gone or not the user's to see."""
+    """Pair keys with their numeric replies, omitting deleted keys and keys that the ACL denies."""
     pairs = list(zip(replies, keys, strict=True))
     for reply, key in pairs:
         if isinstance(reply, ErrorReply) and not (reply.code == "NOPERM" and "key" in reply.text):

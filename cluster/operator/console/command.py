@@ -112,7 +112,7 @@ def console(entry: Address | None, playground: bool, wait: float, **options: Any
     run = None if playground else CommandRunner(options, entry)
 
     async def serve() -> int:
-        # Imported late, because shell completion need not wait for the web framework.
+        # Import here, so that shell completion does not have to load the web framework.
         from sentrio.cluster.operator.console.server import serve
 
         processes = None
@@ -156,7 +156,11 @@ def _read_settings(options: dict[str, Any]) -> Settings:
 async def _enter(
     settings: Settings, run: CommandRunner, wait: float
 ) -> tuple[Settings, DeploymentObserver]:
-    """Reach the first server. Raises Refused, Unreachable."""
+    """Connect to the entry server, retrying for up to ``wait`` seconds.
+
+    Return the settings with the network and login that worked, and an observer. Raises Refused,
+    Unreachable.
+    """
     deadline = trio.current_time() + wait
     while True:
         try:
@@ -173,7 +177,10 @@ async def _enter(
 async def _enter_local(
     settings: Settings, folder: Path, processes: SupervisedProcesses
 ) -> tuple[Settings, DeploymentObserver]:
-    """Ask the supervisor in a folder for its cluster. Raises Refused."""
+    """Return the settings and an observer for the `sentrio up` cluster in ``folder``.
+
+    Raises Refused.
+    """
     require_cluster(folder)
     plan = ClusterPlan(**await ask(folder, "options"))
     network = open_local_network(folder, plan.tls)

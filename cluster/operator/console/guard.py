@@ -36,7 +36,10 @@ RESPONSE_HEADERS: Final = {
 
 
 class Guard:
-    """ASGI middleware. ``host_names`` are in lower case."""
+    """ASGI middleware that rejects cross-site requests and adds security headers.
+
+    ``host_names`` are the console's host names besides `localhost`, in lower case.
+    """
 
     def __init__(self, app: ASGIApp, host_names: Sequence[str]) -> None:
         self._app = app
@@ -54,8 +57,9 @@ class Guard:
                 is_static = scope["path"].startswith("/static/")
                 headers["cache-control"] = "no-cache" if is_static else "no-store"
                 if scope["method"] not in ("GET", "HEAD"):
-                    # The server hangs up if a response precedes the request's body. Unless it says
-                    # so, the client's next request may be lost on that connection.
+                    # The server closes the connection if it responds before it has read the
+                    # request's body. Announce that, or the client may send its next request on the
+                    # same connection and lose it.
                     headers["connection"] = "close"
             await send(message)
 
@@ -64,9 +68,10 @@ class Guard:
         await app(scope, receive, add_headers)
 
     def _check(self, method: str, headers: Headers) -> str:
-        """Return why a request is refused, or an empty text."""
+        """Return the reason for refusing a request, or "" if the request is allowed."""
         host = headers.get("host", "")
-        if host and not self._is_own(host):  # A probe may send none, but a browser always does.
+        # A health check may omit the Host header, but a browser never does.
+        if host and not self._is_own(host):
             return (
                 "The console does not know the host name in this request. If it is the console's, "
                 "add it with --host-name."

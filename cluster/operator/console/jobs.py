@@ -32,10 +32,10 @@ def describe_failure(raised: Exception) -> str:
 
 
 class Job(EventDisplay):
-    """One run of some work, which reports to it as the commands of `sentrio cluster` do.
+    """A background job. It is also the display to which its work reports progress.
 
-    ``measure_fraction`` returns the part that is done, if that is known. ``error`` says why the
-    work has failed.
+    ``measure_fraction`` returns the fraction that is done, or None if unknown. ``error`` says why
+    the work has failed.
     """
 
     def __init__(self, title: str) -> None:
@@ -55,7 +55,7 @@ class Job(EventDisplay):
 
 
 class JobSlot:
-    """Runs one job at a time. ``job`` is the running or the last one."""
+    """Runs one job at a time. ``job`` is the running job, or else the most recent one."""
 
     def __init__(self, nursery: trio.Nursery, on_change: Callable[[], None]) -> None:
         self.job: Job | None = None

@@ -45,7 +45,10 @@ class KeyRef(NamedTuple):
 
 
 class KeyFacts(NamedTuple):
-    """``ttl_ms`` is None without a deadline. ``length`` and ``memory`` are None if unknown."""
+    """A key's type, TTL, length and memory usage.
+
+    ``ttl_ms`` is None if the key does not expire. ``length`` and ``memory`` are None if unknown.
+    """
 
     key: KeyRef
     kind: str
@@ -55,7 +58,7 @@ class KeyFacts(NamedTuple):
 
 
 class Position(NamedTuple):
-    """Where a search continues. A cursor means nothing to another server."""
+    """Where a search continues: a master, and a SCAN cursor that is valid only on that master."""
 
     master: Address
     cursor: int
@@ -71,7 +74,7 @@ class SearchResult:
 
 
 def check_replies(address: Address, replies: Sequence[Reply]) -> Sequence[Reply]:
-    """Return replies, or raise the first that is an ErrorReply."""
+    """Return ``replies``, or raise the first ErrorReply among them."""
     for reply in replies:
         if isinstance(reply, ErrorReply):
             reply.origin = str(address)
@@ -88,7 +91,7 @@ class Keyspace:
 
     @property
     def masters(self) -> list[NodeStatus]:
-        """The masters that may have keys. A new one imports keys before it has slots."""
+        """The masters that may have keys, including any that import keys but own no slot yet."""
         survey = self._observer.survey
         return [m for m in survey.masters if m.slots or m.keys or not survey.is_cluster]
 
@@ -101,7 +104,7 @@ class Keyspace:
         raise Failed(f"The key is in slot {slot}, which has no master at the moment.")
 
     async def ask(self, key: KeyRef, *requests: Request) -> list[Reply]:
-        """Send reads of one key, following redirects. Errors are returned as values."""
+        """Send read requests for one key, following redirects. Errors are returned as values."""
         address, wire = key.master, list(requests)
         replies: list[Reply] = []
         for _ in range(MAX_REDIRECTS):
@@ -118,7 +121,10 @@ class Keyspace:
         return replies
 
     async def describe(self, keys: Sequence[KeyRef]) -> list[KeyFacts]:
-        """Return the facts of those keys that exist. All must have the same master and database."""
+        """Return the type, TTL, length and memory of each key that exists.
+
+        All keys must have the same master and database.
+        """
         firsts = await self.ask_each(
             keys, [[("TYPE", k.name), ("PTTL", k.name), ("MEMORY", "USAGE", k.name)] for k in keys]
         )
@@ -140,7 +146,10 @@ class Keyspace:
     async def ask_each(
         self, keys: Sequence[KeyRef], requests: Sequence[Sequence[Request]]
     ) -> list[list[Reply]]:
-        """Like :meth:`ask` for keys of one master, in one pipeline unless they have moved."""
+        """Send each key's requests in one pipeline, and return the replies for each key.
+
+        All keys must have the same master. Keys that have moved are retried through :meth:`ask`.
+        """
         if not keys:
             return []
         flat = [request for group in requests for request in group]
@@ -167,7 +176,7 @@ class Keyspace:
     async def search(
         self, pattern: bytes, kind: str, database: int, start: Position | None
     ) -> SearchResult:
-        """Return about PAGE_KEYS keys that match a glob pattern, and a type if one is given."""
+        """Return about PAGE_KEYS keys that match a glob pattern, and the type ``kind`` if given."""
         if self._observer.survey.is_cluster and not re.search(rb"[*?\[\\]", pattern):
             found = await self.describe([KeyRef(pattern, database, self.find_owner(pattern))])
             return SearchResult([each for each in found if kind in ("", each.kind)])
@@ -196,7 +205,10 @@ class Keyspace:
     async def _search_master(
         self, at: Position, database: int, options: list[Word], deadline: float, into: SearchResult
     ) -> Position | None:
-        """Add keys to a result. Return where to continue, or None at the end of this master."""
+        """Scan one master, and add the matching keys to ``into``.
+
+        Return the position at which to continue, or None if the scan of this master is complete.
+        """
         count = MIN_SCAN_COUNT
         while len(into.keys) < PAGE_KEYS and trio.current_time() < deadline:
             cursor, keys = await self.scan(at, database, count, *options)

@@ -1,7 +1,7 @@
-"""Faults for the processes of `sentrio up`, and the traffic that shows what they cost.
+"""Injects faults into the processes of `sentrio up`, and runs traffic that shows their effect.
 
-The supervisor owns the processes, so it kills, pauses and starts them. Cutting one off takes
-iptables and root, and ends by itself.
+The supervisor owns the processes, so it is asked to kill, pause and start them. Cutting a process
+off from the network needs iptables and root, and the cut expires by itself.
 """
 
 from __future__ import annotations
@@ -28,10 +28,11 @@ ORDER_TIMEOUT_SECONDS: Final = 30.0
 
 
 class Playground:
-    """The cluster in a folder of `sentrio up`.
+    """The faults and the sample traffic for the `sentrio up` cluster in ``folder``.
 
-    ``cut_off`` is the process that is cut off, if any. ``cut_obstacle`` says why none can be.
-    ``shop`` is the running or the last one.
+    ``cut_off`` is the process that is cut off from the network, if any. ``cut_obstacle`` says why
+    no process can be cut off, and is empty if one can. ``shop`` is the running or the most recent
+    shop.
     """
 
     def __init__(
@@ -54,7 +55,7 @@ class Playground:
         nursery.start_soon(self._follow_supervisor)
 
     async def request(self, *words: str, log: EventCallback = ignore) -> Any:
-        """Send the supervisor a request of `up/requests.py`. Raises ToolError."""
+        """Send a request to the supervisor (see `up/requests.py`). Raises ToolError."""
         return await ask(self._folder, *words, log=log)
 
     async def open_shop(self, pool: NodePool) -> None:
@@ -78,7 +79,7 @@ class Playground:
         await self._nursery.start(self._hold_cut, address)
 
     async def reconnect(self) -> None:
-        """End the cut early."""
+        """Reconnect the process that is cut off, without waiting for the cut to expire."""
         self._cut_scope.cancel()
 
     async def _hold_cut(self, address: Address, task_status: trio.TaskStatus[None]) -> None:

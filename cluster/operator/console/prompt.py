@@ -20,7 +20,7 @@ MAX_OUTPUT_LINES: Final = 1000
 MAX_OUTPUT_CHARACTERS: Final = 200_000
 MAX_PROMPTS: Final = 20
 """The maximum number of open prompts per user. Opening another closes the least recently used."""
-# These change who the user is, or need a connection to the browser that stays open.
+# These commands change the logged-in user, or need a lasting connection to the browser.
 TERMINAL_ONLY: Final = frozenset(["auth", "reset", "quit", *STREAMING])
 # Servers flag these as `readonly`, but a script can block a node until someone else kills it.
 READ_ONLY_SCRIPTS: Final = frozenset(["eval_ro", "evalsha_ro", "fcall_ro"])
@@ -67,7 +67,7 @@ HARMLESS: Final = frozenset(
 
 
 class Outcome(NamedTuple):
-    """A formatted reply, and the prompt's label after it."""
+    """A formatted reply, and the prompt's label after the command."""
 
     output: str
     is_error: bool
@@ -75,7 +75,7 @@ class Outcome(NamedTuple):
 
 
 class Prompt(PromptSession):
-    """One tab's prompt, which begins at ``target``."""
+    """The command prompt of one browser tab, initially connected to ``target``."""
 
     def __init__(
         self, pool: NodePool, observer: DeploymentObserver, target: Address, is_read_only: bool
@@ -128,10 +128,10 @@ class Prompts:
         self._pool = pool
         self._observer = observer
         self._is_read_only = is_read_only
-        self._prompts: dict[str, Prompt] = {}  # the least recently used first
+        self._prompts: dict[str, Prompt] = {}  # the least recently used prompt comes first
 
     def open(self, name: str, target: Address) -> None:
-        """Give a tab a new prompt, in place of the one that it may have."""
+        """Create a prompt for the tab ``name``, closing any prompt that the tab already has."""
         if name in self._prompts:
             self._prompts.pop(name).close()
         self._prompts[name] = Prompt(self._pool, self._observer, target, self._is_read_only)
@@ -146,7 +146,7 @@ class Prompts:
         return self._prompts[name]
 
     def close(self) -> None:
-        """Disconnect all."""
+        """Close the connections of all prompts."""
         for prompt in self._prompts.values():
             prompt.close()
 

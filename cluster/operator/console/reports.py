@@ -1,7 +1,7 @@
-"""What takes the nodes too long to be asked for with each page.
+"""Cached reports, which are too expensive to request from the nodes for every page.
 
-Each report is fetched in the background when a page wants it and the last one is outdated. So no
-page waits for one, and the nodes are not asked while nobody looks.
+A report is refreshed in the background when a page needs it and the cached result is stale. So
+pages never wait for a report, and the nodes are not queried while nobody is looking.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ MIN_AGE_SECONDS: Final = 2.0
 """How long a cached report is kept even if fetching it failed or the deployment has changed."""
 MAX_FETCH_SECONDS: Final = 60.0
 LOAD_SAMPLE_SECONDS: Final = 1.0
-KEY_PATTERN_FIELD: Final = "router_cross_shard_"  # in a router's INFO
+KEY_PATTERN_FIELD: Final = "router_cross_shard_"  # the prefix of these fields in a router's INFO
 
 
 class SlotLoads(NamedTuple):
@@ -42,7 +42,7 @@ class SlotLoads(NamedTuple):
 
 
 class KeyPattern(NamedTuple):
-    """Patterns of keys that requests use across shards, and the hash tag that would avoid it."""
+    """Key patterns that requests use together across shards, and a hash tag to colocate them."""
 
     keys: list[str]
     requests: int
@@ -50,9 +50,10 @@ class KeyPattern(NamedTuple):
 
 
 class Report(Generic[T]):
-    """The last result of ``fetch``, which is outdated after ``max_age`` seconds.
+    """The cached result of ``fetch``, which is stale after ``max_age`` seconds.
 
-    ``value`` is None until there is one. ``error`` says why the last attempt has failed.
+    ``value`` is None until a fetch succeeds, and after a fetch fails. ``error`` says why the last
+    fetch has failed.
     """
 
     def __init__(
@@ -63,11 +64,15 @@ class Report(Generic[T]):
         self._fetch = fetch
         self._max_age = max_age
         self._owner = owner
-        self._fetched_at = -math.inf  # inf while it is being fetched
+        self._fetched_at = -math.inf  # infinity while a fetch is in progress
         self._situation: Hashable = None
 
     def request(self, situation: Hashable = None) -> Report[T]:
-        """Return the report as it is, and renew it if it is old or of another ``situation``."""
+        """Return this report at once, and refresh it in the background if it is stale.
+
+        The report becomes stale sooner if the last fetch failed, or if ``situation`` differs from
+        its value at the last fetch.
+        """
         is_suspect = self.error or situation != self._situation
         if trio.current_time() - self._fetched_at > (
             MIN_AGE_SECONDS if is_suspect else self._max_age
@@ -91,8 +96,8 @@ class Report(Generic[T]):
 class Reports:
     """The reports of one user. ``open_pool`` returns connections with that user's rights.
 
-    ``ignored`` has the kinds of warnings that the findings leave out. ``key_patterns`` asks the
-    ``routers``.
+    ``ignored`` has the kinds of warnings to omit from ``findings``. The ``key_patterns`` report is
+    fetched from the addresses in ``routers``.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""The recent history of a few figures, for the charts."""
+"""The recent history of a few metrics, for the charts."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ MIN_INTERVAL_SECONDS: Final = 0.9
 
 
 class Sample(NamedTuple):
-    """The deployment at the Unix time ``at``. None is a figure that does not exist at that time.
+    """The deployment's metrics at the Unix time ``at``. A metric is None if it is unavailable.
 
     ``requests`` (per second) and ``memory`` (bytes) are the sums over all masters. ``latency`` is
     the slowest master's round trip in milliseconds, ``hit_rate`` the percentage of key lookups
-    since the last sample that found their key, and ``lag`` the bytes that the last replica lacks.
+    since the last sample that found their key, and ``lag`` the greatest replication lag in bytes.
     """
 
     at: float

@@ -74,9 +74,9 @@ async def serve(
 async def _serve_client(
     application: Starlette, config: Config, tls: ssl.SSLContext | None, stream: trio.SocketStream
 ) -> None:
-    """Let Hypercorn serve one connection, which cannot affect the others.
+    """Serve one connection with Hypercorn, so that its errors cannot affect other connections.
 
-    In Hypercorn 0.18's own `serve`, one connection can end the whole server or hold up its exit.
+    With Hypercorn 0.18's own `serve`, one connection can end the whole server or delay its exit.
     """
 
     async def close_at_end() -> None:
@@ -105,7 +105,7 @@ def _configure(settings: Settings) -> tuple[Config, ssl.SSLContext | None]:
     config = Config()
     config.include_server_header = False
     config.keep_alive_timeout = REQUEST_TIMEOUT_SECONDS
-    config.errorlog = logging.getLogger("console")  # which prints errors only
+    config.errorlog = logging.getLogger("console")  # this logger prints errors only
     if settings.certificate:
         config.certfile, config.keyfile = map(str, settings.certificate)
         try:

@@ -1,4 +1,4 @@
-"""What a console is told at its start."""
+"""The settings with which a console starts."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ from sentrio.node.system.network import Connector
 class Settings:
     """The options of `sentrio console`.
 
-    The observer uses ``credentials``, and so does everyone unless ``needs_login``. ``timeout`` is
-    in seconds. ``host_names`` are those by which browsers may address the console, besides
-    `localhost` and IP addresses. ``up_folder`` is that of the `sentrio up` for the playground.
+    The observer logs in with ``credentials``. All users share them, unless ``needs_login`` is set.
+    ``timeout`` is in seconds. ``host_names`` are the names by which browsers may address the
+    console, besides `localhost` and IP addresses. ``up_folder`` is the folder of the `sentrio up`
+    cluster that the playground controls.
     """
 
     network: Connector
@@ -27,7 +28,7 @@ class Settings:
     needs_login: bool = False
     is_read_only: bool = False
     host_names: Sequence[str] = ()
-    certificate: tuple[Path, Path] | None = None  # and its key
+    certificate: tuple[Path, Path] | None = None  # the files of the HTTPS certificate and its key
     backup_folder: Path | None = None
     up_folder: Path | None = None
 

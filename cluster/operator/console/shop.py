@@ -1,9 +1,9 @@
-"""A sample shop whose clients keep count of their orders, and check that each is stored once.
+"""A sample shop whose clients count their orders, and check that each order is stored once.
 
-The clients are as naive as can be: they know one address, the router's, and never retry. Like any
-connection pool, they only replace a connection that was closed while it was idle. Each appends the
-numbers of its orders to lists, which are read back until a failover could no longer have rolled
-them back.
+The clients are deliberately naive: they know only the router's address, and never retry. Like any
+connection pool, they only replace a connection that was closed while it was idle. Each client
+appends its order numbers to lists. The lists are read back repeatedly, until a failover could no
+longer roll them back.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 
 CLIENTS: Final = 8
-VISIT_INTERVAL_SECONDS: Final = 0.08  # of each client
+VISIT_INTERVAL_SECONDS: Final = 0.08  # the mean interval between one client's orders
 MAX_RUN_SECONDS: Final = 1800.0
 AUDIT_INTERVAL_SECONDS: Final = 1.0
 LEDGER_ORDERS: Final = 400
@@ -35,7 +35,7 @@ PRODUCTS: Final = ("lamp", "desk", "chair", "shelf", "rug", "mirror", "clock", "
 
 @dataclass(slots=True)
 class _Ledger:
-    """A list of one client's orders, and what its last audit found."""
+    """The Redis list to which one client appends its orders, and the result of its last audit."""
 
     key: str
     sent: int = 0
@@ -46,10 +46,10 @@ class _Ledger:
 
 
 class Shop:
-    """One run. ``connect`` returns a new connection to the router.
+    """One run of the sample shop. ``connect`` returns a new connection to the router.
 
-    ``failed`` counts the orders that got an error or no reply, and ``max_wait`` is how many
-    seconds the slowest took.
+    ``failed`` counts the orders that got an error or no reply. ``max_wait`` is how many seconds the
+    slowest order took.
     """
 
     def __init__(self, connect: Callable[[], AsyncConnection]) -> None:
@@ -58,24 +58,24 @@ class Shop:
         self.last_error = ""
         self.is_running = True
         self._max_wait = 0.0
-        self._waiting_since: dict[int, float] = {}  # by client
+        self._waiting_since: dict[int, float] = {}  # by client, when its pending order was sent
         self._connect = connect
         self._run = secrets.token_hex(3)
         self._ledgers: list[_Ledger] = []
 
     @property
     def lost(self) -> int:
-        """The acknowledged orders that were missing at the last audit."""
+        """The number of acknowledged orders that were missing at the last audit."""
         return sum(ledger.lost for ledger in self._ledgers)
 
     @property
     def duplicated(self) -> int:
-        """The surplus copies of orders at the last audit."""
+        """The number of duplicate orders at the last audit."""
         return sum(ledger.duplicated for ledger in self._ledgers)
 
     @property
     def max_wait(self) -> float:
-        """The longest wait for an order's reply in seconds, including those that still last."""
+        """The longest wait for an order's reply in seconds, including orders still in flight."""
         now = trio.current_time()
         return max([self._max_wait, *(now - since for since in self._waiting_since.values())])
 
@@ -128,7 +128,8 @@ class Shop:
     async def _audit(self, connection: AsyncConnection) -> None:
         cutoff = trio.current_time() - LEDGER_AUDIT_SECONDS
         ledgers = [ledger for ledger in self._ledgers if ledger.written_at > cutoff]
-        # An order that is acknowledged during the read need not be in its reply.
+        # Copy the sets before reading, since an order that is acknowledged during the read may be
+        # missing from the reply.
         expected = [set(ledger.acknowledged) for ledger in ledgers]
         with suppress(Unreachable):
             replies = await connection.pipeline(("LRANGE", each.key, 0, -1) for each in ledgers)
@@ -139,7 +140,7 @@ class Shop:
 
 
 def _browse() -> list[Request]:
-    """Return what a visit does besides its order: a session, a cache, a ranking and a queue."""
+    """Return a visit's requests besides its order: to a session, a cache, a ranking and a queue."""
     customer = random.randrange(CUSTOMERS)
     product = PRODUCTS[int(random.triangular(0, len(PRODUCTS), 0))]
     session, page = f"sample-session:{customer}", f"sample-page:{random.randrange(CUSTOMERS // 10)}"

@@ -1,4 +1,4 @@
-"""What all users of a console share."""
+"""The state that all users of a console share."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ WATCH_SECONDS: Final = 10.0
 
 
 class Console:
-    """The state of a console. Its tasks run in ``nursery``.
+    """The shared state of a console, whose tasks run in ``nursery``.
 
-    ``operation`` runs what changes the deployment, one thing at a time. ``playground`` is None
-    unless the cluster is that of `sentrio up`.
+    ``operation`` runs the jobs that change the deployment, one at a time. ``playground`` is None
+    unless the cluster belongs to `sentrio up`.
     """
 
     def __init__(
@@ -55,12 +55,12 @@ class Console:
         self._changed = trio.Event()
 
     def keep_watching(self) -> None:
-        """Keep the surveys frequent for a while, because a browser shows them."""
+        """Keep polling at the normal rate for WATCH_SECONDS, because a browser is watching."""
         self.observer.poll_normally_for(WATCH_SECONDS)
 
     @property
     def next_change(self) -> trio.Event:
-        """An event that the next change sets."""
+        """An event that is set at the next change."""
         return self._changed
 
     def _accept(self, survey: Survey) -> None:

@@ -1,8 +1,7 @@
-"""Reads a value one page at a time, so that its size does not matter to its node.
+"""Reads a value one page at a time, so that a large value does not block its node.
 
-No command says how large an element is before it is read, except for strings and the values of
-hashes. So the number of elements on a page follows from their average size, as MEMORY USAGE
-estimates it.
+Except for strings and hash values, no command reports an element's size without reading it. So the
+number of elements on a page is derived from their average size, as estimated by MEMORY USAGE.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ class ValueReader:
         self._length = facts.length or 0
 
     async def read(self, position: str) -> ValuePage:
-        """Return the page at an offset, a cursor or a stream ID; the first if that is empty."""
+        """Return the page at an offset, a cursor or a stream ID. "" means the first page."""
         if self._facts.kind == "stream":
             return await self._read_stream(position)
         readers: dict[str, Callable[[int], Awaitable[ValuePage]]] = {
@@ -108,7 +107,7 @@ class ValueReader:
         return ValuePage(("Value",), [[data]], self._advance(offset, STRING_PAGE_BYTES))
 
     async def _read_document(self, offset: int) -> ValuePage:
-        """Return some lines of the indented text."""
+        """Return a page of a JSON document's indented text, starting at the line ``offset``."""
         if (self._facts.memory or 0) > PAGE_BYTES:
             raise Refused("The document is too large to show. Use JSON.GET with a path.")
         text: bytes | None = await self._call("JSON.GET", self._name)
@@ -136,7 +135,7 @@ class ValueReader:
     async def _read_hash(self, cursor: int) -> ValuePage:
         scan = ("HSCAN", self._name, cursor, "COUNT")
         (reply,) = await self._keyspace.ask(self._facts.key, (*scan, PAGE_ELEMENTS, "NOVALUES"))
-        if isinstance(reply, ErrorReply):  # before Redis 7.4
+        if isinstance(reply, ErrorReply):  # servers before Redis 7.4 reject NOVALUES
             following, flat = await self._call(*scan, self._count())
             rows = list(zip(flat[::2], flat[1::2], strict=True))
             return ValuePage(("Field", "Value"), rows, _as_next(following))
@@ -148,7 +147,7 @@ class ValueReader:
         table: list[list[Cell]] = [
             [name, values.get(name, f"{size:,} bytes, too large to show")]
             for name, size in zip(fields, sizes, strict=True)
-            if values.get(name, b"") is not None  # unless it was deleted meanwhile
+            if values.get(name, b"") is not None  # skip fields that were deleted meanwhile
         ]
         ttls = await self._read_field_ttls([row[0] for row in table])
         if not any(ttls):

@@ -1,8 +1,8 @@
-"""The files with which keepalived moves the applications' address to a host with a live router.
+"""The keepalived files that keep the applications' virtual IP on a host with a live router.
 
-The hosts elect its holder by VRRP. They send to each other directly, since many networks drop
-multicast. A host that returns does not take the address back, which would disconnect all clients a
-second time.
+The hosts elect the holder of the address by VRRP. They use unicast, since many networks drop
+multicast. A host that recovers does not take the address back, because that would disconnect all
+clients a second time.
 """
 
 from __future__ import annotations
@@ -88,7 +88,10 @@ WantedBy=multi-user.target {TARGET}
 
 
 def list_address_files(plan: DeploymentPlan, host: Host) -> dict[str, str]:
-    """Return the texts by their names in the host's folder. The installer names the interface."""
+    """Return a host's keepalived config and systemd unit, by their paths in the host's folder.
+
+    The config has a placeholder for the network interface, which the installer fills in.
+    """
     config = CONFIG.format(
         address=plan.address,
         probe=f"http://{LOOPBACK}:{ROUTER_METRICS_PORT}/readyz",

@@ -105,7 +105,7 @@ def parse_size(text: str) -> int:
 
 @dataclass(frozen=True, slots=True)
 class DeployRequest:
-    """The command line. ``given`` has the names of the options that are on it."""
+    """The arguments of `sentrio deploy`. ``given`` names the options that were set explicitly."""
 
     hosts: Sequence[tuple[str, str]]
     folder: Path
@@ -324,7 +324,7 @@ def make_plan(request: DeployRequest) -> tuple[DeploymentPlan, Sequence[Host]]:
         is_retired = any(host.name == each.name for each in old.retired)
         if not (request.overwrite or is_retired) and (folder / host.name).exists():
             raise Refused(f"{folder / host.name} exists. Use --overwrite to replace its files.")
-    # The hosts that take turns in holding an address must all know each other.
+    # With a virtual IP, rewrite all hosts' folders, since each keepalived config lists all peers.
     return plan, plan.hosts if plan.address else added
 
 
@@ -382,7 +382,7 @@ def _add_names(plan: DeploymentPlan, names: Sequence[str]) -> DeploymentPlan:
 
 
 def _resolve_hosts(names: Sequence[tuple[str, str]], memory: int) -> tuple[Host, ...]:
-    """Look the names up here, since a host may take its own name for its loopback interface."""
+    """Resolve host names on this machine, since a host may resolve its own name to loopback."""
     hosts = []
     for name, zone in names:
         try:
@@ -415,7 +415,7 @@ async def roll_out(request: DeployRequest, plan: DeploymentPlan, display: Displa
 
 
 def show_plan(request: DeployRequest, plan: DeploymentPlan, display: Display, verb: str) -> None:
-    """Print the hosts, and what is unwise about them. ``verb`` precedes the folder's name."""
+    """Print the hosts, and warn about risks. ``verb`` precedes the folder's name in the title."""
     folder = shlex.quote(str(request.folder))
     replicas = f"{plan.replicas} replica{'' if plan.replicas == 1 else 's'}"
     display.step(

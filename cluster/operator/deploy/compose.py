@@ -35,7 +35,7 @@ services:"""
 
 
 def format_compose_file(plan: DeploymentPlan, services: Sequence[Service]) -> str:
-    """Return the text of the file."""
+    """Return the text of a host's compose file."""
     lines = [HEADER.format(image=json.dumps(plan.image))]
     for service in services:
         lines += [f"  {service.name}:", *(f"    {line}" for line in _describe(plan, service)), ""]
@@ -43,7 +43,7 @@ def format_compose_file(plan: DeploymentPlan, services: Sequence[Service]) -> st
 
 
 def _describe(plan: DeploymentPlan, service: Service) -> Iterator[str]:
-    # JSON is a subset of YAML.
+    # Values can be quoted with `json.dumps`, because JSON is a subset of YAML.
     yield "<<: *service"
     yield f"command: {json.dumps(['sentrio', *service.arguments])}"
     yield f"mem_limit: {service.memory // MIB}m"
@@ -59,7 +59,8 @@ def _describe(plan: DeploymentPlan, service: Service) -> Iterator[str]:
     yield "volumes:"
     yield f"  - {service.folder}:{service.folder}"
     if not service.config:
-        yield f"  - {ROUTER_FOLDER}:{ROUTER_FOLDER}:ro"  # for its record of changed credentials
+        # The router's folder has the record of changed credentials, which this service reads.
+        yield f"  - {ROUTER_FOLDER}:{ROUTER_FOLDER}:ro"
     if service.archive:
         yield f"  - {service.archive}:{service.archive}"
     if service.config and not service.config_path.startswith(service.folder):
@@ -68,5 +69,6 @@ def _describe(plan: DeploymentPlan, service: Service) -> Iterator[str]:
         # For the modules. The link is resolved when the container starts.
         yield f"  - {RELEASES}/current:{RELEASES}/current:ro"
     if plan.tls:
-        # The folder and not its files, so that renewed ones appear.
+        # Mount the folder and not the single files, so that the container sees renewed
+        # certificates.
         yield f"  - {TLS_FOLDER}:{TLS_FOLDER}:ro"

@@ -62,9 +62,10 @@ def read_plan(folder: Path) -> DeploymentPlan | None:
 
 
 def write_folder(folder: Path, plan: DeploymentPlan, hosts: Sequence[Host]) -> None:
-    """Write the plan, and the folders of these of its hosts. Raises Failed, Refused.
+    """Write the plan, and a folder for each of ``hosts``. Raises Failed, Refused.
 
-    An authority that the folder has is kept, so clients and other hosts trust the new certificates.
+    An existing certificate authority is kept, so clients and other hosts trust the new
+    certificates.
     """
     files = {".gitignore": b"*\n", ADMIN_NAME: _format_admin(folder, plan).encode()}
     authority = None
@@ -76,7 +77,7 @@ def write_folder(folder: Path, plan: DeploymentPlan, hosts: Sequence[Host]) -> N
     for host in hosts:
         for name, content in _list_host_files(folder, plan, host, authority).items():
             files[f"{host.name}/{name}"] = content
-    # Last, so that a run that fails can be repeated.
+    # Write the plan last, so that a failed run can be repeated.
     files[PLAN_NAME] = (json.dumps(asdict(plan), indent=2) + "\n").encode()
     _write_files(folder, files)
     for host in hosts:
@@ -118,7 +119,7 @@ def _read_authority(folder: Path) -> KeyPair | None:
 def _read_archive_variables(folder: Path) -> dict[str, str]:
     """Return the environment, with the archiver's earlier settings as defaults.
 
-    The archiver thus keeps the keys of its store when it moves to another host.
+    The archiver thus keeps the access keys for its object store when it moves to another host.
     """
     paths = sorted(folder.glob("*/archiver.env"), key=lambda path: path.stat().st_mtime)
     lines = paths[-1].read_text().splitlines() if paths else []

@@ -1,7 +1,8 @@
-"""The shell script `install` in a host's folder, which puts the files in place and starts them.
+"""The shell script `install` in a host's folder, which installs the files and starts the servers.
 
-It also upgrades the host: it hands over the masters, restarts the servers, waits until the cluster
-is healthy, and otherwise goes back to the previous release.
+The script also upgrades the host: it fails the masters over to other hosts, restarts the servers,
+and waits until the cluster is healthy. If the cluster does not become healthy, the script rolls
+back to the previous release.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ VISIBLE_MEMORY: Final = 0.9
 
 
 class Script(Template):
-    """A template whose placeholders begin with `@`, since the shell has a use for `$`."""
+    """A template whose placeholders begin with `@`, because the shell itself uses `$`."""
 
     delimiter = "@"
 
@@ -114,7 +115,8 @@ for path in @configs; do
             "First run CONFIG SET maxmemory @maxmemory and CONFIG REWRITE on all nodes."
 done
 """
-# The two ways to run the servers define the same shell functions.
+# SYSTEMD_FUNCTIONS and COMPOSE_FUNCTIONS define the same shell functions, so the rest of the script
+# works with either.
 SYSTEMD_FUNCTIONS: Final = r"""
 # Install $source as a release: build RELEASE
 build() {
@@ -383,7 +385,7 @@ echo "Sentrio is running on @name. Its logs: $logs"
 
 
 def format_installer(plan: DeploymentPlan, host: Host, services: Sequence[Service]) -> str:
-    """Return the script."""
+    """Return the text of a host's install script."""
     servers = [service for service in services if service.config]
     parts = [
         BEGINNING,

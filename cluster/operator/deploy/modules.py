@@ -1,7 +1,7 @@
 """The modules of a deployment: the files and packages in its folder `modules`.
 
 Each host's folder gets a copy, which the installer makes a part of the release. So a new module is
-rolled out, and taken back, like a new version of the program.
+rolled out and rolled back like a new version of the program.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def check_module(text: str) -> Path:
 
 
 def add_modules(folder: Path, paths: Sequence[Path]) -> None:
-    """Copy modules to a deployment's folder, in place of those with their names. Raises Failed."""
+    """Copy modules to a deployment's folder, replacing any of the same name. Raises Failed."""
     for path in paths:
         target = folder / MODULES_NAME / path.name
         if path.resolve() == target.resolve():
@@ -42,7 +42,7 @@ def add_modules(folder: Path, paths: Sequence[Path]) -> None:
 
 
 def copy_to_host(folder: Path, host_name: str) -> None:
-    """Give a host's folder exactly the modules of the deployment. Raises Failed."""
+    """Replace the modules in a host's folder with a copy of the deployment's. Raises Failed."""
     try:
         _copy(folder / MODULES_NAME, folder / host_name / MODULES_NAME)
     except OSError as error:

@@ -21,7 +21,7 @@ MAX_NODES_PER_HOST: Final = 100
 MIB: Final = 1 << 20
 MIN_SYSTEM_MEMORY: Final = 512 * MIB
 SENTINEL_MEMORY: Final = 192 * MIB
-ARCHIVER_MEMORY: Final = 256 * MIB  # taken from the system's share
+ARCHIVER_MEMORY: Final = 256 * MIB  # taken from the memory reserved for the system
 MIN_ROUTER_MEMORY: Final = 384 * MIB
 EMPTY_NODE_MEMORY: Final = 64 * MIB
 DATA_SHARE: Final = 0.6
@@ -44,36 +44,38 @@ class Host:
 
     @property
     def domain(self) -> str:
-        """What fails together with this host: its zone, or else the host alone."""
+        """The host's failure domain: its zone, or its IP address if it has no zone."""
         return self.zone or self.ip
 
     @property
     def router_memory(self) -> int:
-        """The router's limit."""
+        """The router's memory limit, in bytes."""
         return max(MIN_ROUTER_MEMORY, self.memory // 10) // MIB * MIB
 
     @property
     def node_memory(self) -> int:
-        """Each node's limit: an equal part of what the system and the other processes leave."""
+        """Each node's memory limit: an equal share of what the system and other processes leave."""
         system = max(MIN_SYSTEM_MEMORY, self.memory // 10)
         rest = self.memory - system - self.router_memory - SENTINEL_MEMORY
         return rest // max(1, self.nodes) // MIB * MIB
 
     @property
     def room(self) -> int:
-        """The greatest `maxmemory` that fits into a node's limit."""
+        """The greatest `maxmemory` that fits into a node's memory limit."""
         return int((self.node_memory - EMPTY_NODE_MEMORY) * DATA_SHARE) // MIB * MIB
 
 
 @dataclass(frozen=True, slots=True)
 class DeploymentPlan:
-    """A cluster on several hosts. ``image`` is empty if systemd runs the servers, not Compose.
+    """The plan for a cluster on several hosts.
 
-    All nodes have the same ``maxmemory``, since any of them may have to hold any shard.
-    ``client_names`` are in all certificates, beside each host's own. ``protected_control`` is off
-    in plans that predate it, whose sentinels log in with the password. ``archive`` is an absolute
-    path on the first host or an s3:// URL, or empty. ``address`` is the IP address that moves
-    between the routers' hosts, or empty. ``retired`` are the hosts that were removed or replaced.
+    - ``image`` is the container image for Compose, or empty if systemd runs the servers.
+    - ``maxmemory`` is the same on all nodes, since any node may have to hold any shard.
+    - ``client_names`` are added to every certificate, besides the host's own names.
+    - ``protected_control`` is off in older plans, whose sentinels log in with the password.
+    - ``archive`` is an absolute path on the first host or an s3:// URL, or empty.
+    - ``address`` is the virtual IP address that moves between the routers' hosts, or empty.
+    - ``retired`` are the hosts that were removed or replaced.
     """
 
     hosts: tuple[Host, ...]
@@ -96,7 +98,7 @@ class DeploymentPlan:
 
     @property
     def nodes(self) -> list[Address]:
-        """The addresses of all nodes. The first node of each host comes before any second."""
+        """The addresses of all nodes: the first node of every host, then the second, and so on."""
         return [
             Address(host.ip, FIRST_NODE_PORT + number)
             for number in range(max(host.nodes for host in self.hosts))
@@ -115,7 +117,7 @@ class DeploymentPlan:
         return [Address(host.ip, SENTINEL_PORT) for host in self.hosts if host.has_sentinel]
 
     def find_weak_zone(self) -> str:
-        """Return a zone without which the sentinels have no majority, if there is one."""
+        """Return a zone that holds a majority of the sentinels, or "" if there is none."""
         zones = Counter(host.domain for host in self.hosts if host.has_sentinel)
         zone, number = zones.most_common(1)[0]
         return zone if 2 * number > len(self.sentinels) else ""
@@ -146,9 +148,10 @@ def lay_out(draft: DeploymentPlan, shards: int | None) -> DeploymentPlan:
 
 
 def add_hosts(plan: DeploymentPlan, hosts: Sequence[Host], shards: int | None) -> DeploymentPlan:
-    """Return the plan with further hosts, which bring all nodes of the new shards. Raises Refused.
+    """Return the plan with ``hosts`` added, which run all additional nodes. Raises Refused.
 
-    ``shards`` is the new total. By default the hosts get about as many nodes as the others.
+    ``shards`` is the new total. By default, the new hosts get about as many nodes as the existing
+    hosts.
     """
     _check_hosts([*plan.hosts, *hosts])
     copies = plan.replicas + 1
@@ -178,9 +181,9 @@ def replace_host(plan: DeploymentPlan, old: Host, new: Host) -> DeploymentPlan:
 
 
 def remove_host(plan: DeploymentPlan, old: Host) -> DeploymentPlan:
-    """Return the plan without a host, with as many shards as the other nodes make. Raises Refused.
+    """Return the plan without ``old``, with as many shards as the remaining nodes can form.
 
-    The host's sentinel moves to a host that has none, if there is such a host.
+    The removed host's sentinel moves to a host without a sentinel, if there is one. Raises Refused.
     """
     hosts = [host for host in plan.hosts if host != old]
     if len(hosts) < MIN_HOSTS:
@@ -202,7 +205,7 @@ def _with_hosts(plan: DeploymentPlan, hosts: Sequence[Host]) -> DeploymentPlan:
 
 
 def _check_spread(plan: DeploymentPlan) -> DeploymentPlan:
-    """Return the plan if all copies of each shard can be in different domains. Raises Refused."""
+    """Return the plan, or raise Refused if copies of a shard would share a failure domain."""
     domains = Counter(host.domain for host in plan.hosts for _ in range(host.nodes))
     usable = sum(min(nodes, plan.shards) for nodes in domains.values())
     if not plan.shards or usable < plan.shards * (plan.replicas + 1):
@@ -248,9 +251,10 @@ def _check_room(host: Host, maxmemory: int) -> None:
 
 
 def _place_nodes(old: Sequence[Host], new: Sequence[Host], shards: int, copies: int) -> list[Host]:
-    """Divide the nodes that are lacking evenly among the ``new`` hosts. Raises Refused.
+    """Spread the additional nodes that ``shards`` need evenly over the ``new`` hosts.
 
-    No domain gets more nodes than there are shards, so each can be a copy of another shard.
+    No failure domain gets more nodes than there are shards, so that all its nodes can belong to
+    different shards. Raises Refused.
     """
     hosts = list(new)
     domains = Counter(host.domain for host in old for _ in range(host.nodes))
@@ -270,7 +274,7 @@ def _place_nodes(old: Sequence[Host], new: Sequence[Host], shards: int, copies: 
 
 
 def _place_sentinels(hosts: Sequence[Host]) -> list[Host]:
-    """Give three hosts a sentinel, or five if there are five domains. Domains take turns."""
+    """Place three sentinels evenly across failure domains, or five with five domains or more."""
     wanted = 5 if len({host.domain for host in hosts}) >= 5 else 3
     chosen: list[Host] = []
     while len(chosen) < wanted:

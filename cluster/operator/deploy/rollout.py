@@ -1,9 +1,9 @@
-"""Brings the hosts and the cluster into line with the plan, with ssh and the cluster tool.
+"""Applies the plan to the hosts and the cluster, with ssh and the cluster tool.
 
-Every step does nothing where nothing differs, so an interrupted run is simply repeated:
+Every step is idempotent, so an interrupted run is simply repeated:
 
-1. Each host gets its folder and the program, and starts the servers that it lacks.
-2. `form` fits the nodes and sentinels into the cluster, and takes out those of retired hosts.
+1. Each host gets its folder and the program, and starts the servers that are not running.
+2. `form` adds the nodes and sentinels to the cluster, and removes those of retired hosts.
 3. The retired hosts stop.
 4. Each host in turn starts the rest of its services, and upgrades if its version differs.
 5. The masters are spread over the hosts.
@@ -48,7 +48,10 @@ START_TIMEOUT_SECONDS: Final = 120.0
 
 
 class Rollout:
-    """One run. ``source`` is the program to install, if any. ``leaving`` are hosts to stop."""
+    """One rollout of a plan to its hosts.
+
+    ``source`` is the program to install, if any. ``leaving`` are the hosts to stop.
+    """
 
     def __init__(
         self,
@@ -63,12 +66,13 @@ class Rollout:
         self._source = source.resolve() if source else None
         self._leaving = leaving
         self._display = display
-        self._running: list[Host] = []  # those of the leaving hosts that answer
+        self._running: list[Host] = []  # the leaving hosts that still answer
 
     async def check(self, new: Sequence[Host]) -> None:
-        """Say what will happen, without changing anything. ``new`` hosts need not run yet.
+        """Check the rollout and print what it will do, without changing anything.
 
-        Raises Refused if the hosts cannot leave without a loss, and Unreachable.
+        The ``new`` hosts need not be running yet. Raises Refused if the leaving hosts cannot be
+        removed without loss, and Unreachable.
         """
         source = self._source
         if source and any(map(self._folder.resolve().is_relative_to, _list_source(source))):
@@ -111,7 +115,10 @@ class Rollout:
             await forming.check_memory(pool, plan.shards)
 
     def _has_retired_members(self, topology: Topology) -> bool:
-        """Return whether `form` must prune. Raises Refused if it would remove other nodes too."""
+        """Return whether the cluster still has nodes on retired hosts, which `form` must prune.
+
+        Raises Refused if pruning would also remove other nodes that are not in the plan.
+        """
         retired = {host.ip for host in self._plan.retired}
         lines = topology.lines()
         if not any(line.host in retired for line in lines):
@@ -130,7 +137,8 @@ class Rollout:
         source = [f"{REMOTE_FOLDER}/source/{self._source.name}"] if self._source else []
         install = ["sudo", f"{REMOTE_FOLDER}/{INSTALLER_NAME}", *source]
         for host in self._running if plan.address else ():
-            # It would claim the address as soon as the others no longer talk to it.
+            # A leaving host would claim the virtual IP as soon as the other hosts stop sending it
+            # VRRP advertisements.
             await self._run_on(host, f"sudo systemctl disable --quiet --now {ADDRESS_UNIT}")
         for host in plan.hosts:
             display.step(f"Preparing {host.name}")
@@ -157,7 +165,7 @@ class Rollout:
     async def _form(self, pool: NodePool) -> None:
         plan, prune = self._plan, False
         if plan.retired:
-            # A new node knows only itself, so it cannot be the entry.
+            # Use an existing member as the entry node, since a new node knows only itself.
             for node in plan.nodes:
                 if len((await pool.inspect(node)).view.members()) > 1:
                     pool.entry = node
@@ -238,9 +246,10 @@ async def _is_running(pool: NodePool, host: Host) -> bool:
 
 
 def _list_source(source: Path) -> list[Path]:
-    """Return the paths to copy. Of a checkout, those are the tracked files and a release's wheels.
+    """Return the paths to copy. For a checkout, these are the tracked files and `dist/*.whl`.
 
-    Its other files may include the deployment's folder, whose authority no host must get.
+    A checkout's other files may include the deployment's folder, with the CA key that no host must
+    get.
     """
     if not (source / ".git").exists():
         return [source]

@@ -59,8 +59,8 @@ FORM_WAIT_SECONDS: Final = 60
 class Service:
     """One process. ``arguments`` follow `sentrio`, and ``memory`` is its limit in bytes.
 
-    `form` ends when its work is done. It has no config file and no metrics, and neither has
-    `archiver`, which may also write to the folder ``archive``.
+    The service `form` exits when its work is done. `form` and `archiver` have no config file and no
+    metrics. The archiver may also write to the folder ``archive``.
     """
 
     name: str
@@ -74,7 +74,7 @@ class Service:
 
     @property
     def kind(self) -> str:
-        """`node`, `sentinel`, `router`, `form` or `archiver`."""
+        """The kind of process: `node`, `sentinel`, `router`, `form` or `archiver`."""
         return self.name.partition("-")[0]
 
     @property
@@ -134,7 +134,8 @@ def _describe_node(plan: DeploymentPlan, host: Host, number: int) -> Service:
 def _describe_sentinel(plan: DeploymentPlan, host: Host) -> Service:
     entry, quorum = plan.nodes[0], len(plan.sentinels) // 2 + 1
     if host.nodes:
-        entry = entry._replace(host=host.ip)  # a host that is rebuilt depends on no other
+        # Use the local node, so that a rebuilt host does not depend on any other host.
+        entry = entry._replace(host=host.ip)
     lines = [
         "# A sentinel. It keeps its votes in this file: never replace it with an older copy.",
         *_describe_access(plan, host, "sentinel", SENTINEL_PORT, SENTINEL_METRICS_PORT),
@@ -194,12 +195,12 @@ def _describe_archiver(plan: DeploymentPlan) -> Service:
 
 
 def list_tls_options(plan: DeploymentPlan) -> list[str]:
-    """Return the options with which a command on a host trusts the servers."""
+    """Return the TLS options that make a command on a host trust the deployment's CA."""
     return ["--tls", "--cacert", f"{TLS_FOLDER}/ca.crt"] if plan.tls else []
 
 
 def format_archiver_environment(plan: DeploymentPlan, variables: Mapping[str, str]) -> str:
-    """Return the file ARCHIVER_ENVIRONMENT, with those of ``variables`` that concern it."""
+    """Return the text of ARCHIVER_ENVIRONMENT, with the ARCHIVE_VARIABLES from ``variables``."""
     return _join(
         [
             f"SENTRIO_AUTH={plan.operator_password}",

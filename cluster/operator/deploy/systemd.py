@@ -102,7 +102,8 @@ def format_units(services: Sequence[Service]) -> dict[str, str]:
 
 
 def _format_unit(service: Service, services: Sequence[Service]) -> str:
-    # Units stop in reverse order. A master needs the sentinels to go on without its replica.
+    # Nodes start after the sentinel, so they stop before it. A master needs the sentinels to
+    # continue without a replica that stops.
     needed = {"node": "sentinel", "form": "node", "archiver": "node"}.get(service.kind)
     after = ["network-online.target", *(name_unit(s) for s in services if s.kind == needed)]
     command = [f"{RELEASES}/current/bin/sentrio", *service.arguments]

@@ -39,8 +39,8 @@ def create_authority(name: str) -> KeyPair:
 def issue_certificate(authority: KeyPair, name: str, hosts: Iterable[str], days: int) -> KeyPair:
     """Return a certificate for these host names and IP addresses.
 
-    It serves both ends of a connection, since servers also connect to each other. Raises ValueError
-    if ``authority`` is not one that :func:`create_authority` has returned.
+    The certificate is valid for both server and client authentication, since servers also connect
+    to each other. Raises ValueError if ``authority`` did not come from :func:`create_authority`.
     """
     issuer = x509.load_pem_x509_certificate(authority.certificate)
     signer = serialization.load_pem_private_key(authority.key, password=None)

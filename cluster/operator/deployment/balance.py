@@ -1,4 +1,4 @@
-"""Finds the failovers that spread a cluster's masters over its hosts, or clear one host."""
+"""Plans the failovers that spread a cluster's masters over its hosts, or evacuate one host."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ from sentrio.cluster.operator.deployment.topology import Member, Topology
 
 
 def plan_promotions(topology: Topology, zones: Mapping[str, str] | None = None) -> list[Member]:
-    """Return the replicas to promote, at most one of each shard. ``zones`` are by node ID.
+    """Return the replicas to promote to balance the masters, at most one for each shard.
 
-    Masters accumulate on the hosts that were not the last to fail or restart. Each promotion moves
-    a master to a host that has at least two fewer, by way of other hosts if it takes that. One
-    fewer is enough if the host's zone has at least two fewer.
+    ``zones`` maps node IDs to zones. Masters accumulate on the hosts that were not the last to fail
+    or restart. Each step moves a master to a host that has at least two fewer masters, if necessary
+    through a chain of failovers across other hosts. A difference of one master is enough if the
+    target's zone has at least two fewer masters than the source's zone.
     """
     shards = _list_shards(topology)
     by_host = {m.address.host: (zones or {}).get(m.id, "") for m in topology.members.values()}
@@ -26,7 +27,7 @@ def plan_promotions(topology: Topology, zones: Mapping[str, str] | None = None) 
 
 
 def plan_evacuation(topology: Topology, host: str) -> list[Member]:
-    """Return a replica on another host for each master on this one. Raises Refused."""
+    """Return a replica on another host for each master on ``host``. Raises Refused."""
     shards = _list_shards(topology)
     masters = Counter(shard[0].address.host for shard in shards)
     promoted = []
@@ -60,7 +61,7 @@ def _is_ready(topology: Topology, replica: Member) -> bool:
 def _find_moves(
     shards: list[list[Member]], chosen: list[Member], zones: Mapping[str, str]
 ) -> list[tuple[int, Member]]:
-    """Return the shortest chain of changes of master that relieves a crowded host or zone."""
+    """Return the shortest chain of failovers that takes a master off a crowded host or zone."""
     masters = Counter(member.address.host for member in chosen)
     in_zone = Counter(zones[member.address.host] for member in chosen)
     for start, count in masters.most_common():

@@ -29,7 +29,7 @@ MAX_RANGES_SHOWN: Final = 12
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One problem. `fix` repairs all findings of :func:`diagnose` that are not warnings."""
+    """A problem of a cluster. `fix` repairs all findings of :func:`diagnose` except warnings."""
 
     kind: str
     text: str
@@ -70,7 +70,7 @@ def diagnose_replicas(topology: Topology) -> list[Finding]:
 
 
 def diagnose_guarantees(topology: Topology) -> list[Finding]:
-    """Return findings about synchronous replication. Those of shards that serve are warnings."""
+    """Return findings about synchronous replication: errors for outages, and otherwise warnings."""
     members = {member.name: member for member in topology.in_order()}
     masters = {name: each.sync for name, each in members.items() if each.me.slots}
     others = {name: each.sync for name, each in members.items() if not each.me.slots}
@@ -141,7 +141,7 @@ def _find_double_claims(topology: Topology) -> list[Finding]:
 def disputed(topology: Topology) -> dict[int, dict[str, list[str]]]:
     """Return the slots on whose owner the nodes disagree.
 
-    For each of them, the result maps each owner to the IDs of the nodes that report that owner.
+    For each such slot, the result maps each reported owner to the IDs of the nodes that report it.
     """
     if topology.agreed():
         return {}

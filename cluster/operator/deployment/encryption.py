@@ -18,7 +18,7 @@ def open_network(
     ciphers: tuple[str, str] = ("", ""),
 ) -> Connector:
     """Return a network that connects with TLS. Raises UsageError if a file cannot be used."""
-    # Most runs need no TLS, and its modules are slow to import.
+    # Import here, because most runs need no TLS and its modules are slow to import.
     import ssl
 
     from sentrio.node.system import tls

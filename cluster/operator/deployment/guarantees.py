@@ -1,8 +1,7 @@
-"""Which guarantee holds for a shard's acknowledged writes, and what weakens it.
+"""Determines which guarantee holds for a shard's acknowledged writes, and what weakens it.
 
-Everything follows from the nodes' INFO replication, whose fields
-`docs/reference/sync-replication.md` explains. Redis's and Valkey's nodes have none of these fields,
-and replicate asynchronously.
+The only input is the nodes' INFO replication, whose fields `docs/reference/sync-replication.md`
+explains. Redis and Valkey nodes have none of these fields, and replicate asynchronously.
 """
 
 from __future__ import annotations
@@ -11,7 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-# Where acknowledged writes are. The first three are values of ``sync_guarantee``.
+# The guarantees, which say where acknowledged writes are stored. The first three are values of the
+# INFO field ``sync_guarantee``.
 REPLICAS: Final = "replicas"
 DISK: Final = "disk"
 NO_WRITES: Final = "no-writes"
@@ -39,7 +39,7 @@ STOPS: Final = (NO_GOOD_COPY, LOST_VOTERS)
 
 @dataclass(frozen=True, slots=True)
 class SyncReport:
-    """What one node says about synchronous replication. ``state`` is empty if it takes no part."""
+    """One node's report on synchronous replication. ``state`` is empty if that is disabled."""
 
     state: str = ""
     guarantee: str = ASYNCHRONOUS
@@ -96,7 +96,7 @@ class SyncReport:
 
 
 def read_sync_report(info: Mapping[str, str]) -> SyncReport:
-    """Return the report in the fields of INFO replication.
+    """Parse the fields of INFO replication into a SyncReport.
 
     >>> read_sync_report({"role": "master"}).guarantee
     'asynchronous'
@@ -132,7 +132,7 @@ def _split(names: str) -> tuple[str, ...]:
 
 
 class SyncProblem(NamedTuple):
-    """Something that the node named ``node`` reports, with its remedy in ``text``."""
+    """A problem of synchronous replication that ``node`` reports. ``text`` includes the remedy."""
 
     kind: str
     node: str
@@ -147,10 +147,10 @@ class SyncProblem(NamedTuple):
 def find_sync_problems(
     masters: Mapping[str, SyncReport], others: Mapping[str, SyncReport]
 ) -> list[SyncProblem]:
-    """Return the problems of all shards. Both arguments have reports by the node's name.
+    """Return the problems of all shards. Both arguments map node names to reports.
 
-    ``masters`` are the nodes that should serve clients, and ``others`` all other reachable ones.
-    A deployment in which no node takes part has no problems: it has promised nothing.
+    ``masters`` are the nodes that should serve clients, and ``others`` are all other reachable
+    nodes. If no node uses synchronous replication, nothing is guaranteed, so there are no problems.
     """
     reports = {**masters, **others}
     if not any(report.takes_part for report in reports.values()):
@@ -162,7 +162,8 @@ def find_sync_problems(
         if report.has_lost_voters and report.shard not in serving | stopped:
             stopped.add(report.shard)
             problems.append(_explain_lost_voters(name, reports))
-    # While a node returns, it waits for the others, too. That matters only without a master.
+    # A node that is rejoining also reports that it waits for other nodes. That is a problem only if
+    # its shard has no master.
     settled = {report.shard for report in masters.values() if report.state in ACTING_STATES}
     for name, report in reports.items():
         if report.waiting_for and report.shard not in settled | stopped:
@@ -210,7 +211,7 @@ def _explain_lost_voters(name: str, reports: Mapping[str, SyncReport]) -> SyncPr
 
 
 def _format_acceptance(name: str) -> str:
-    """Return the command line that makes a node the master, whatever it lacks."""
+    """Return the redis-cli command that makes a node the master even if writes are lost."""
     host, _, port = name.split(maxsplit=1)[0].rpartition(":")  # an ID may follow the address
     return f"redis-cli -h {host.strip('[]')} -p {port} FAILOVER ACCEPT-LOSS"
 
@@ -256,7 +257,7 @@ def _examine(name: str, report: SyncReport) -> dict[str, str]:
 
 
 def _explain_voters(name: str, report: SyncReport) -> str:
-    """Return what it means that some of a master's voters do not answer, and what would help."""
+    """Return the consequence and the remedy if some of a master's sentinels do not answer it."""
     if report.has_lost_voters:
         return (
             f"Most sentinels have lost the in-sync set of {name}, so no failed node can be "
@@ -277,7 +278,7 @@ def _explain_voters(name: str, report: SyncReport) -> str:
 
 
 def _explain_refusal(report: SyncReport) -> str:
-    """Return why a master refuses requests, or an empty text if it does not."""
+    """Return why a master refuses requests, or "" if it does not."""
     if report.state == "starting":
         return (
             "refuses requests until the sentinels have recorded it as the master. Check that those "

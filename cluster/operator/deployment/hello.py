@@ -25,8 +25,9 @@ def parse_hello(payload: bytes) -> tuple[Address, str] | None:
 
 
 async def find_sentinel(connection: AsyncConnection) -> tuple[Address, str]:
-    """Wait until a sentinel announces itself on this node, and return its address and the name of a
-    master that it monitors. Raises Unreachable.
+    """Wait until a sentinel announces itself on the connection's node.
+
+    Return the sentinel's address, and the name of a master that it monitors. Raises Unreachable.
     """
     found: list[tuple[Address, str]] = []
 

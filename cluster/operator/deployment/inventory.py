@@ -28,10 +28,11 @@ network.
 
 @dataclass(eq=False, slots=True)
 class ServerFacts:
-    """What a server has told about itself. Whatever it has refused to tell is empty.
+    """What a server has reported about itself. Fields that it refused to report are empty.
 
-    ``is_open`` means that it executes commands without a password. ``settings`` are a node's
-    directives. ``down_after`` is a sentinel's greatest `down-after-milliseconds` for the cluster.
+    ``is_open`` means that the server executes commands without a password. ``settings`` are a
+    node's directives. ``down_after`` is a sentinel's greatest `down-after-milliseconds` for the
+    cluster.
     """
 
     address: Address
@@ -42,7 +43,7 @@ class ServerFacts:
 
     @property
     def zone(self) -> str:
-        """The `availability-zone`."""
+        """The server's `availability-zone`, or "" if it has none."""
         return self.info.get("availability_zone", "")
 
     @property
@@ -54,7 +55,10 @@ class ServerFacts:
 
 @dataclass(frozen=True, slots=True)
 class Inventory:
-    """All servers of a cluster. ``is_monitored`` also holds if its sentinels were not found."""
+    """All servers of a cluster.
+
+    ``is_monitored`` is true if sentinels may monitor the cluster, even if none of them was found.
+    """
 
     nodes: Sequence[ServerFacts]
     sentinels: Sequence[ServerFacts] = ()
@@ -70,7 +74,7 @@ class Inventory:
 async def take_inventory(
     pool: NodePool, topology: Topology, routers: Iterable[RouterReport], sentinel: Address | None
 ) -> Inventory:
-    """Query all servers. ``sentinel`` is one that the operator has named."""
+    """Query all servers. ``sentinel`` is a sentinel that the operator has named, if any."""
     nodes = [ServerFacts(member.address) for member in topology.in_order()]
     others = [ServerFacts(router.address) for router in routers if router.is_up]
     async with trio.open_nursery() as nursery:
@@ -114,7 +118,10 @@ async def _inspect_router(pool: NodePool, router: ServerFacts) -> None:
 
 
 async def _listen_for_sentinel(pool: NodePool, master: Address) -> tuple[bool, list[Address]]:
-    """Return whether sentinels may monitor a master, and one of them if it announces itself."""
+    """Return whether sentinels may monitor ``master``, and a list of at most one sentinel.
+
+    The list is empty unless a sentinel announces itself within HELLO_TIMEOUT_SECONDS.
+    """
     with suppress(ErrorReply, Unreachable), trio.move_on_after(HELLO_TIMEOUT_SECONDS):
         if not (await pool.call(master, "PUBSUB", "NUMSUB", HELLO_CHANNEL))[1]:
             return False, []
@@ -126,7 +133,7 @@ async def _listen_for_sentinel(pool: NodePool, master: Address) -> tuple[bool, l
 async def _inspect_sentinels(
     pool: NodePool, topology: Topology, known: Iterable[Address]
 ) -> list[ServerFacts]:
-    """Query these sentinels, and those that they know. One that does not answer is listed, too."""
+    """Query the ``known`` sentinels and their peers. The result includes unreachable sentinels."""
     found: dict[Address, ServerFacts] = {}
     ids = topology.members.keys() | topology.absent.keys()
 
@@ -154,6 +161,6 @@ async def _inspect_sentinels(
     async with trio.open_nursery() as nursery:
         for address in known:
             add(address)
-    # A sentinel may be known by a name and by its address.
+    # Deduplicate by run ID, since a sentinel may be known both by host name and by IP address.
     distinct = {each.info.get("run_id") or each.address: each for each in found.values()}
     return sorted(distinct.values(), key=lambda each: each.address)

@@ -44,9 +44,10 @@ three sentinels.
 
 
 async def pause_polling(began: float, interval: float = POLL_INTERVAL_SECONDS) -> None:
-    """Wait between two surveys, of which the last one began at this time.
+    """Sleep between two surveys. ``began`` is the time at which the last survey started.
 
-    The pause is as long as the survey, so that polling leaves a large cluster time to converge.
+    The pause is as long as that survey took, so that polling leaves a large cluster time to
+    converge. It is at least ``interval``, and otherwise at most MAX_POLL_INTERVAL_SECONDS.
     """
     await trio.sleep(max(interval, min(trio.current_time() - began, MAX_POLL_INTERVAL_SECONDS)))
 
@@ -82,11 +83,11 @@ class NodePool:
         self._known: list[Address] = []
         self._ids: set[str] = set()  # all node IDs in the last survey, reachable or not
         self._idle: dict[tuple[Address, str, int], list[AsyncConnection]] = {}
-        self._dialects: dict[str, Dialect | None] = {}  # by node ID
+        self._dialects: dict[str, Dialect | None] = {}  # cached dialects, by node ID
 
     @property
     def credentials(self) -> Credentials:
-        """The login for new connections, which follows a rotation (:mod:`.renewal`)."""
+        """The login for new connections, updated after a password rotation (:mod:`.renewal`)."""
         return renew_credentials(self._credentials)
 
     @credentials.setter
@@ -115,7 +116,7 @@ class NodePool:
         )
 
     def open_anonymous(self, address: Address, timeout: float) -> AsyncConnection:
-        """Like :meth:`open`, for an address at which the password must not be shown."""
+        """Like :meth:`open`, but never send the password to the server."""
         return AsyncConnection(self._network, address, Credentials(), timeout)
 
     def close(self) -> None:
@@ -133,9 +134,9 @@ class NodePool:
     async def send_repeatable(
         self, address: Address, requests: Sequence[Request], database: int = 0
     ) -> list[Reply]:
-        """Like :meth:`pipeline`, but send again at once if the node closes the connection.
+        """Like :meth:`pipeline`, but retry at once if the node closes the connection.
 
-        Sentinels disconnect the clients of a former master, although it is well.
+        Sentinels disconnect the clients of a demoted master, even though the node is healthy.
         """
         key = (address, get_node_id(address), database)
         deadline = trio.current_time() + self.timeout
@@ -422,7 +423,7 @@ class NodePool:
     async def find_databases(self, members: Iterable[Member]) -> dict[int, list[Member]]:
         """Return the members that have keys in each database, by database number.
 
-        Empty databases are omitted. Of the other servers, only Valkey 9 and later support more than
+        Empty databases are omitted. Apart from Sentrio, only Valkey 9 and later support more than
         database 0 in cluster mode. Raises Failed, Unreachable.
         """
         known = {member.id: member for member in members}
@@ -438,7 +439,7 @@ class NodePool:
         return dict(sorted(found.items()))
 
     async def find_dialect(self, member: Member) -> Dialect | None:
-        """Return the node's dialect of atomic slot migration, or None if it supports neither.
+        """Return the node's dialect of atomic slot migration, or None if it supports none.
 
         Raises Unreachable.
         """
@@ -464,7 +465,7 @@ class NodePool:
 
         A master that has just lost slots may still be deleting their keys, so the count is repeated
         until it stops falling. Slots that are moving atomically, or have changed their owner since
-        the survey, are left out: a router may move some at any time.
+        the survey, are left out, because a router may move slots at any time.
         """
         left = await self._count_strays(topology)
         while left:
@@ -498,7 +499,7 @@ class NodePool:
 
 
 def total_keys(counts: Mapping[int, Mapping[str, int]]) -> int:
-    """Return the number of keys in these counts by slot and node ID."""
+    """Return the sum of key counts that are grouped by slot and node ID."""
     return sum(sum(found.values()) for found in counts.values())
 
 

@@ -1,8 +1,8 @@
-"""Lets a program beside a server follow changes of the password and of the cluster secret.
+"""Lets a program that runs next to a server pick up a rotated password or cluster secret.
 
-The archiver, the console and `form` get their password once, from a file that nothing rewrites. If
-FOLLOW_VARIABLE names a server's `credentials.json`, each new connection uses the value that has
-replaced this password there.
+The archiver, the console and `form` read their password once, from a file that is never rewritten.
+If FOLLOW_VARIABLE names a server's `credentials.json`, each new connection looks up the password in
+that file, and uses its replacement if it has been rotated.
 """
 
 from __future__ import annotations
@@ -21,7 +21,11 @@ FOLLOW_VARIABLE: Final = "SENTRIO_CREDENTIALS_FILE"
 
 
 def renew_value(value: str, kinds: tuple[str, ...]) -> str:
-    """Return what has replaced a value as the first of these kinds of credential, or the value."""
+    """Return the replacement for a rotated credential, or ``value`` itself if there is none.
+
+    ``kinds`` are the kinds of credential that ``value`` may be. The first replacement found is
+    used.
+    """
     path = os.environ.get(FOLLOW_VARIABLE)
     if path and value:
         # With an unreadable file, the old value is tried, and a failed login reports the problem.
@@ -33,7 +37,10 @@ def renew_value(value: str, kinds: tuple[str, ...]) -> str:
 
 
 def renew_credentials(credentials: Credentials) -> Credentials:
-    """Return the current form of the default user's credentials. Those of others stay."""
+    """Return the credentials with the default user's current password.
+
+    The credentials of any other user are returned unchanged.
+    """
     if credentials.user not in ("", "default"):
         return credentials
     return credentials._replace(password=renew_value(credentials.password, (PASSWORD, SECRET)))

@@ -37,7 +37,8 @@ _MOVED_TEXTS: Final = (
     "Slots are not served by this node",
     "Requested slots span multiple shards",
 )
-# An atomic migration, such as a router's colocation of hot slots, keeps SETSLOT out until it ends.
+# SETSLOT is refused with these errors until an atomic migration has ended, such as one that a
+# router has started to colocate hot slots.
 _MIGRATION_TEXTS: Final = ("ERR Slot export in progress", "ERR Slot import in progress")
 
 
@@ -65,8 +66,9 @@ def classify(text: str) -> str:
 class Backoff:
     """Exponential backoff that gives up after ``stall_timeout`` seconds without progress.
 
-    That time counts from the first failure, since the request that failed may itself have waited
-    longer. Set ``reason`` before :meth:`wait`. It becomes part of the error message.
+    The timeout starts at the first failure, since the failed request may itself have taken longer
+    than the timeout. Set ``reason`` before calling :meth:`wait`; it becomes part of the error
+    message.
     """
 
     def __init__(self, stall_timeout: float) -> None:

@@ -1,4 +1,4 @@
-"""Finds what works today but will hurt later: placement, settings, passwords and certificates.
+"""Finds latent risks in a cluster's placement, settings, passwords and certificates.
 
 All of these findings are warnings, and each names its remedy. The rules are pure functions of an
 :mod:`.inventory`.
@@ -31,8 +31,8 @@ CERTIFICATE_FIELDS: Final = {
     "tls_client_cert_expires_in_seconds": "tls-client-cert-file",
     "tls_ca_cert_expires_in_seconds": "tls-ca-cert-file",
 }
-# Directives that differ by design have one of these in their names: they concern a node's
-# addresses, files, role or place.
+# A directive whose name contains one of these strings is expected to differ between nodes, because
+# it concerns a node's addresses, files, role or location.
 INDIVIDUAL: Final = (
     *("announce", "bind", "dir", "file", "port", "unixsocket", "availability-zone", "cpulist"),
     *("cpu_list", "daemonize", "log", "nodename", "priority", "proc-title", "replicaof", "slave"),
@@ -108,7 +108,7 @@ def _check_placement(topology: Topology, inventory: Inventory) -> Iterator[str]:
 
 
 def _check_failover(topology: Topology, inventory: Inventory) -> Iterator[str]:
-    # With synchronous replication, there is already the finding `sole-member`.
+    # Skip masters with synchronous replication, which already get the finding `sole-member`.
     alone = [
         master.address
         for master in topology.masters()
@@ -205,7 +205,10 @@ def _lacks_masterauth(node: ServerFacts) -> bool:
 
 
 def _check_settings(_: Topology, inventory: Inventory) -> Iterator[str]:
-    """Compare nodes of the same program only, since programs have different defaults."""
+    """Yield a warning for each directive whose value differs between nodes.
+
+    Only nodes of the same program and version are compared, since defaults differ between programs.
+    """
     holders: dict[tuple[str, str], dict[str, list[ServerFacts]]] = defaultdict(dict)
     for node in inventory.nodes:
         for name, value in node.settings.items():

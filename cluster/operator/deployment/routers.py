@@ -1,4 +1,4 @@
-"""The routers of a cluster, as its nodes know them. Redis's and Valkey's nodes know none."""
+"""Finds a cluster's routers by asking its nodes. Redis and Valkey nodes do not track routers."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class RouterReport:
 
 
 async def find_entry(pool: NodePool, servers: Sequence[Address]) -> Address:
-    """Return one of these servers that answers, or in place of a router one of its nodes.
+    """Return one of ``servers`` that answers. If that is a router, return one of its nodes.
 
     Raises Unreachable.
     """
@@ -81,10 +81,11 @@ async def _find_answering(
 
 
 async def fetch_routers(pool: NodePool, nodes: Iterable[Address]) -> list[RouterReport] | None:
-    """Return the routers that the first of these nodes to answer knows, or None if none does.
+    """Return the routers known to the first of ``nodes`` that answers, or None if none answers.
 
-    A router is up if the nodes hear from it, which also works from outside their network, or if it
-    answers a PING: it may only have lost its connection to a node a moment ago.
+    A router is up if the nodes hear from it. That test works even if this program is outside the
+    router's network. A router is also up if it answers a PING, since it may have lost its
+    connection to a node only a moment ago.
     """
     for node in nodes:
         with suppress(ErrorReply, Unreachable):
@@ -113,7 +114,7 @@ async def fetch_routers(pool: NodePool, nodes: Iterable[Address]) -> list[Router
 
 
 def diagnose_routers(routers: Sequence[RouterReport]) -> list[Finding]:
-    """Return a finding for each router that is down: a warning, as long as another one is up."""
+    """Return a finding for each router that is down. It is only a warning if any router is up."""
     is_any_up = any(router.is_up for router in routers)
     return [
         Finding(

@@ -62,7 +62,7 @@ class ReportedCluster:
 
     @property
     def others(self) -> int:
-        """The minimum number of other sentinels over all shards."""
+        """The number of other sentinels that monitor the shard with the fewest sentinels."""
         return min((shard.others for shard in self.shards), default=0)
 
     def as_json(self) -> dict[str, Any]:

@@ -79,7 +79,10 @@ class Dialect:
         return ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *ends, "NODE", target]
 
     def cancel_words(self, job: SlotJob) -> list[Word]:
-        """Return the request that cancels a job. Valkey's cancels all jobs of the same source."""
+        """Return the request that cancels a job.
+
+        In Valkey's dialect, the request cancels all jobs of the same source.
+        """
         if self.on_target:
             return ["CLUSTER", "MIGRATION", "CANCEL", "ID", job.id]
         return ["CLUSTER", "CANCELSLOTMIGRATIONS"]

@@ -130,16 +130,14 @@ class Topology:
         }
 
     def effective_owners(self) -> dict[int, str]:
-        """Return the owner of each claimed slot. Among several claims, the highest config epoch
-        wins.
-        """
+        """Return the owner of each claimed slot. If claims conflict, the highest epoch wins."""
         owners: dict[int, str] = {}
         for master in sorted(self.masters(), key=lambda m: (m.me.epoch, m.id)):
             owners.update(dict.fromkeys(master.me.slot_set, master.id))
         return owners
 
     def owner(self, slot: int) -> str:
-        """Return the ID of the slot's owner, or an empty one if no master claims the slot."""
+        """Return the ID of the slot's owner, or "" if no master claims the slot."""
         return self.effective_owners().get(slot, "")
 
     def is_owner(self, node_id: str) -> bool:
@@ -162,10 +160,10 @@ class Topology:
         return [line for line in self.absent.values() if line.is_master and line.slots]
 
     def open_slots(self) -> dict[int, tuple[dict[str, str], dict[str, str]]]:
-        """Return the open slots, sorted.
+        """Return the slots that are being migrated or imported, in order.
 
-        Each has two dicts: the nodes that migrate it, with their targets, and the nodes that import
-        it, with their sources.
+        Each slot maps to two dicts of node IDs: each migrating node with its target, and each
+        importing node with its source.
         """
         found: dict[int, tuple[dict[str, str], dict[str, str]]] = {}
         for member in self.members.values():

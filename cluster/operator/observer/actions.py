@@ -41,15 +41,16 @@ def plan_failover(
 ) -> PendingAction:
     """Return the action that promotes ``node``, or its best replica if it is a master.
 
-    ``call`` sends its requests in place of the observer. Raises Refused if there is no suitable
-    replica.
+    If ``call`` is given, the action sends its requests through ``call`` and not through the
+    observer. Raises Refused if there is no suitable replica.
     """
     call = call or observer.call
     survey = observer.survey
     replica, master = choose_replica(survey, node)
     old, warning = str(master.address), ""
     if not master.is_reachable:
-        # In the question, because the console compares that when the answer arrives.
+        # Put this in the question and not only in the warning, because the console compares the
+        # question to detect changes since the user was asked.
         old += ", which does not answer"
         warning = "Writes that the replica has not received are lost."
     question = f"Promote {replica.address} in place of {old}?"
@@ -90,9 +91,9 @@ def choose_replica(survey: Survey, node: NodeStatus) -> tuple[NodeStatus, NodeSt
 
 
 def choose_method(survey: Survey, master: NodeStatus) -> tuple[str, ...]:
-    """Return the option of CLUSTER FAILOVER: none if the master can take part.
+    """Return the option for CLUSTER FAILOVER: none if the master is reachable, or else FORCE.
 
-    Without a majority of masters, no election can succeed, so the replica needs TAKEOVER.
+    Without a majority of masters, no election can succeed, so the option is TAKEOVER.
     """
     if master.is_reachable:
         return ()

@@ -54,7 +54,7 @@ def compare(before: Survey, after: Survey, now: dt.datetime) -> list[tuple[str, 
 
 
 def _is_orphaned(node: NodeStatus, was: NodeStatus, after: Survey) -> bool:
-    """Return whether a replica has lost or regained its link only because its master failed."""
+    """Return whether a replica's link went down or came back only because its master failed."""
     if LINK_DOWN not in (node.state, was.state):
         return False
     master = None if was.master is None else after.find(was.master)

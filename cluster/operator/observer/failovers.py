@@ -1,13 +1,14 @@
 """Recognizes failovers, tells planned ones from failures, and times their phases.
 
 A failover is complete when a replica has become a master and accepts writes. It is *unplanned* if
-the master had failed before that:
+the old master had failed first, which either of these shows:
 
-- The sentinels declared it down and elected a leader, even if it still answers the observer.
-- Or the replica still followed it after it had been declared down, or had stopped answering.
+- The sentinels declared the master down and elected a leader, even if the master still answers the
+  observer.
+- The replica still followed the master after the master was declared down or stopped answering.
 
 So a master that hands over its role and then exits, as it does on SIGTERM, has not failed. All
-times are seconds on the observer's clock, so those of different servers need not agree.
+times are seconds on the observer's clock, so the servers' clocks need not agree.
 """
 
 from __future__ import annotations
@@ -25,24 +26,24 @@ REQUEST_TIMEOUT_SECONDS: Final = 30.0
 
 
 class Milestone(Enum):
-    """What the sentinels report of a master."""
+    """A step in the failure or failover of a master, as the sentinels report it."""
 
-    SUSPECTED = auto()  # by one of them
-    DOWN = auto()  # by a quorum
-    ELECTED = auto()  # a leader for its failover
-    PROMOTED = auto()  # one of its replicas
+    SUSPECTED = auto()  # one sentinel considers the master down (+sdown)
+    DOWN = auto()  # a quorum considers the master down (+odown)
+    ELECTED = auto()  # a leader was elected for the failover
+    PROMOTED = auto()  # one of the master's replicas was promoted
     ABORTED = auto()
     RECOVERED = auto()
 
 
 @dataclass(frozen=True, slots=True)
 class NodeObservation:
-    """What is known of a node now.
+    """The current state of a node, as input for failover detection.
 
-    ``master`` is a replica's master, and ``is_master_down`` whether the cluster agrees that it has
-    failed. ``polled_at`` is when the last poll that the node has answered was sent.
-    ``silent_since`` is when it stopped answering, ``master_since`` when it was first seen as a
-    master, and ``writable_since`` when it began to accept writes.
+    ``master`` is a replica's master, and ``is_master_down`` is whether the cluster agrees that this
+    master has failed. ``polled_at`` is when the last answered poll was sent. ``silent_since`` is
+    when the node stopped answering, ``master_since`` when it was first seen as a master, and
+    ``writable_since`` when it began to accept writes.
     """
 
     address: Address
@@ -58,7 +59,7 @@ class NodeObservation:
 
 @dataclass(frozen=True, slots=True)
 class DetectedFailover:
-    """A replica has taken the place of its master. Without ``phases``, the start is unknown."""
+    """A completed failover. ``phases`` is empty if its start time is unknown."""
 
     old: Address
     new: Address
@@ -71,7 +72,7 @@ class _Incident:
     """What has been seen since the first sign that a master may be replaced."""
 
     silent_since: float | None = None
-    suspected_since: float | None = None  # when its silence began, according to a sentinel
+    suspected_since: float | None = None  # when the master stopped answering a sentinel
     has_exited: bool = False
     has_left_orphans: bool = False
     down_at: float | None = None
@@ -80,9 +81,10 @@ class _Incident:
 
 
 class FailoverDetector:
-    """Combines observations of the nodes with the reports of the sentinels.
+    """Detects failovers from observations of the nodes and the reports of the sentinels.
 
-    ``successors`` maps each failed master that has not answered since to its replacement.
+    ``successors`` maps each failed master to its replacement, until the failed master answers
+    again.
     """
 
     def __init__(self) -> None:
@@ -103,14 +105,17 @@ class FailoverDetector:
         self._requested[old] = now
 
     def note(self, milestone: Milestone, master: Address, now: float, timeout: float = 0) -> None:
-        """Record a sentinel's report. It suspects a master after ``timeout`` seconds of silence."""
+        """Record a sentinel's report about ``master``.
+
+        ``timeout`` is the seconds of silence after which that sentinel suspects a master.
+        """
         incident = self._incidents.setdefault(master, _Incident())
         if milestone is Milestone.SUSPECTED:
             incident.suspected_since = incident.suspected_since or now - timeout
         elif milestone is Milestone.DOWN:
             incident.down_at = incident.down_at or now
         elif milestone is Milestone.ELECTED:
-            incident.elected_at = now  # of the last attempt
+            incident.elected_at = now  # only the latest election counts
         elif milestone is Milestone.PROMOTED:
             incident.promoted_at = incident.promoted_at or now
         elif milestone is Milestone.ABORTED:
@@ -159,7 +164,8 @@ class FailoverDetector:
             if not followers or (is_answering and not is_reported):
                 del self._incidents[address]
             elif is_answering and not incident.suspected_since and not incident.elected_at:
-                # Without sentinels, nobody reports a recovery. The replicas just drop their flags.
+                # Without sentinels, no event reports a recovery. The only sign is that the replicas
+                # no longer flag the master as failed.
                 if not any(each.is_master_down or each.is_master for each in followers):
                     del self._incidents[address]
         for address, replaced_at in list(self._replaced_at.items()):
@@ -172,7 +178,7 @@ class FailoverDetector:
         assert new.writable_since is not None
         incident = self._incidents.pop(old, _Incident())
         requested_at = self._requested.pop(old, None)
-        if old not in seen:  # It had failed before the observer began.
+        if old not in seen:  # the old master had failed before the observer started
             return DetectedFailover(old, new.address, Cause.UNRESPONSIVE)
         if not incident.has_left_orphans and not (incident.down_at and incident.elected_at):
             cause = Cause.HANDOVER if requested_at is None else Cause.REQUESTED
@@ -197,7 +203,7 @@ def _find_failure_time(incident: _Incident) -> float | None:
 
 
 def _divide(began: float, ends: Iterable[tuple[str, float | None]]) -> tuple[Phase, ...]:
-    """Return consecutive phases. One whose end was not observed is joined with the next.
+    """Return consecutive phases. A phase whose end was not observed is merged with the next.
 
     >>> _divide(1.0, [("detection", 3.0), ("election", None), ("promotion", 3.5)])
     (Phase(name='detection', seconds=2.0), Phase(name='election and promotion', seconds=0.5))

@@ -1,4 +1,4 @@
-"""The one verdict on a deployment, which `status`, `top`, `cluster check` and the console show."""
+"""A deployment's overall health, as `status`, `top`, `cluster check` and the console show it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DEGRADED: Final = "Degraded"
 NO_FAILOVER: Final = "No failover"
 DOWN: Final = "Down"
 
-# By the state of a server that answers.
+# The advice for the operator, by the state of a server that answers.
 REMEDIES: Final = {
     CONNECTING: "It has not replied yet.",
     LOADING: "It serves again once it has loaded its data.",
@@ -52,7 +52,7 @@ class Problem(NamedTuple):
 
 
 class Health(NamedTuple):
-    """The state's name, a sentence that explains it, and the problems, the worst first."""
+    """A deployment's health: its name (``word``), a summary, and the problems, the worst first."""
 
     word: str
     level: Severity

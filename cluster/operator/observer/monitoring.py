@@ -42,10 +42,11 @@ MILESTONES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class MasterStatus:
-    """A master that a sentinel monitors. ``cluster`` is empty if it is not part of one.
+    """A master that a sentinel monitors. ``cluster`` is empty for a master outside a cluster.
 
-    The sentinel suspects it after ``timeout`` seconds of silence. ``sentinels`` is how many it
-    knows, itself included, and ``quorum`` how many must agree.
+    The sentinel suspects the master after ``timeout`` seconds of silence. ``sentinels`` is the
+    number of sentinels that it knows for this master, itself included. ``quorum`` is how many
+    sentinels must agree that the master is down.
     """
 
     name: str
@@ -119,11 +120,11 @@ def read_milestone(message: Reply) -> tuple[Milestone, Address] | None:
         return None
     channel, payload = (word.decode(errors="replace") for word in message[2:4])
     words = payload.split(" ")
-    if channel == "+switch-master":  # NAME OLD-HOST OLD-PORT NEW-HOST NEW-PORT
+    if channel == "+switch-master":  # payload: NAME OLD-HOST OLD-PORT NEW-HOST NEW-PORT
         address = words[1:3]
-    elif channel == "+promoted-slave":  # slave NAME HOST PORT @ MASTER-NAME HOST PORT
+    elif channel == "+promoted-slave":  # payload: slave NAME HOST PORT @ MASTER-NAME HOST PORT
         address = words[6:8]
-    else:  # ROLE NAME HOST PORT ...
+    else:  # payload: ROLE NAME HOST PORT ...
         address = words[2:4] if words[0] == "master" else []
     for prefix, milestone in MILESTONES.items():
         if channel.startswith(prefix) and len(address) == 2 and address[1].isdecimal():
@@ -132,15 +133,15 @@ def read_milestone(message: Reply) -> tuple[Milestone, Address] | None:
 
 
 def shorten(payload: str) -> str:
-    """Return the role and address of the instance that an event is about.
+    """Shorten an event's payload to the role and address of the instance that it is about.
 
-    Other payloads are returned as they are.
+    The payload of +switch-master becomes `OLD to NEW`. Other payloads are returned unchanged.
     """
     words = payload.split(" ")
     if len(words) >= 4 and words[3].isdigit() and words[0] in ("master", "slave", "sentinel"):
         role = "replica" if words[0] == "slave" else words[0]
         return " ".join([role, str(Address(words[2], int(words[3])))])
-    # +switch-master: the name, the old address and the new one
+    # The payload of +switch-master is the master's name, its old address and its new address.
     if len(words) == 5 and words[2].isdigit() and words[4].isdigit():
         old, new = Address(words[1], int(words[2])), Address(words[3], int(words[4]))
         return f"{old} to {new}"

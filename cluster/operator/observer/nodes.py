@@ -24,10 +24,10 @@ FORGET_AFTER_SECONDS: Final = 300.0
 
 
 class NodeTracker:
-    """All nodes, each with one probe.
+    """Tracks all nodes of a deployment, with one probe for each.
 
-    ``lines`` is the cluster as one up-to-date node sees it, or empty without cluster mode. Nodes
-    for which ``is_kept`` holds are shown even if no other node reports them.
+    ``lines`` is the CLUSTER NODES output of one up-to-date node, or empty without cluster mode.
+    Nodes for which ``is_kept`` returns true are shown even if no other node reports them.
     """
 
     def __init__(
@@ -39,8 +39,9 @@ class NodeTracker:
         self._is_kept = is_kept
         self._on_change = on_change
         self._view_source: NodeProbe | None = None
-        self._reporter = Address("", 0)  # the node whose view ``lines`` is
-        # Other addresses of the same nodes, as replicas or the cluster report them.
+        self._reporter = Address("", 0)  # the node that ``lines`` came from
+        # Maps a node's other addresses, as replicas or the cluster report them, to the address at
+        # which the node is probed.
         self._aliases: dict[Address, Address] = {}
 
     def resolve(self, address: Address) -> Address:
@@ -48,7 +49,7 @@ class NodeTracker:
         return self._aliases.get(address, address)
 
     def locate(self, line: NodeLine) -> Address:
-        """Return the address at which the node of one of ``lines`` is observed."""
+        """Return the address at which the node of a CLUSTER NODES line is probed."""
         # A node may not know its own address yet.
         is_own = "myself" in line.flags
         return self.resolve(self._reporter if is_own else Address(line.host, line.port))
@@ -62,7 +63,7 @@ class NodeTracker:
         return [a for a, probe in self.probes.items() if probe.has_answered and not probe.fault]
 
     def add(self, address: Address, nursery: trio.Nursery) -> None:
-        """Observe a node."""
+        """Start probing the node at ``address``, unless it already has a probe."""
         address = self.resolve(address)
         if address not in self.probes and address.host and address.port:
             connection = self._pool.open(address, self._pool.timeout)
@@ -79,7 +80,7 @@ class NodeTracker:
         self.lines = ()
 
     def discover(self, nursery: trio.Nursery, now: float) -> None:
-        """Add the nodes that others report, and remove those that have left."""
+        """Add the nodes that other nodes report, and remove the nodes that have left."""
         self._merge()
         self._choose_view_source()
         reported = {self.resolve(address) for address in self._list()}
@@ -105,10 +106,11 @@ class NodeTracker:
             yield from list_replicas(probe.info)
 
     def _merge(self) -> None:
-        """Keep one probe of each node that has several addresses.
+        """Keep only one probe for each node that is known by several addresses.
 
-        Prefer the address that other nodes report, since the operator's may belong to a load
-        balancer. Fall back to the operator's address if the reported one is unreachable from here.
+        Prefer the address that other nodes report, since the address that the operator gave may
+        belong to a load balancer. Fall back to the operator's address if the reported address is
+        unreachable from here.
         """
         known: dict[str, Address] = {}
         for address, probe in list(self.probes.items()):
@@ -138,8 +140,8 @@ class NodeTracker:
     def _choose_view_source(self) -> None:
         """Choose the node whose view of the cluster is used.
 
-        A node that is cut off from the others has an old epoch, reports the cluster as down, or
-        finds some slots failing.
+        Avoid nodes that may be cut off from the others. Such a node has an old epoch, reports the
+        cluster as down, or reports some slots as failing.
         """
         candidates = [self.probes[a] for a in self.answering() if self.probes[a].is_cluster]
         if not candidates:

@@ -88,7 +88,7 @@ class DeploymentObserver:
         self.survey = Survey(())
         self.sentinels = len(sentinels)
         self.has_loaded_history = False
-        self._has_no_sentinel = False  # none had subscribed at the entry
+        self._has_no_sentinel = False  # true if no sentinel was subscribed at the entry node
         self._entries = list(entries)
         self._owner = owner
         self._known_sentinels = sentinels
@@ -108,7 +108,7 @@ class DeploymentObserver:
         self._events: deque[LogEvent] = deque(maxlen=MAX_EVENTS)
         self._listeners: list[Callable[[LogEvent], None]] = []
         self._changed = trio.Event()
-        self.has_surveyed = trio.Event()  # set with the first survey
+        self.has_surveyed = trio.Event()  # set when the first survey is ready
 
     @property
     def timeout(self) -> float:
@@ -117,7 +117,7 @@ class DeploymentObserver:
 
     @property
     def is_undecided(self) -> bool:
-        """Whether a server that is shown as connecting or silent may still answer in time."""
+        """Whether any server shown as connecting or silent has not reached its timeout yet."""
         probes = (*self._nodes.probes.values(), *self._sentinels.probes.values())
         return any(probe.is_undecided(trio.current_time()) for probe in probes)
 
@@ -140,7 +140,11 @@ class DeploymentObserver:
         return None
 
     def find_node(self, address: Address) -> Address | None:
-        """Return where the node is observed that the cluster calls by an address or a host name."""
+        """Return the address at which a node is probed, or None if the node is unknown.
+
+        ``address`` is the IP address or host name, with the port, by which the cluster refers to
+        the node.
+        """
         for line in self._nodes.lines:
             if line.hostname and address == (line.hostname, line.port):
                 return self._nodes.locate(line)
@@ -148,12 +152,15 @@ class DeploymentObserver:
         return address if address in self._nodes.probes else None
 
     def expect_failover(self, master: Address) -> None:
-        """Measure the next failover of a master from now on, because the operator requests it."""
+        """Record that the operator has requested a failover of ``master``, to time it from now."""
         self._detector.expect(master, trio.current_time())
         self._wake()
 
     def poll_normally_for(self, seconds: float) -> None:
-        """Poll rarely once this time has passed, which costs little. By default, it never does."""
+        """Poll at the normal interval for ``seconds``, and then at the cheaper idle interval.
+
+        If this is never called, the observer always polls at the normal interval.
+        """
         self._watched_until = trio.current_time() + seconds
         if seconds and self._interval > PROBE_INTERVAL_SECONDS:
             self._changed.set()
@@ -185,9 +192,10 @@ class DeploymentObserver:
         self._entries = [master.address for master in masters]
 
     async def _count_sentinels(self, node: Address) -> int:
-        """Return how many sentinels subscribe at a node, or else at a master that they should know.
+        """Return how many sentinels are subscribed to the hello channel of ``node``.
 
-        In a cluster, they may omit replicas and masters without slots.
+        If there are none, count them on a master instead. In a cluster, sentinels may not subscribe
+        on replicas and on masters without slots.
         """
         request = ("PUBSUB", "NUMSUB", HELLO_CHANNEL)
         count = int((await self._pool.call(node, *request))[1])
@@ -241,14 +249,18 @@ class DeploymentObserver:
             self._anonymous_pool.close()
 
     async def _reenter(self, nursery: trio.Nursery) -> None:
-        """Start over from an entry if only that answers: its name may lead to new addresses."""
+        """Restart discovery from an entry address whenever it answers but no known node does.
+
+        The entry may be a host name that now resolves to new addresses.
+        """
         while True:
             await trio.sleep(REENTRY_INTERVAL_SECONDS)
             for entry in self._entries:
                 with contextlib.suppress(ErrorReply, Unreachable):
                     if not self._nodes.answering() and entry not in self._nodes.probes:
                         await self._pool.call(entry, "INFO", "server")
-                        await trio.sleep(2 * PROBE_INTERVAL_SECONDS)  # for the probes to answer
+                        # Give the probes time to get an answer.
+                        await trio.sleep(2 * PROBE_INTERVAL_SECONDS)
                         if not self._nodes.answering():
                             self._nodes.clear()
                             self._nodes.add(entry, nursery)
@@ -263,7 +275,7 @@ class DeploymentObserver:
         self._wake()
 
     async def _poll_routers(self) -> None:
-        """Keep asking one of our nodes in cluster mode for the routers."""
+        """Keep asking a Sentrio node in cluster mode for the list of routers."""
         while True:
             now = trio.current_time()
             probes = self._nodes.probes
@@ -281,7 +293,8 @@ class DeploymentObserver:
             is_first = self._routers is None
             known = self._routers or []
             if found is not None:
-                # Nodes that have restarted do not know an ended router, which can still be started.
+                # Keep listing routers whose process has ended, since they can still be started.
+                # Nodes forget such routers when they restart.
                 reported = {each.address for each in found}
                 ended = [each for each in known if self._describe_end(each.address)]
                 known = found + [each for each in ended if each.address not in reported]
@@ -360,7 +373,8 @@ class DeploymentObserver:
             for address, probe in self._sentinels.probes.items()
         ]
         routers = self._routers or []
-        # A new master warns of its sentinels and replicas until it has connected to them.
+        # Ignore newly promoted masters, which warn about their sentinels and replicas until they
+        # have connected to them.
         promoted = {each.new for each in self._failovers if _now() - each.at < SETTLING_TIME}
         settled = [node for node in nodes if str(node.address) not in promoted]
         is_any_up = any(each.is_up and not self._describe_end(each.address) for each in routers)
@@ -407,8 +421,8 @@ class DeploymentObserver:
 async def observe_once(observer: DeploymentObserver) -> Survey:
     """Return the first survey that has all nodes, and all sentinels if they answer in time.
 
-    The live view marks a server after a second of silence, and corrects that later. This survey is
-    final, so each server gets the whole timeout.
+    The live view marks a server as unresponsive after a second of silence, and can correct that
+    later. This survey is final, so each server gets the full timeout.
     """
     with trio.CancelScope() as scope:
 

@@ -1,7 +1,8 @@
 """Finds what would make the failover of a working master fail right now.
 
-The servers' own views count, not whether this program reaches them: a sentinel that answers here
-may be unable to log in to the nodes. A master that has no replica at all promises no failover.
+What counts is the servers' own view, and not whether this program can reach them: a sentinel that
+answers this program may still be unable to log in to the nodes. Masters without any replica are
+skipped, since no failover is expected of them.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ def list_obstacles(
 
 
 def _examine_shard(master: SyncReport, replicas: Sequence[NodeProbe]) -> str:
-    """Return the obstacle that the nodes themselves report, or an empty text."""
+    """Return the obstacle to a failover that a shard's nodes report, or "" if there is none."""
     reports = [
         read_sync_report(replica.info)
         for replica in replicas
@@ -86,21 +87,21 @@ def _examine_shard(master: SyncReport, replicas: Sequence[NodeProbe]) -> str:
 
 
 def _elects(replica: NodeProbe) -> bool:
-    """Return whether a cluster's replica replaces its master without sentinels."""
+    """Return whether a cluster replica can fail over by itself, without sentinels."""
     return replica.own is None or "nofailover" not in replica.own.flags
 
 
 def _examine_sentinels(
     master: Address, sentinels: Collection[SentinelProbe], resolve: Callable[[Address], Address]
 ) -> str:
-    """Return why the sentinels could not replace a master, or an empty text."""
+    """Return why the sentinels could not replace a master, or "" if they could."""
     views = [
         (probe, seen)
         for probe in sentinels
         for seen in (() if probe.fault else probe.masters)
         if resolve(seen.address) == master
     ]
-    # A sentinel that this program cannot ask may well be working.
+    # Assume that a sentinel works if this program cannot reach it, unless its process has exited.
     unknown = sum(
         not probe.has_exited if probe.fault else not probe.has_answered for probe in sentinels
     )

@@ -1,4 +1,4 @@
-"""The interface to the program that has started the shown servers, as `sentrio up` does."""
+"""The interface to a program that started the observed servers, such as `sentrio up`."""
 
 from __future__ import annotations
 

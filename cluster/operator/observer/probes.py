@@ -33,12 +33,13 @@ SECTIONS: Final = ("memory", "stats", "replication", "keyspace", "clients", "per
 
 
 class ServerProbe:
-    """Polls one server every ``interval`` seconds, which may be changed.
+    """Polls one server every ``interval`` seconds. The interval may be changed at any time.
 
     ``silent_since`` is when the server stopped answering, by trio's clock: when its connection
-    closed, or when the first unanswered poll was sent. ``fault`` is the error. ``polled_at`` is
-    when the last answered poll was sent, and ``round_trip`` how many seconds it took. ``fallback``
-    is a connection with other credentials, used if the server refuses the first.
+    closed, or when the first unanswered poll was sent. ``fault`` is the error message.
+    ``polled_at`` is when the last answered poll was sent, and ``round_trip`` how many seconds it
+    took. ``fallback`` is a connection with other credentials, used if the server refuses the
+    credentials of ``connection``.
     """
 
     def __init__(
@@ -73,7 +74,7 @@ class ServerProbe:
 
     @property
     def has_exited(self) -> bool:
-        """Whether the fault is that of a process that has ended, and not of one that hangs."""
+        """Whether the error indicates that the process has exited, and does not merely hang."""
         signs = (REFUSED, os.strerror(errno.ECONNRESET), "connection closed")
         return any(sign in self.fault for sign in signs)
 
@@ -82,7 +83,7 @@ class ServerProbe:
         return self.has_answered or self.measure_silence(now) is not None
 
     def is_undecided(self, now: float) -> bool:
-        """Return whether the first answer or a late one is outstanding, and has not timed out."""
+        """Return whether the first reply or a late reply is pending, and has not timed out yet."""
         return not self.fault and (not self.has_answered or self.measure_silence(now) is not None)
 
     def measure_silence(self, now: float) -> float | None:
@@ -151,8 +152,8 @@ class ServerProbe:
         self._sleep_scope.deadline = due
         with self._sleep_scope:
             await self._connection.wait_closed()
-            # The server may just have closed an idle connection. If the next poll fails, this was
-            # the moment of the failure.
+            # The server may only have closed an idle connection. But if the next poll fails, the
+            # failure is dated from now.
             self.silent_since = trio.current_time()
 
 
@@ -203,7 +204,7 @@ class NodeProbe(ServerProbe):
         return any(line.id == master and "fail" in line.flags for line in self.lines)
 
     def build_requests(self) -> Sequence[Request]:
-        # The first answer after a failure may come from a restarted process.
+        # Request the server section again after a failure, since the process may have restarted.
         is_new = not self.server or self.silent_since is not None
         sections = (*SECTIONS, "server", "cluster") if is_new else SECTIONS
         asked: list[Request] = [("INFO", *sections) if self._accepts_sections else ("INFO",)]
@@ -218,7 +219,7 @@ class NodeProbe(ServerProbe):
 
     def accept(self, replies: Sequence[Reply]) -> bool:
         if self._accepts_sections and isinstance(replies[0], ErrorReply):
-            # Before version 7, INFO takes one section.
+            # Before Redis 7, INFO accepts only one section.
             self._accepts_sections = False
             self.server = {}
             return False

@@ -38,11 +38,11 @@ def read_node(
     now: float,
     end: str,
 ) -> NodeStatus:
-    """Return a node's row.
+    """Return a node's row of the survey.
 
-    ``line`` is the cluster's view of it. ``master`` is the master that it follows, or its successor
-    if it was replaced, and ``offset`` the replication offset of that master. ``end`` describes how
-    its process has ended, if that is known.
+    ``line`` is the node's line in the cluster's view. ``master`` is the master that the node
+    follows, or the node's successor if it was replaced. ``offset`` is the replication offset of
+    that master. ``end`` describes how the node's process has ended, if that is known.
     """
     info = probe.info
     silence = probe.measure_silence(now)
@@ -124,7 +124,7 @@ def describe_silence(probe: ServerProbe, silence: float, end: str = "") -> State
     """
     fault = probe.fault
     if end:
-        # Such as "killed by SIGKILL", or "exited with code 1".
+        # ``end`` is a phrase such as "killed by SIGKILL" or "exited with code 1".
         state, _, detail = end.split(" ", 2)
         return state, "" if detail == "SIGKILL" else detail, Severity.BAD
     if "NOAUTH" in fault or "WRONGPASS" in fault or "authentication" in fault:
@@ -174,7 +174,7 @@ def read_sentinel(
 
 
 def read_router(report: RouterReport, is_any_up: bool, end: str) -> NodeStatus:
-    """Return a router's row. One that is down is less severe as long as another one is up."""
+    """Return a router's row. A router that is down is less severe while another router is up."""
     if report.is_up and not end:
         return NodeStatus(report.address, ServerRole.ROUTER)
     return NodeStatus(

@@ -38,11 +38,11 @@ RETRY_INTERVAL_SECONDS: Final = 0.5
 
 
 class SentinelTracker:
-    """All sentinels that monitor the nodes.
+    """Tracks all sentinels that monitor the nodes.
 
-    ``pool`` has the credentials of the nodes, and ``anonymous_pool`` none: sentinels often need no
-    password even if the nodes do. ``on_milestone`` gets each step of a failover, with the master's
-    address and the seconds after which the reporting sentinel suspects it.
+    ``pool`` has the nodes' credentials, and ``anonymous_pool`` has none, because sentinels often
+    need no password even if the nodes do. ``on_milestone`` gets each step of a failover, with the
+    master's address and the reporting sentinel's `down-after-milliseconds` in seconds.
     """
 
     def __init__(
@@ -117,7 +117,10 @@ class SentinelTracker:
             )
 
     async def _ask(self, node: Address, nursery: trio.Nursery) -> bool:
-        """Add a node's `sync-sentinels`, if any, since a large cluster gets no hellos."""
+        """Add the sentinels in a node's `sync-sentinels`, and return whether it has any.
+
+        This is needed in a large cluster, whose nodes get no hello messages.
+        """
         (reply,) = await self._pool.pipeline(node, [("CONFIG", "GET", "sync-sentinels")])
         words = reply[1].decode().split() if isinstance(reply, list) and reply else []
         for word in words:
@@ -130,7 +133,7 @@ class SentinelTracker:
     async def fetch_history(
         self, names: Callable[[], Mapping[str, Address]]
     ) -> list[FailoverEvent]:
-        """Wait for a sentinel, and return the last failover of each shard that it remembers."""
+        """Wait until a sentinel answers, and return its record of each shard's last failover."""
         await self._answered.wait()
         while True:
             for address, probe in self.probes.items():
@@ -143,13 +146,18 @@ class SentinelTracker:
             await trio.sleep(RETRY_INTERVAL_SECONDS)
 
     async def _listen(self, probe: SentinelProbe) -> None:
-        """Receive a sentinel's events. Only a failover's leader publishes most of its steps."""
+        """Receive a sentinel's events.
+
+        Every sentinel needs a subscription, since only a failover's leader publishes most of its
+        steps.
+        """
         address = probe.address
 
         def read(message: Reply) -> None:
             if address not in self._subscribed:
                 self._subscribed.append(address)
-            # All of them publish the events for the log, so one that works speaks for all.
+            # Every sentinel publishes the events that are logged, so log them from just one working
+            # sentinel.
             speaker = min(self._subscribed, key=lambda each: bool(self.probes[each].fault))
             if event := read_event(message):
                 probe.poll_now()
@@ -171,10 +179,10 @@ class SentinelTracker:
 
 
 class SentinelProbe(ServerProbe):
-    """Asks a sentinel for its masters and their replicas, and for the other sentinels of one.
+    """Polls a sentinel for its masters, their replicas, and its peers for the master ``name``.
 
-    ``without_candidate`` has the names of the masters of which it could promote no replica, and
-    ``without_quorum`` those for which it reaches too few sentinels.
+    ``without_candidate`` names the masters that have no replica that this sentinel could promote.
+    ``without_quorum`` names the masters for which it reaches too few sentinels.
     """
 
     def __init__(
@@ -191,7 +199,7 @@ class SentinelProbe(ServerProbe):
         self.without_candidate: set[str] = set()
         self.without_quorum: set[str] = set()
         self.name = name
-        self._has_details = False  # it has been asked about each of its masters
+        self._has_details = False  # true once the sentinel was asked about each of its masters
 
     def build_requests(self) -> Sequence[Request]:
         return [
@@ -222,7 +230,8 @@ class SentinelProbe(ServerProbe):
         if isinstance(peers, list):
             self.peers = read_peers(peers)
         elif self.masters:
-            # The name may have been that of a master that is not monitored any more.
+            # SENTINEL SENTINELS has failed, perhaps because the master with that name is no longer
+            # monitored. Use another master's name.
             self.name = self.masters[0].name
         return before != self._summarize()
 

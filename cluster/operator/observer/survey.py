@@ -39,15 +39,19 @@ class Severity(IntEnum):
 class NodeStatus:
     """The latest state and statistics of a node, a sentinel or a router.
 
-    ``master`` is the address of a replica's master or, for a failed master that was replaced, of
-    its successor. ``slots`` is a bitmap, as in `node/protocol/slots.py`. ``memory``,
-    ``memory_limit`` and the replication ``lag`` are in bytes. ``silent`` is how many seconds ago
-    the server stopped answering, or None. ``detail`` is shown after the state: its duration or
-    progress. ``guarantee`` is that of a master's shard, as in `deployment/guarantees.py`. A replica
-    has `asynchronous` if it takes no part, ``is_in_sync`` if it is in the in-sync set, and
-    ``is_eligible`` if it may be. ``hits`` and ``misses`` count key lookups since the node started,
-    and ``round_trip_ms`` is how long it took to answer the last poll. ``archive_age`` is the node's
-    `archive_age_seconds`, or None if no archiver has reported to it.
+    - ``master`` is a replica's master or, for a failed master that was replaced, its successor.
+    - ``slots`` is a bitmap, as in `node/protocol/slots.py`.
+    - ``memory``, ``memory_limit`` and the replication ``lag`` are in bytes.
+    - ``silent`` is how many seconds ago the server stopped answering, or None.
+    - ``detail`` is shown after the state, and gives its duration or progress.
+    - ``guarantee`` is the guarantee of a master's shard, as in `deployment/guarantees.py`. For a
+      replica, it is `asynchronous` if the replica takes no part in synchronous replication.
+    - ``is_in_sync`` is whether a replica is in the in-sync set, and ``is_eligible`` whether it may
+      join the set.
+    - ``hits`` and ``misses`` count key lookups since the node started.
+    - ``round_trip_ms`` is how long the node took to answer the last poll.
+    - ``archive_age`` is the node's `archive_age_seconds`, or None if no archiver has reported to
+      it.
 
     The field names are the keys of `sentrio top --json`.
     """
@@ -89,7 +93,7 @@ class NodeStatus:
 
     @property
     def is_catching_up(self) -> bool:
-        """Whether it is a working replica that has yet to join its in-sync set."""
+        """Whether the server is a working replica that has yet to join its in-sync set."""
         is_well = self.role is ServerRole.REPLICA and self.level is Severity.GOOD
         return is_well and self.is_eligible and not self.is_in_sync
 
@@ -130,7 +134,7 @@ class Phase(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class FailoverEvent:
-    """A replica that has replaced its master. There are no ``phases`` if the start is unknown."""
+    """A completed failover, for display. ``phases`` is empty if its start time is unknown."""
 
     at: dt.datetime
     old: str
@@ -146,11 +150,11 @@ class FailoverEvent:
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """All nodes, sentinels and routers: each master is followed by its replicas.
+    """The state of all nodes, sentinels and routers. Each master is followed by its replicas.
 
     ``failovers`` and ``events`` have the latest first. ``warnings`` say what weakens or stops
-    synchronous replication, and ``obstacles`` why a failover could not succeed now, each with its
-    remedy. :mod:`.health` draws the verdict.
+    synchronous replication, and ``obstacles`` say why a failover could not succeed now. Both
+    include the remedy. :mod:`.health` derives the overall health from a survey.
     """
 
     nodes: tuple[NodeStatus, ...]
@@ -159,7 +163,7 @@ class Survey:
     events: tuple[LogEvent, ...] = ()
     is_cluster: bool = False
     warnings: tuple[str, ...] = ()
-    outages: tuple[str, ...] = ()  # those of the warnings that only an operator can end
+    outages: tuple[str, ...] = ()  # the warnings about outages that only an operator can end
     routers: tuple[NodeStatus, ...] = ()
     obstacles: tuple[str, ...] = ()
 
@@ -172,9 +176,12 @@ class Survey:
 
     @property
     def archive_age(self) -> int | None:
-        """Seconds since the archive's newest instant. -1: it is empty. None: there is none."""
+        """The age of the archive's newest restorable time, in seconds.
+
+        It is -1 if the archive is empty, and None if there is no archive.
+        """
         ages = [n.archive_age for n in self.nodes if n.is_reachable and n.archive_age is not None]
-        # A node that the archiver could not reach has an older report.
+        # Take the lowest age, since a node that the archiver could not reach has a stale report.
         return min(ages, key=lambda age: (age < 0, age), default=None)
 
     def replicas_of(self, address: Address) -> list[NodeStatus]:

@@ -22,10 +22,11 @@ SCRIPTS: Final = frozenset(["eval", "evalsha", "eval_ro", "evalsha_ro", "fcall",
 
 
 class Client(PromptSession):
-    """Waits for replies without a time limit. ``is_raw``: print them for scripts.
+    """Runs commands and prints their replies, waiting for each without a time limit.
 
-    The connection may be used by several calls of `trio.run`, one after the other. The line editor
-    runs between them, on an event loop of its own.
+    If ``is_raw`` is true, replies are printed unformatted, for scripts. The connection may be used
+    by several calls of `trio.run`, one after the other. The line editor runs between these calls,
+    on an event loop of its own.
     """
 
     def __init__(self, pool: NodePool, database: int, is_raw: bool) -> None:
@@ -34,7 +35,11 @@ class Client(PromptSession):
         self._is_raw = is_raw
 
     async def find_node(self, address: Address, name: str) -> Address | None:
-        """Trust the server's own redirects, and those of a script if they name one of its nodes."""
+        """Return ``address`` if a redirect to it can be trusted, or else None.
+
+        A script can return any redirect, so its redirects are followed only to nodes in CLUSTER
+        SLOTS. All other redirects come from the server itself.
+        """
         if name not in SCRIPTS:
             return address
         (slots,) = await self.connection.pipeline([("CLUSTER", "SLOTS")])
@@ -55,10 +60,10 @@ class Client(PromptSession):
             return {}
 
     async def run(self, words: list[bytes]) -> bool:
-        """Execute a command and print its reply. Return False if that is an error.
+        """Execute a command and print its reply. Return False if the reply is an error.
 
-        After SUBSCRIBE or MONITOR, print messages until the task is interrupted. Raises like
-        :meth:`execute`.
+        After SUBSCRIBE or MONITOR, print messages until the task is interrupted. Raises the same
+        errors as :meth:`execute`.
         """
         name = list_names(words)[0]
         reply = await self.execute(words)
@@ -76,7 +81,7 @@ class Client(PromptSession):
         return True
 
     def _log_in(self, credentials: Credentials) -> None:
-        """Use these credentials for the connections that follow a redirect or a failure."""
+        """Use these credentials when reconnecting after a redirect or a failure."""
         self.pool.credentials = self.connection.credentials = credentials
 
     def _print(self, reply: Reply) -> None:

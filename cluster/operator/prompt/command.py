@@ -104,7 +104,7 @@ def _work(clients: Sequence[Client], words: Sequence[str]) -> int:
             return trio.run(_run_all, client, [list(map(os.fsencode, words))])
         if not is_interactive():
             return trio.run(_run_all, client, _read_requests())
-        # Imported late, because scripts need not wait for prompt_toolkit.
+        # Import here, so that scripts do not have to load prompt_toolkit.
         from sentrio.cluster.operator.prompt.editor import interact
 
         interact(client)
@@ -114,7 +114,7 @@ def _work(clients: Sequence[Client], words: Sequence[str]) -> int:
 
 
 async def _connect(clients: Sequence[Client]) -> Client:
-    """Return the first client whose server accepts it. Raises Unreachable."""
+    """Return the first client that can connect to its server. Raises Unreachable."""
     errors = []
     for client in clients:
         try:

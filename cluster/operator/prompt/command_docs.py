@@ -8,7 +8,10 @@ from sentrio.node.client.codec import Reply, parse_pairs
 
 
 class CommandHelp(TypedDict):
-    """``syntax`` has the arguments, and ``keywords`` those of them that are typed literally."""
+    """The help for one command.
+
+    ``syntax`` lists the arguments, and ``keywords`` are the arguments that are typed literally.
+    """
 
     summary: str
     complexity: str

@@ -56,7 +56,8 @@ def interact(client: Client) -> None:
     name = "auth"
     while True:
         try:
-            # The server may give its help only to a user who has logged in.
+            # Fetch the help again after AUTH, since the server may refuse COMMAND DOCS before a
+            # login.
             if name == "auth" and not completer.commands:
                 name = ""
                 completer.commands = trio.run(client.fetch_commands)

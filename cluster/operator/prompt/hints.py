@@ -10,11 +10,11 @@ from sentrio.cluster.operator.prompt.command_docs import CommandHelp
 
 
 class Hint(NamedTuple):
-    """What is known about an unfinished line.
+    """The help and the completions for an unfinished line.
 
-    ``usage`` is the syntax of the line's command and ``summary`` says what that does; both are
-    empty if the command is unknown. ``word`` is the line's last word as it was typed, and
-    ``candidates`` are the command names and keywords that begin with it, in order.
+    ``usage`` is the syntax of the line's command, and ``summary`` says what the command does. Both
+    are empty if the command is unknown. ``word`` is the line's last word as it was typed, and
+    ``candidates`` are the command names and keywords that begin with that word, sorted.
     """
 
     usage: str

@@ -44,7 +44,7 @@ class Confirmation(NamedTuple):
 
 
 def find_confirmation(words: list[bytes]) -> Confirmation | None:
-    """Return what to ask before a destructive command, or None for any other.
+    """Return the confirmation question for a destructive command, or None for other commands.
 
     >>> find_confirmation([b"flushall", b"async"]).question
     'Run FLUSHALL?'

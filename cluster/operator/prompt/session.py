@@ -1,7 +1,8 @@
 """A prompt's connection, which keeps its database and transaction between commands.
 
-Like `redis-cli -c`, it follows redirects, and stays with the node that it was sent to. But it only
-goes to known nodes: a script can return any redirect, and a connection begins with the password.
+Like `redis-cli -c`, it follows redirects, and stays connected to the node that it was redirected
+to. But it follows them only to known nodes, because a script can return any redirect, and a new
+connection sends the password first.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from sentrio.node.protocol.words import split_words
 MAX_REDIRECTS: Final = 5
 STREAMING: Final = frozenset(["monitor", "subscribe", "psubscribe", "ssubscribe"])
 """After these commands, the server sends messages until the connection is closed."""
-# These break the alternation of requests and replies in other ways.
+# Commands that a prompt refuses, because they break the rule of one reply for each request or
+# change the protocol.
 UNSUPPORTED: Final = frozenset(
     [
         *("hello", "sync", "psync", "replconf", "unsubscribe", "punsubscribe", "sunsubscribe"),
@@ -50,10 +52,10 @@ def list_names(words: list[bytes]) -> list[str]:
 
 
 class PromptSession(ABC):
-    """Executes one user's commands, beginning at ``target``.
+    """Executes one user's commands, on a connection that initially goes to ``target``.
 
-    ``timeout`` limits connecting, and together with ``extra_timeout`` the wait for a reply. Both
-    are in seconds.
+    ``timeout`` limits connecting. The wait for a reply is limited to ``timeout`` plus
+    ``extra_timeout``. Both are in seconds.
     """
 
     def __init__(
@@ -65,7 +67,7 @@ class PromptSession(ABC):
         self._timeout = timeout
         self._extra_timeout = extra_timeout
         self._has_watch = False
-        self._is_lost = False  # the connection of a transaction that the user has not ended yet
+        self._is_lost = False  # true if an open transaction has lost its connection
 
     @property
     def label(self) -> str:
@@ -75,7 +77,10 @@ class PromptSession(ABC):
 
     @abstractmethod
     async def find_node(self, address: Address, name: str) -> Address | None:
-        """Return where to follow a redirect in the reply to a command, or None to show it."""
+        """Return the node to follow a redirect to, or None to show the redirect as an error.
+
+        ``address`` is the redirect's target, and ``name`` is the command that was redirected.
+        """
 
     def close(self) -> None:
         """Disconnect. The next command connects again."""

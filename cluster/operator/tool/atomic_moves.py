@@ -78,8 +78,9 @@ class AtomicMover:
         self._pool = pool
         self._display = display
         self._meter = meter
-        self._refused: set[tuple[str, str]] = set()  # IDs of sources and targets
-        self._locks: dict[str, trio.Lock] = {}  # by node ID
+        # The pairs of source and target IDs between which slots must move key by key.
+        self._refused: set[tuple[str, str]] = set()
+        self._locks: dict[str, trio.Lock] = {}  # a lock for each node, by ID
 
     async def move(self, source: Member, target: Member, slots: Sequence[int]) -> list[int]:
         """Move the slots, and return those that have to move key by key.
@@ -122,7 +123,7 @@ class AtomicMover:
     async def _may_confuse_databases(self, source: Member, target: Member) -> bool:
         """Return whether both nodes run Valkey, and the source has more than database 0.
 
-        Writes to database 0 then land in the last database of the snapshot
+        In that case, a Valkey bug puts writes to database 0 into the last database of the snapshot
         (`findings/valkey-moves-writes-to-another-database.sh`). Empty databases count, since a
         client may write to one before the snapshot begins.
         """
@@ -167,7 +168,7 @@ class AtomicMover:
     async def _await_others(self, route: _JobRoute, slots: list[int]) -> list[int]:
         """Wait for jobs that are already running, and return the slots that the source still owns.
 
-        An earlier run of the tool may have started them, even for the same slots.
+        An earlier run of the tool may have started such jobs, even for the same slots.
         """
         if route.dialect.on_target:
             waited = await await_jobs(self._pool, [route.source, route.target], self._display)

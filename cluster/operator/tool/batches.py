@@ -47,7 +47,7 @@ class RoundSizer:
 
     @property
     def limit(self) -> float:
-        """The seconds that a MIGRATE may take. After a slower one, the caller measures the RTT."""
+        """How many seconds a MIGRATE may take. If it takes longer, the caller measures the RTT."""
         return max(ROUND_SECONDS, 3 * self._rtt)
 
     @property

@@ -199,7 +199,8 @@ def form(
 
     moves = take_move_options(options, REPORT)
     runner = start_run(options, nodes[0])
-    runner.entries.clear()  # the first node need not answer yet
+    # The first node may not be up yet, so do not require an entry to answer.
+    runner.entries.clear()
     places = [runner.place(node) for node in nodes]
     voters = [runner.place(sentinel) for sentinel in sentinels]
     request = forming.FormRequest(places, replicas, journal.default_folder(), prune, wait, voters)
@@ -795,7 +796,8 @@ def restore(
         raise click.UsageError("--replace and --flush cannot be combined.")
     if flush and match is not None:
         raise click.UsageError("--flush would also delete the keys that --match leaves out.")
-    # The folder of a node is often named after its port.
+    # A number is always ENTRY, even if such a path exists, because a node's folder is often named
+    # after its port.
     has_entry = len(words) > 1 and (words[0].isdecimal() or not Path(words[0]).exists())
     entry = ADDRESS(words[0]) if has_entry else None
     sources = words[has_entry:]

@@ -29,18 +29,21 @@ Check: TypeAlias = Callable[[AsyncConnection, Container[int]], Awaitable[None]]
 Unreachable if it cannot tell."""
 
 DOCUMENT_TYPE: Final = "ReJSON-RL"
-# The module in INFO, as Redis and Valkey call it.
+# Matches the JSON module in INFO. Redis calls it ReJSON, and Valkey calls it json.
 JSON_MODULE: Final = re.compile(rb"module:name=(ReJSON|json),")
-# The replies to TYPE for keys that can move. `none`: the key has just been deleted.
+# The TYPE replies of keys that Sentrio can read. `none` means that the key has just been deleted.
 READABLE: Final = frozenset(
     (b"string", b"list", b"set", b"zset", b"hash", b"stream", DOCUMENT_TYPE.encode(), b"none")
 )
-FIRST_WITH_MORE_TYPES: Final = 8  # major version of Redis
-# Minimum versions, by INFO field. Valkey comes first, since it also reports `redis_version`.
+# The first major version of Redis that has types which Sentrio lacks.
+FIRST_WITH_MORE_TYPES: Final = 8
+# The first versions that support hash field expiration, by INFO field. Valkey comes first, since it
+# also reports `redis_version`.
 FIRST_WITH_EXPIRING_FIELDS: Final = {"valkey_version": (9,), "redis_version": (7, 4)}
 # Matches a Redis or Valkey INFO keyspace line of a database with expiring hash fields.
 EXPIRING_FIELDS: Final = re.compile(r"(subexpiry|keys_with_volatile_items)=[1-9]")
-EXPIRING_HASHES: Final = (HASH_METADATA, HASH_LISTPACK_EX, VALKEY_HASH)  # first bytes of a DUMP
+# The RDB types (the first byte of a DUMP) of hashes with expiring fields.
+EXPIRING_HASHES: Final = (HASH_METADATA, HASH_LISTPACK_EX, VALKEY_HASH)
 SCAN_COUNT: Final = 1000
 
 
@@ -60,7 +63,8 @@ async def check_transfers(
 ) -> None:
     """Like :func:`check_moves`, for transfers given as (source, target, slots)."""
     sources: dict[str, Member] = {}
-    # By source: the slots that each check must look at, so that no check scans it twice.
+    # For each source ID, the slots that each check must cover. Merging them means that each check
+    # scans a source only once.
     leaving: dict[str, dict[Check, set[int]]] = defaultdict(lambda: defaultdict(set))
     for source, target, slots in transfers:
         async with pool.connected(target) as connection:
@@ -76,7 +80,7 @@ async def check_transfers(
 
 
 async def choose_checks(target: AsyncConnection) -> list[Check]:
-    """Return the checks for keys that go to this server. Raises Unreachable."""
+    """Return the checks that keys must pass before they go to ``target``. Raises Unreachable."""
     (reply,) = await target.pipeline([["INFO", "server"]])
     about = parse_info(reply)
     if "sentrio_version" in about:
@@ -95,7 +99,7 @@ async def _has_json(server: AsyncConnection) -> bool:
 
 
 async def _refuse_documents(source: AsyncConnection, slots: Container[int]) -> None:
-    """Scan for JSON documents, if the source may have any."""
+    """Raise Refused if the source has JSON documents in these slots."""
     if not await _has_json(source):
         return
     found = await _find(
@@ -109,7 +113,7 @@ async def _refuse_documents(source: AsyncConnection, slots: Container[int]) -> N
 
 
 async def _refuse_other_types(source: AsyncConnection, slots: Container[int]) -> None:
-    """Scan for keys of types that Sentrio lacks, if the source may have any."""
+    """Raise Refused if the source has keys of types that Sentrio lacks in these slots."""
     if not await _may_have_more_types(source):
         return
     found = await _find(source, slots, "TYPE", lambda kind: b"" if kind in READABLE else kind)
@@ -121,7 +125,7 @@ async def _refuse_other_types(source: AsyncConnection, slots: Container[int]) ->
 
 
 async def _refuse_expiring_fields(source: AsyncConnection, slots: Container[int]) -> None:
-    """Scan for hashes with expiring fields, if INFO reports any in the database."""
+    """Raise Refused if the source has hashes with expiring fields in these slots."""
     (reply,) = await source.pipeline([["INFO", "keyspace"]])
     if not EXPIRING_FIELDS.search(parse_info(reply).get(f"db{source.database}", "")):
         return
@@ -145,10 +149,10 @@ async def _find(
     classify: Callable[[bytes], bytes],
     *options: str,
 ) -> dict[bytes, bytes]:
-    """Return the first unreadable keys of these slots, with their types.
+    """Return the first few unreadable keys in ``slots``, each with its type.
 
-    ``command`` is sent for each key that SCAN finds with ``options``. Given its reply, ``classify``
-    returns the key's type, or nothing if it is readable.
+    ``command`` is sent for each key that SCAN finds with ``options``. ``classify`` takes the reply,
+    and returns the key's type if the key is unreadable, or else b"".
     """
     found: dict[bytes, bytes] = {}
     cursor = b"0"
@@ -159,7 +163,7 @@ async def _find(
             raise Failed(f"{source.address}: SCAN: {error.text}") from None
         keys = [key for key in keys if key_slot(key) in slots]
         replies = await source.pipeline([command, key] for key in keys)
-        # An error is a redirection: the key's slot is already migrating.
+        # Error replies are skipped. They are redirections for slots that are already migrating.
         found |= {
             key: kind
             for key, reply in zip(keys, replies, strict=True)

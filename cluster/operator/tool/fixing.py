@@ -43,7 +43,7 @@ STATE_TIMEOUT_SECONDS: Final = 30.0
 async def fix(
     pool: NodePool, options: MoveOptions, ignore_unreachable: bool, display: Display
 ) -> tuple[dict[str, Any], bool]:
-    """Repair the cluster. Return the JSON document, and whether the cluster is healthy at the end.
+    """Repair the cluster. Return the result for `--json`, and whether the cluster is healthy.
 
     Raises Refused if masters with slots are unreachable, unless ``ignore_unreachable`` is set.
     """
@@ -143,7 +143,7 @@ def _describe(repair: Repair, name: Callable[[str], str]) -> str:
 
 
 def show_repairs(repairs: Sequence[Repair], topology: Topology, display: Display) -> None:
-    """Print a table of the repairs, with equal ones in one row."""
+    """Print a table of the repairs. Slots that need the same repair share a row."""
     by_slot = {repair.slot: repair for repair in repairs}
     rows: list[list[object]] = []
     for slots in _group(repairs).values():
@@ -154,7 +154,7 @@ def show_repairs(repairs: Sequence[Repair], topology: Topology, display: Display
 
 
 def describe_repairs(repairs: Sequence[Repair]) -> list[dict[str, Any]]:
-    """Return the repairs for `--json`, with equal ones in one row."""
+    """Return the repairs for `--json`. Slots that need the same repair share a row."""
     by_slot = {repair.slot: repair for repair in repairs}
     rows = []
     for slots in _group(repairs).values():
@@ -192,8 +192,8 @@ async def apply_repairs(
         )
     finish = [Move(r.slot, r.owner, r.finish) for r in repairs if r.finish]
     if finish:
-        # This must follow the assignment: while the cluster is down, keys can be neither examined
-        # nor deleted.
+        # The slots must be assigned first, because keys can be neither examined nor deleted while
+        # the cluster is down.
         await check_moves(pool, topology, finish)
         await execute_moves(pool, topology, finish, options, display, "Finishing moves")
         topology = await pool.survey()

@@ -1,16 +1,17 @@
-"""`form`: makes one cluster of a list of nodes, in whatever state they are.
+"""`form`: makes one cluster out of a list of nodes, whatever state they are in.
 
-Every step is derived from a new survey, so an interrupted run needs no cleanup, and the command
-can run whenever a host starts. The steps, in order:
+Every step is derived from a new survey, so an interrupted run needs no cleanup, and the command can
+run whenever a host starts. The steps, in order:
 
-1. Create the cluster if there is none. That needs all nodes, since any of them may know of one.
-2. Give the shards the listed sentinels as voters (:mod:`.quorum`).
-3. Let the other nodes join, and forget the members that they replace.
-4. Move all slots away from the shards that are to go.
+1. Create the cluster if there is none. All nodes must answer for this, since any of them may
+   already belong to a cluster.
+2. Make the listed sentinels the voters of all shards (:mod:`.quorum`).
+3. Add the new nodes, and forget the members that they replace.
+4. Move all slots away from the shards that will be removed.
 5. Give each shard its replicas (:mod:`.placement`).
 6. Move slots to the new shards.
-7. Remove the members that are to go, after a failover if they are masters.
-8. Make the listed sentinels forget all others.
+7. Remove the pruned members, after a failover if they are masters.
+8. Make the listed sentinels forget all other sentinels.
 """
 
 from __future__ import annotations
@@ -60,8 +61,8 @@ class FormRequest:
     """The options of `form`.
 
     ``prune`` removes the members that are not in ``nodes``. ``wait`` is how many seconds to wait
-    for nodes that do not answer. ``journal`` is the folder that records unfinished rebalancing.
-    ``sentinels`` replace those of an existing cluster, unless there are none.
+    for nodes that do not answer. ``journal`` is the folder that records unfinished rebalancing. If
+    ``sentinels`` is not empty, it replaces the sentinels of an existing cluster.
     """
 
     nodes: Sequence[Address]
@@ -77,7 +78,7 @@ async def form(
 ) -> tuple[dict[str, Any], bool]:
     """Create, repair, grow or shrink a cluster until it consists of the requested nodes.
 
-    Return the JSON document, and whether all nodes are members now. Raises Declined, Failed,
+    Return the result for `--json`, and whether all nodes are members now. Raises Declined, Failed,
     Refused, Unreachable.
     """
     if len(set(request.nodes)) != len(request.nodes):
@@ -127,7 +128,7 @@ async def _reconcile(
 
 
 async def check_memory(pool: NodePool, shards: int) -> None:
-    """Raise Refused if this many shards cannot hold the data, and would refuse or evict keys."""
+    """Raise Refused if the data would not fit in the `maxmemory` of ``shards`` shards."""
     answers = await pool.broadcast((await pool.survey()).masters(), [["INFO", "memory"]])
     infos = [parse_info(each[0]) for each in answers.values() if isinstance(each, list)]
     limits = [limit for info in infos if (limit := int(info.get("maxmemory", 0)))]
@@ -141,10 +142,11 @@ async def check_memory(pool: NodePool, shards: int) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _Roll:
-    """The listed nodes, by their listed addresses.
+    """The result of contacting all listed nodes, keyed by the addresses in the list.
 
-    ``silent`` has the reason for each that does not answer, and ``missing`` for those of them that
-    are no members either. ``entry`` is a node that knows an owner for every slot.
+    ``silent`` has the error for each node that does not answer. ``missing`` is the subset of
+    ``silent`` whose nodes are not cluster members. ``entry`` is a node that knows an owner for
+    every slot, or None if there is no cluster yet.
     """
 
     answering: dict[Address, Member]
@@ -216,10 +218,10 @@ async def _await_nodes(pool: NodePool, request: FormRequest, display: Display) -
 
 @contextlib.asynccontextmanager
 async def _take_turns(pool: NodePool, node: Address, display: Display) -> AsyncIterator[None]:
-    """Wait until no earlier run is connected to a node. Raises Unreachable.
+    """Hold a lock on ``node`` that serializes concurrent runs of `form`. Raises Unreachable.
 
-    The oldest connection with LOCK_NAME holds the lock, so a run that dies releases it. A user who
-    may not list clients goes ahead without it.
+    The oldest connection named LOCK_NAME holds the lock, so a run that dies releases it. If the ACL
+    user may not run CLIENT LIST, the run continues without the lock.
     """
     with contextlib.closing(pool.open(node, pool.timeout)) as connection:
         with contextlib.suppress(ErrorReply):
@@ -227,7 +229,8 @@ async def _take_turns(pool: NodePool, node: Address, display: Display) -> AsyncI
             await connection.call("CLIENT", "SETNAME", LOCK_NAME)
             has_waited = False
             while True:
-                # Another run may have an older connection, and not have named it yet.
+                # Sleep first, since another run may have an older connection that it has not named
+                # yet.
                 await trio.sleep(POLL_INTERVAL_SECONDS)
                 listing = await connection.call("CLIENT", "LIST", "TYPE", "normal")
                 if own == min(_list_lock_holders(listing.decode(errors="replace"))):
@@ -244,7 +247,7 @@ def _list_lock_holders(listing: str) -> list[int]:
 
 
 class _Formation:
-    """Steps 2 to 8, for a cluster that exists."""
+    """Changes an existing cluster to match the request (steps 2 to 8 of the module docstring)."""
 
     def __init__(
         self,
@@ -312,7 +315,8 @@ class _Formation:
 
     async def _change(self, joining: Sequence[Member], replaced: Sequence[str]) -> None:
         pool, display = self._pool, self._display
-        # A master that has come back empty keeps its slots until a replica has taken over.
+        # Wait for a pending failover: a master that has restarted empty keeps its slots until a
+        # replica has taken over.
         await membership.survey_healthy(pool, FAILOVER_TIMEOUT_SECONDS)
         for node_id in replaced:
             await membership.del_node(pool, node_id, False, self._options, display)
@@ -341,14 +345,14 @@ class _Formation:
         display.good(f"The cluster has {len(masters)} shards")
 
     def _is_replaced(self, line: NodeLine) -> bool:
-        """Return whether another node answers where this member used to be."""
+        """Return whether a different node now answers at this member's address."""
         if line.id in self._listed:
             return False
-        # Nodes erase the address of a member at which they have found another node.
+        # Nodes set `noaddr` on a member when they find a different node at its address.
         return "noaddr" in line.flags or any(_is_at(line, each) for each in self._addresses)
 
     async def _place(self, topology: Topology) -> list[PlacedNode]:
-        """Describe the members for the planner, those that are listed first and in their order."""
+        """Return the members as input for the planner, with the listed ones first, in order."""
         zones = await self._pool.fetch_zones(topology.members.values())
         order = {node_id: position for position, node_id in enumerate(self._listed)}
         nodes = []
@@ -374,8 +378,8 @@ class _Formation:
     async def _rebalance(self, topology: Topology, masters: Sequence[str]) -> None:
         """Divide the slots evenly among ``masters``.
 
-        Uneven shares alone do not make a later run do this, since the operator may have chosen
-        them. So the journal records that it is unfinished.
+        A later run does not rebalance just because the shares are uneven, since the operator may
+        have chosen them. So the journal records that this rebalancing is unfinished.
         """
         journal = self._open_journal(topology)
         try:
@@ -391,7 +395,7 @@ class _Formation:
         journal.clear()
 
     async def _attach(self, topology: Topology, step: Attachment) -> None:
-        """Make a node a replica, and wait until it could replace its master."""
+        """Make a node a replica, and wait until it has caught up with its master."""
         name, master = topology.name(step.node), topology.name(step.master)
         self._display.say(f"{name} becomes a replica of {master}")
         await membership.replicate(self._pool, topology.members[step.node].address, step.master)
@@ -421,6 +425,7 @@ class _Formation:
                 await membership.fail_over(pool, heirs[0].id, "", FAILOVER_TIMEOUT_SECONDS, display)
         topology = await pool.survey_when_loaded()
         unlisted = [line for line in topology.lines() if line.id not in self._listed]
-        # Replicas go first, or they would copy the data of another master just to be removed.
+        # Remove replicas first. Otherwise they would be given another master and copy its data,
+        # only to be removed.
         for line in sorted(unlisted, key=lambda line: line.is_master):
             await membership.del_node(pool, line.id, False, self._options, display)

@@ -41,7 +41,8 @@ async def await_epoch(
     while True:
         rival, _ = await _read_epochs(source)
         own, greatest = await _read_epochs(target)
-        # Of two masters with the same epoch, either may be about to bump its epoch.
+        # Keep waiting while the two config epochs are equal, since either master may then be about
+        # to bump its epoch.
         if not rival or (greatest >= rival and own != rival):
             return
         backoff.reason = (
@@ -91,5 +92,6 @@ async def _has_learned(pool: NodePool, member: Member, owner: str, slots: Collec
     (reply,) = await pool.pipeline(member.address, [["CLUSTER", "NODES"]])
     view = parse_view(reply)
     owned = view.lines[owner].slots if owner in view.lines else 0
-    importing = dict(view.own.importing)  # gossip does not update importing slots
+    # Gossip does not update a slot that the node is importing, so do not wait for those slots.
+    importing = dict(view.own.importing)
     return all(owned >> slot & 1 or slot in importing for slot in slots)

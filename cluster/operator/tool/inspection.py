@@ -65,7 +65,7 @@ class CheckRequest:
 async def check(
     pool: NodePool, observer: DeploymentObserver, request: CheckRequest, display: Display
 ) -> tuple[Any, bool]:
-    """Report all findings and the verdict. Return the JSON document, and whether all is well."""
+    """Print all findings and the verdict. Return the `--json` result, and whether it passed."""
     document, ok = await examine(pool, request, display)
     await observer.enter()
     survey = await observe_once(observer)
@@ -79,7 +79,7 @@ async def check(
 
 
 async def examine(pool: NodePool, request: CheckRequest, display: Display) -> tuple[Any, bool]:
-    """Report the findings. Return them with the nodes for `--json`, and whether none is fatal."""
+    """Print the findings. Return the result for `--json`, and whether the check passed."""
     topology = await settle(pool, HANDOVER_SECONDS)
     show_nodes(topology, display)
     masters = [master for master in topology.masters() if master.me.slots]
@@ -224,7 +224,7 @@ async def show_info(pool: NodePool, sentinel: Address | None, display: Display) 
 async def call_all(
     pool: NodePool, words: Sequence[str], only: str, display: Display
 ) -> tuple[Any, bool]:
-    """Send a command to all nodes. Return the JSON document, and whether all nodes accepted it.
+    """Send a command to all nodes. Return the `--json` result, and whether all accepted it.
 
     ``only`` is empty, `masters` or `replicas`.
     """
@@ -238,8 +238,8 @@ async def call_all(
         for member in chosen:
             display.say(f"{member.name}: {' '.join(words)}")
         return {"nodes": [member.id for member in chosen]}, True
-    # The command cannot be repeated, and after a failover the sentinels may have closed the
-    # survey's connections.
+    # Use new connections. After a failover, the sentinels may have closed the survey's connections,
+    # and the command is not safe to retry.
     pool.close()
     answers = await pool.broadcast(chosen, [list(words)])
     replies = []

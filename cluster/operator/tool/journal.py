@@ -20,7 +20,7 @@ from sentrio.node.system.replacement import read_file, replace_file
 
 
 def default_folder() -> Path:
-    """Return the folder for these files, which follows the XDG specification."""
+    """Return the default folder for journal files, according to the XDG specification."""
     base = os.environ.get("XDG_STATE_HOME") or str(Path.home() / ".local" / "state")
     return Path(base) / "sentrio"
 
@@ -35,7 +35,7 @@ class SavedPlan:
 
 
 class ReshardJournal:
-    """The saved plan of the cluster that has these nodes."""
+    """The file with a cluster's unfinished reshard plan. Its name is a hash of the node IDs."""
 
     def __init__(self, folder: Path, nodes: Iterable[str]) -> None:
         name = hashlib.sha1("".join(sorted(nodes)).encode()).hexdigest()[:16]

@@ -85,7 +85,7 @@ def split_slots(count: int) -> list[range]:
 
 
 def count_colocated(places: Sequence[Assignment], domains: Domains) -> int:
-    """Return how many replicas are in their master's domain."""
+    """Return how many replicas are in the same failure domain as their master."""
     return sum(
         place.master is not None and domains[place.master] == domains[place.address]
         for place in places
@@ -93,7 +93,7 @@ def count_colocated(places: Sequence[Assignment], domains: Domains) -> int:
 
 
 def _interleave(domains: Domains) -> list[Address]:
-    """Return the nodes in an order in which the domains take turns."""
+    """Return the nodes in round-robin order of their failure domains."""
     queues: dict[str, list[Address]] = {}
     for node, domain in domains.items():
         queues.setdefault(domain, []).append(node)
@@ -104,7 +104,7 @@ def _interleave(domains: Domains) -> list[Address]:
 
 
 def _cost(group: Sequence[Address], domains: Domains) -> int:
-    """Return how unevenly a master (the first) and its replicas are spread over domains."""
+    """Return the penalty for shared failure domains in a shard. ``group[0]`` is the master."""
     counts = Counter(domains[node] for node in group[1:])
     return counts[domains[group[0]]] * SAME_DOMAIN_COST + sum(n - 1 for n in counts.values())
 

@@ -8,7 +8,7 @@ from sentrio.node.client.errors import ErrorReply
 
 
 async def read_libraries(connection: AsyncConnection) -> dict[bytes, bytes]:
-    """Return the code of a server's libraries by name; none if it is older than Redis 7.0.
+    """Return the code of a server's function libraries by name, or {} before Redis 7.0.
 
     Raises Failed if the server refuses to list them, and Unreachable.
     """

@@ -58,7 +58,7 @@ def compute_loads(before: SlotStats, after: SlotStats, wanted: Sequence[str]) ->
     for name in wanted:
         now = after[name]
         then = before[name] if name in COUNTERS else {}
-        # A slot that has moved meanwhile counts from 0 again.
+        # The counters of a slot restart at 0 if it has moved between the two samples.
         values = {slot: max(0, value - then.get(slot, 0)) for slot, value in now.items()}
         whole = sum(values.values())
         if whole:

@@ -104,10 +104,13 @@ async def create(
     display.confirm("Form the cluster?")
     display.step("Assigning slots and epochs")
     await _assign(pool, places, members)
-    # The sentinels' catalog tells the nodes of each other, at a fraction of the handshakes' cost.
+    # In a large cluster with synchronous replication, each node meets only the first node (a star).
+    # The sentinels' catalog then introduces the nodes to each other, which is much cheaper than a
+    # handshake for every pair.
     is_star = len(nodes) > MAX_MESHED_NODES and all(m.sync.takes_part for m in members.values())
     if is_star:
-        # Roles that are settled before the shards meet need not be announced to all nodes.
+        # Make the replicas before the shards meet, so that the role changes need not be announced
+        # to all nodes.
         display.step("Forming the shards")
         await _make_replicas(pool, places, members, introduces=True)
         await _await_catalog(pool, nodes[0])
@@ -279,7 +282,7 @@ async def _make_replicas(
     *,
     introduces: bool,
 ) -> None:
-    """Make the replicas of a layout. With ``introduces``, each first meets its master."""
+    """Attach the planned replicas. With ``introduces``, each first meets its master."""
     pairs = [(place.address, members[place.master]) for place in places if place.master]
     pairs = [(node, master) for node, master in pairs if members[node].me.master != master.id]
     for node, master in pairs if introduces else ():
@@ -289,7 +292,10 @@ async def _make_replicas(
 
 
 async def _await_catalog(pool: NodePool, founder: Address) -> None:
-    """Wait until the owner of slot 0 has founded the catalog. Its sentinels may not run yet."""
+    """Wait until ``founder``, the owner of slot 0, has created the catalog.
+
+    Gives up silently after a timeout, since the sentinels may not be running yet.
+    """
     with trio.move_on_after(CATALOG_TIMEOUT_SECONDS):
         while True:
             if parse_info(await pool.call(founder, "CLUSTER", "INFO")).get("cluster_catalog_id"):
@@ -300,7 +306,8 @@ async def _await_catalog(pool: NodePool, founder: Address) -> None:
 async def _meet_all(pool: NodePool, members: dict[Address, Member], *, is_star: bool) -> None:
     """Send CLUSTER MEET until all nodes know each other. Raises Failed.
 
-    With ``is_star``, the nodes meet only the first one, unless that leads nowhere.
+    With ``is_star``, each node meets only the first node. If that makes no progress for
+    STAR_TIMEOUT_SECONDS, all pairs of nodes meet.
     """
     nodes = list(members)
     first = members[nodes[0]]
@@ -326,7 +333,7 @@ async def _meet_all(pool: NodePool, members: dict[Address, Member], *, is_star: 
         if trio.current_time() >= meet_again:
             meet_again = trio.current_time() + MEET_INTERVAL_SECONDS
             is_star &= trio.current_time() - progressed_at < STAR_TIMEOUT_SECONDS
-            # Gossip alone would take seconds until each node knows all others.
+            # Introduce the nodes directly, because gossip alone would take seconds.
             for position, node in enumerate(nodes):
                 known = now[node].view.members()
                 for other in nodes[: min(position, 1) if is_star else position]:
@@ -418,7 +425,8 @@ async def add_node(
                 "you make it a replica."
             )
     elif new.view.members().keys() - {new.id, *topology.members}:
-        # It may know this cluster's nodes already, if a handshake has succeeded only on its side.
+        # Only nodes outside this cluster count. The new node may already know this cluster's nodes,
+        # if an earlier handshake succeeded only on its side.
         raise Refused(
             f"{new.name} belongs to another cluster. To use it here, send it CLUSTER RESET."
         )
@@ -487,12 +495,13 @@ async def _copy_functions(
 async def del_node(
     pool: NodePool, name: str, drain: bool, options: MoveOptions, display: Display
 ) -> dict[str, Any]:
-    """Remove a node from the cluster. Its replicas get other masters.
+    """Remove a node from the cluster, and assign its replicas to other masters.
 
-    If it has slots, they first move to the other masters if ``drain`` is set. Raises Declined,
-    Failed, Refused, Unreachable.
+    A node with slots is refused unless ``drain`` is set, which first moves the slots to the other
+    masters. Raises Declined, Failed, Refused, Unreachable.
     """
-    # Masters that have just lost their last slots, and their replicas, are in a full resync.
+    # Wait for nodes that are loading. A master that has just lost its last slots is in a full
+    # resync, and so are its replicas.
     topology = await pool.survey_when_loaded()
     node_id = await find_node(topology, name)
     moves: list[Move] = []
@@ -530,7 +539,7 @@ async def del_node(
     display.confirm("Remove it?")
     while moves:
         await execute_moves(pool, topology, moves, options, display)
-        # A master without slots may have become a replica, and so may its replicas.
+        # Survey again, since the drained master and its replicas may now replicate another master.
         topology = await pool.survey_when_loaded()
         others = [m for m in topology.members.values() if m.id != node_id]
         orphans = topology.replicas_of(node_id)

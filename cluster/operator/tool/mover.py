@@ -76,10 +76,11 @@ class MoveResult:
 
 @dataclass(slots=True)
 class _KeyRoute:
-    """The two nodes between which keys of one database move now.
+    """The source and target for moving the keys of one database.
 
-    ``source`` is a connection to that database. ``trusted`` are the slots that have been open all
-    along, or None if the source does not own the slots.
+    ``source`` is a connection to that database. ``trusted`` has the slots in which the source's
+    copy of a key wins, because they have been open for the whole move. It is None if the source
+    does not own the slots.
     """
 
     source: AsyncConnection
@@ -88,7 +89,7 @@ class _KeyRoute:
 
     @property
     def from_owner(self) -> bool:
-        """Whether the source owns the slots. The other side needs ASKING."""
+        """Whether the source owns the slots. The side that is not the owner needs ASKING."""
         return self.trusted is not None
 
 
@@ -132,14 +133,14 @@ class Mover:
         self._sizers: dict[Address, RoundSizer] = {}  # by source
         self._late: set[str] = (
             set()
-        )  # IDs of masters that missed a claim: skipped, except as source
+        )  # IDs of masters that `await_claim` gave up on; awaited again only as a move's source
         self._topology = topology
         self._options = options
         self._display = display
         self._meter = meter
 
     async def move(self, moves: Sequence[Move]) -> list[str]:
-        """Move these slots. Return the problems that another survey may resolve.
+        """Move slots. Return the errors that a retry after a new survey may resolve.
 
         Raises Failed.
         """
@@ -205,8 +206,8 @@ class Mover:
             pool.connected(source.address) as from_,
             pool.connected(target.address) as to,
         ):
-            # Gossip does not update a slot that a node is importing. After a failover of the
-            # source, the target still sees the old owner, or none.
+            # Gossip does not update a slot that a node is importing. So after a failover of the
+            # source, the target still sees the old owner, or no owner, and must be corrected.
             outdated = [
                 slot for slot in slots if target.view.owner(slot) not in (source.id, target.id)
             ]
@@ -225,9 +226,9 @@ class Mover:
         self._meter.add(slots=len(slots))
 
     async def announce(self, owners: Mapping[int, str], exclude: set[str]) -> None:
-        """Send the owners of the slots to all masters except the IDs in ``exclude``.
+        """Tell all masters, except the IDs in ``exclude``, who owns these slots.
 
-        Unreachable nodes learn them by gossip.
+        Unreachable nodes learn the owners by gossip.
         """
         requests: list[list[Word]] = [
             ["CLUSTER", "SETSLOT", slot, "NODE", node_id] for slot, node_id in owners.items()
@@ -260,7 +261,7 @@ class Mover:
             if waiting:
                 await backoff.wait()
 
-    # Keys.
+    # Moving the keys of open slots.
 
     async def _move_keys(
         self,
@@ -269,12 +270,12 @@ class Mover:
         slots: Sequence[int],
         trusted: set[int] | None = None,
     ) -> None:
-        """Move all keys of these slots, in all databases. Raises Failed, StaleTopology,
-        Unreachable.
+        """Move all keys of these slots, in all databases.
 
-        ``trusted`` is None if the source does not own the slots.
+        ``trusted`` is None if the source does not own the slots (see :class:`_KeyRoute`). Raises
+        Failed, StaleTopology, Unreachable.
         """
-        # MOVE and COPY may bring a key into a database that was empty before.
+        # Repeat, because MOVE and COPY may put a key into a database that was empty before.
         while await self._pool.count_keys([source], slots):
             # Move database 0 last. Once it is empty, Sentrio nodes move the other databases' keys
             # themselves, which fails if authentication or conflict resolution is needed.
@@ -347,9 +348,9 @@ class Mover:
     async def _migrate(
         self, route: _KeyRoute, batches: Sequence[KeyBatch], backoff: Backoff, replace: bool
     ) -> int:
-        """Send one round and return how many keys have moved.
+        """Send one MIGRATE per batch, and return how many keys have moved.
 
-        Temporary problems are stored in ``backoff.reason``.
+        Transient errors are stored in ``backoff.reason``.
         """
         place = self._address_for(route)
         options = self._options
@@ -444,7 +445,7 @@ class Mover:
 
     async def _replace(self, route: _KeyRoute, batch: KeyBatch, backoff: Backoff) -> int:
         done = await self._migrate(route, [batch], backoff, replace=True)
-        self._meter.add(keys=-done)  # the caller counts them
+        self._meter.add(keys=-done)  # the caller counts these keys, so avoid counting twice
         return done
 
     async def _compare(
@@ -474,7 +475,7 @@ class Mover:
 
 
 def successor(topology: Topology, node_id: str) -> str:
-    """Return the master that now has the role of a former master: itself, or its promoted replica.
+    """Return the ID of a former master's current master: itself, or its promoted replica.
 
     Return an empty ID if the node does not answer.
     """
@@ -501,7 +502,7 @@ async def execute_moves(
     begin = trio.current_time()
     with display.progress(what, len(left), total) as meter:
         atomic = None if options.key_by_key else AtomicMover(pool, display, meter)
-        deadline = math.inf  # from the first failure, as in `Backoff`
+        deadline = math.inf  # the stall timeout starts at the first failure, as in `Backoff`
         while left:
             before = (meter.keys_done, meter.slots_done)
             problems = await Mover(pool, topology, options, display, meter, atomic).move(left)

@@ -1,7 +1,7 @@
-"""Finds the node that the operator names.
+"""Resolves the node names that an operator types on the command line.
 
-A node is named by its ID, the beginning of its ID, `host:port`, a port alone, or a host alone. A
-port alone is on the host of the entry node.
+A node is named by its ID, a prefix of its ID, `host:port`, a port alone, or a host alone. A port
+alone refers to the host of the entry node.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ async def find_node(topology: Topology, text: str) -> str:
         raise Refused(
             f"'{text}' matches {len(found)} nodes: {names}. Use host:port, or more of the ID."
         )
-    if "://" in text:  # which may have a password, and so is not repeated
+    if "://" in text:  # Do not echo the URL, since it may contain a password.
         raise Refused("Only ENTRY may be a URL. Name this node by its ID or by host:port.")
     close = suggest_name(topology, text)
     raise Refused(
@@ -53,7 +53,10 @@ async def find_node(topology: Topology, text: str) -> str:
 
 
 async def find_member(topology: Topology, text: str) -> Member:
-    """Return the node with this name. Raises Refused if it does not answer, or as `find_node`."""
+    """Return the reachable node with this name.
+
+    Raises Refused if the node does not answer, or if :func:`find_node` does not find it.
+    """
     node_id = await find_node(topology, text)
     if node_id not in topology.members:
         reason = topology.reasons.get(node_id, "unreachable")
@@ -62,7 +65,10 @@ async def find_member(topology: Topology, text: str) -> Member:
 
 
 async def find_master(topology: Topology, text: str) -> Member:
-    """Return the master with this name. Raises Refused if it is a replica, or as `find_member`."""
+    """Return the master with this name.
+
+    Raises Refused if the node is a replica, or if :func:`find_member` does not find it.
+    """
     member = await find_member(topology, text)
     if not member.is_master:
         raise Refused(
@@ -101,7 +107,7 @@ def list_addresses(topology: Topology) -> dict[str, set[Address]]:
 
 
 def suggest_name(topology: Topology, text: str) -> str:
-    """Return the name that was probably meant, in the same form, or an empty text."""
+    """Return the closest node name of the same form (port, address, ID or host), or ""."""
     names: list[str] = []
     for node_id, known in list_addresses(topology).items():
         if text.isdecimal():

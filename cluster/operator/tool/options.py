@@ -1,4 +1,4 @@
-"""The options that several commands of `sentrio cluster` have, and the notation of their values."""
+"""Options that several commands of `sentrio cluster` share, and parsers for their values."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ WEIGHT: Final = ParsedType("weight", parse_weight)
 
 
 def sentinel_option(function: F) -> F:
-    """Add the option of commands that can also ask a sentinel."""
+    """Add the option `--sentinel` to a command."""
     return click.option(
         "--sentinel",
         type=ADDRESS,
@@ -49,7 +49,7 @@ def sentinel_option(function: F) -> F:
 
 
 def confirmation_options(function: F) -> F:
-    """Add the options of commands that change the cluster."""
+    """Add `--yes` and `--dry-run` to a command that changes the cluster."""
     options = [
         click.option("--yes", is_flag=True, help="Carry out the plan without asking."),
         click.option("--dry-run", is_flag=True, help="Show the plan without carrying it out."),
@@ -58,7 +58,7 @@ def confirmation_options(function: F) -> F:
 
 
 def journal_option(function: F) -> F:
-    """Add the option of commands that continue an interrupted run."""
+    """Add `--journal` to a command that can resume an interrupted run."""
     return click.option(
         "--journal",
         "folder",

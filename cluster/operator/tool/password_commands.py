@@ -76,7 +76,7 @@ def retire(entry: Address | None, **options: Any) -> None:
 
 
 def _change(entry: Address | None, is_retiring: bool, options: dict[str, Any]) -> None:
-    # Shell completion imports this module, and must stay fast.
+    # Imported late, because shell completion imports this module and must stay fast.
     from sentrio.cluster.operator.cli.run import CommandRunner
     from sentrio.cluster.operator.tool import passwords
     from sentrio.node.config.credentials import PASSWORD, SECRET

@@ -21,7 +21,10 @@ TEXT_SUFFIXES: Final = (".conf", ".env")
 
 @dataclass(frozen=True, slots=True)
 class CredentialFiles:
-    """The folder of `sentrio deploy` if ``has_hosts``, else that of `sentrio up`, and its value."""
+    """A folder whose files contain the password or cluster secret ``value``.
+
+    The folder belongs to `sentrio deploy` if ``has_hosts`` is set, and otherwise to `sentrio up`.
+    """
 
     folder: Path
     has_hosts: bool
@@ -29,17 +32,18 @@ class CredentialFiles:
 
     @property
     def readable(self) -> Path:
-        """The file in which the operator finds the value."""
+        """The file from which the operator can read the password or secret."""
         return self.folder / ("admin.env" if self.has_hosts else SECRET_NAME)
 
     def replace_value(self, new: str) -> None:
-        """Put a value that needs no quoting into all files. Raises Failed."""
+        """Replace ``value`` in all files by ``new``, which must not need quoting. Raises Failed."""
         try:
             if not self.has_hosts:
                 replace_file(str(self.readable), f"cluster-secret {new}\n".encode(), 0o600)
                 return
-            # Writing the folder again would issue certificates, and lose the archive's keys. The
-            # plan comes last, since it tells a repeated run what to look for.
+            # Edit the files in place, because regenerating the folder would issue new certificates
+            # and lose the archive's keys. The plan file is changed last, since a repeated run reads
+            # the old value from it.
             paths = [path for path in self.folder.rglob("*") if path.suffix in TEXT_SUFFIXES]
             for path in (*filter(Path.is_file, paths), self.folder / PLAN_NAME):
                 content = path.read_bytes()
@@ -55,7 +59,7 @@ class CredentialFiles:
 
 
 def find_files(folders: Sequence[Path], kind: str) -> list[CredentialFiles]:
-    """Return those of the folders that hold a value of this kind. Raises Refused."""
+    """Return the folders that contain a credential of this ``kind``. Raises Refused."""
     found = []
     for folder in folders:
         try:

@@ -2,8 +2,10 @@
 
 `add` takes all servers through the stages ADD and USE, and `retire` takes them to RETIRE
 (:mod:`sentrio.node.config.credentials`). Each run asks every server for its stage and the new
-value, so an interrupted run needs no cleanup. A server that is down makes the command refuse: the
-others would present a value that it does not know, or it would come back with a retired one.
+value, so an interrupted run needs no cleanup.
+
+The command refuses to run while a server is down. Otherwise the other servers would log in to it
+with a value that it does not know, or it would come back with a retired value.
 """
 
 from __future__ import annotations
@@ -49,10 +51,10 @@ EFFECTS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class PasswordRequest:
-    """The options of both commands. ``kind`` is PASSWORD or SECRET.
+    """The options of `password add` and `password retire`. ``kind`` is PASSWORD or SECRET.
 
-    ``new`` is the value of NEW_VARIABLE. ``folders`` may be those of `sentrio deploy` and
-    `sentrio up`.
+    ``new`` is the value of the environment variable NEW_VARIABLE. ``folders`` are the places to
+    look for the files of `sentrio deploy` and `sentrio up`.
     """
 
     kind: str
@@ -82,7 +84,7 @@ class _Server:
 async def change_password(
     pool: NodePool, request: PasswordRequest, display: Display
 ) -> dict[str, Any]:
-    """Add or retire a value, and return the JSON document, which does not contain it.
+    """Add or retire a password or secret. Return the result for `--json`, without the value.
 
     Raises Declined, Failed, Refused, Unreachable.
     """
@@ -91,7 +93,11 @@ async def change_password(
 
 
 class _Rotation:
-    """One run. Its connections stay logged in when the value that opened them is retired."""
+    """One run of `password add` or `password retire`.
+
+    It keeps one connection to each server, which stays logged in even after the old value is
+    retired.
+    """
 
     def __init__(
         self,
@@ -109,7 +115,7 @@ class _Rotation:
             "`sentrio cluster password {}" + " --secret" * (request.kind == SECRET) + "`"
         )
         self._servers: list[_Server] = []
-        self._settings: dict[str, str] = {}  # of the first node
+        self._settings: dict[str, str] = {}  # the first node's replies to CONFIG GET
 
     async def run(self) -> dict[str, Any]:
         request, display = self._request, self._display
@@ -144,7 +150,7 @@ class _Rotation:
         self._report(files)
         return document
 
-    # The survey.
+    # Finding all servers, and the stage that each has reached.
 
     async def _survey(self) -> None:
         """Connect to all servers. Raises Refused, Unreachable."""
@@ -169,7 +175,7 @@ class _Rotation:
         )
 
     async def _add_server(self, role: str, address: Address) -> AsyncConnection:
-        """Ask a server for its stage. Raises Refused, Unreachable."""
+        """Connect to a server, and record its rotation stage. Raises Refused, Unreachable."""
         connection = await self._log_in(address)
         try:
             fields = parse_pairs(await connection.call("CREDENTIALS", self._request.kind))
@@ -193,14 +199,18 @@ class _Rotation:
         return list(dict.fromkeys(server.value for server in self._servers if server.value))
 
     async def _log_in(self, address: Address) -> AsyncConnection:
-        """Return a connection. A new server may know only the new value. Raises Unreachable."""
+        """Return an authenticated connection. Raises Unreachable.
+
+        The rotation's new value is tried too, since a recently added server may know only that
+        value.
+        """
         pool = self._pool
         logins = [pool.credentials, *(Credentials("", value) for value in self._list_values())]
         connection = pool.open_anonymous(address, pool.timeout)
         self._connections.callback(connection.close)
         while True:
             user, password = logins.pop(0)
-            # With the name, AUTH also succeeds at a sentinel that needs no password.
+            # With an explicit user name, AUTH also succeeds on a sentinel without a password.
             connection.credentials = Credentials(user or "default", password)
             try:
                 await connection.connect()
@@ -211,7 +221,10 @@ class _Rotation:
                 return connection
 
     async def _add_sentinels(self, node: Address) -> None:
-        """Add the sentinels that a node names or hears, and all that these know."""
+        """Add all sentinels, starting from a node's `sync-sentinels` or hello channel.
+
+        The remaining sentinels are discovered as peers of the first ones.
+        """
         waiting = [parse_address(word) for word in self._settings["sync-sentinels"].split()]
         if not waiting and (await self._pool.call(node, "PUBSUB", "NUMSUB", HELLO_CHANNEL))[1]:
             listener = self._pool.open(node, self._pool.timeout)
@@ -233,7 +246,7 @@ class _Rotation:
                 waiting.append(peers[others[0]])
 
     async def _list_peers(self, sentinel: AsyncConnection) -> dict[str, Address]:
-        """Return the other sentinels by ID. Raises Refused if this one serves other deployments."""
+        """Return a sentinel's peers by ID. Raises Refused if it monitors other deployments."""
         clusters = [parse_pairs(row)["name"] for row in await sentinel.call("SENTINEL", "CLUSTERS")]
         listed = map(parse_pairs, await sentinel.call("SENTINEL", "MASTERS"))
         masters = [row["name"] for row in listed if "router" not in row["flags"].split(",")]
@@ -248,10 +261,11 @@ class _Rotation:
         }
 
     async def _add_routers(self, nodes: Sequence[Address]) -> None:
-        # A node that has just started knows no routers yet.
+        # Use the longest list, because a node that has just started knows no routers yet.
         lists = [await fetch_routers(self._pool, [node]) or [] for node in nodes]
         routers: list[RouterReport] = max(lists, key=len)
-        # Such a router leaves the password to the nodes, and logs in with the secret.
+        # With `protected-control`, a router leaves password checks to the nodes and logs in with
+        # the secret. So an unreachable router does not prevent a password change.
         is_optional = (
             self._request.kind == PASSWORD and self._settings["protected-control"] == "yes"
         )
@@ -264,7 +278,7 @@ class _Rotation:
                     raise self._refuse_missing(str(error), removal) from None
 
     def _find_own_files(self) -> list[CredentialFiles]:
-        """Return the folders whose value the servers have or had. Raises Refused."""
+        """Return the folders with a current or former value of this cluster. Raises Refused."""
         known = {digest for server in self._servers for digest in server.hashes}
         own = []
         for each in find_files(self._request.folders, self._request.kind):
@@ -276,10 +290,10 @@ class _Rotation:
                 )
         return own
 
-    # The new value.
+    # Choosing the new password or secret.
 
     def _find_pending(self) -> str:
-        """Return the value of an unfinished change, or nothing. Raises Refused."""
+        """Return the new value of an unfinished rotation, or "". Raises Refused."""
         pending = {each.value for each in self._servers if each.stage in (ADD, USE)}
         if (len(pending) > 1 or "" in pending) and not self._request.new:
             raise Refused(
@@ -336,7 +350,7 @@ class _Rotation:
             )
 
     def _choose_retained(self) -> str:
-        """Return the value that stays valid. Raises Refused."""
+        """Return the value that stays valid after `retire`. Raises Refused."""
         pending = self._find_pending()
         values = Counter(
             server.value
@@ -351,15 +365,19 @@ class _Rotation:
             )
         return values.most_common(1)[0][0]
 
-    # What remains after the stages.
+    # Final steps, after all servers have passed the stages.
 
     async def _update_catalog(self) -> None:
-        """Renew what was set through a router, since starting nodes take it from the catalog."""
+        """Update the passwords in the catalog, from which starting nodes take their settings.
+
+        This concerns only the settings that were changed through a router.
+        """
         node = self._servers[0].connection
         shared = {(row[0], row[1]) for row in await node.call("CLUSTER", "SETTINGS")}
-        # Setting `requirepass` removes all other passwords.
+        # Set `requirepass` only when retiring, because setting it removes all other passwords.
         names = ["masterauth", *(["requirepass"] if self._request.is_retiring else [])]
-        await node.call("HELLO", 2, "PROXY")  # only a router's changes enter the catalog
+        # Act as a router, since only a router's changes are stored in the catalog.
+        await node.call("HELLO", 2, "PROXY")
         for name in names:
             if (b"directive", name.encode()) in shared:
                 await node.call("CONFIG", "SET", *await node.call("CONFIG", "GET", name))
@@ -367,7 +385,7 @@ class _Rotation:
             await node.call("ACL", "SETUSER", "default")
 
     async def _rewrite_configs(self) -> None:
-        """Save the nodes' config files, which outlast the loss of a host's data."""
+        """Run CONFIG REWRITE on all nodes, since a config file survives the loss of the data."""
         for server in self._servers:
             if server.role == "node":
                 try:

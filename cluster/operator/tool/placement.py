@@ -32,10 +32,10 @@ class Attachment(NamedTuple):
 
 
 def choose_masters(nodes: Sequence[PlacedNode], shards: int) -> list[str]:
-    """Return the IDs of the masters that should own slots if there are to be ``shards`` of them.
+    """Return the IDs of the masters that should own slots in a cluster of ``shards`` shards.
 
-    The shards that are kept are those that lose the fewest nodes. New ones are headed by masters
-    without slots, so the result is shorter if there are too few of those.
+    The existing shards that lose the fewest nodes are kept. New shards are formed from masters
+    without slots, so the result is shorter than ``shards`` if there are too few such masters.
     """
     staying = Counter(node.master or node.id for node in nodes if not node.is_leaving)
     owners = [node for node in nodes if node.slots]
@@ -44,7 +44,7 @@ def choose_masters(nodes: Sequence[PlacedNode], shards: int) -> list[str]:
     spares = [n for n in nodes if n.is_up and not (n.slots or n.master or n.is_leaving)]
     while spares and len(chosen) < shards:
         masters = Counter(node.domain for node in chosen)
-        # A spare that already has replicas was chosen by a run that was interrupted.
+        # Prefer a spare that already has replicas: an interrupted run has chosen it before.
         best = min(spares, key=lambda node: (-staying[node.id], masters[node.domain]))
         spares.remove(best)
         chosen.append(best)
@@ -54,10 +54,11 @@ def choose_masters(nodes: Sequence[PlacedNode], shards: int) -> list[str]:
 def plan_attachments(
     nodes: Sequence[PlacedNode], masters: Sequence[str], replicas: int
 ) -> list[Attachment]:
-    """Return the steps that give each of ``masters`` its replicas, in other domains if possible.
+    """Return the steps that give each master its replicas, in other domains if possible.
 
-    Nodes that leave do not count as copies, and nodes that are down do. If each step is finished
-    before the next begins, no shard ever has fewer running copies than it should have or had.
+    Nodes that are leaving do not count as copies of a shard, but nodes that are down do. If each
+    step is finished before the next begins, a shard's number of running copies never drops below
+    both its target and its previous number.
     """
     planner = _Planner(nodes, masters, replicas + 1)
     for allow_shared in (False, True):
@@ -68,7 +69,7 @@ def plan_attachments(
 
 
 class _Planner:
-    """Matches nodes with shards. ``shards`` has the copies that stay, by the master's ID."""
+    """Assigns nodes to shards. ``shards`` maps each master's ID to the nodes of its shard."""
 
     def __init__(self, nodes: Sequence[PlacedNode], masters: Sequence[str], copies: int) -> None:
         staying = [node for node in nodes if not node.is_leaving]
@@ -86,7 +87,10 @@ class _Planner:
                 self._free.append(surplus)
 
     def fill(self, master: str, allow_shared: bool) -> bool:
-        """Add a copy to a shard, and return whether that was possible."""
+        """Add a replica to a shard, and return whether that was possible.
+
+        ``allow_shared`` permits a node from a failure domain that the shard already uses.
+        """
         if not allow_shared:
             return self._fill_apart(master, self.shards[master], {master})
         if self._free:
@@ -95,10 +99,10 @@ class _Planner:
         return False
 
     def _fill_apart(self, master: str, kept: Sequence[PlacedNode], visited: set[str]) -> bool:
-        """Add a node from a domain that none of ``kept`` is in.
+        """Add a node from a failure domain that none of ``kept`` is in.
 
-        If no such node is free, take one from another shard that can get a substitute first. That
-        is how the nodes of a single new host end up in different shards.
+        If no such node is free, take one from another shard, provided that the other shard can get
+        a substitute first. This spreads the nodes of a single new host over different shards.
         """
         taken = {node.domain for node in kept}
         left = Counter(node.domain for node in self._free if node.domain not in taken)
@@ -123,7 +127,7 @@ class _Planner:
         self._steps.append(Attachment(node.id, master))
 
     def finish(self) -> list[Attachment]:
-        """Make further replicas of the free nodes that serve no shard, and return all steps."""
+        """Attach the leftover nodes as extra replicas, and return all steps."""
         for node in self._free:
             if node.master not in self.shards:
 

@@ -215,7 +215,7 @@ def plan_by_load(
         max_load = min(surplus[source] + slack[source], slack[target] - surplus[target])
         fit = bisect_right(held[source], (max_load, SLOTS))
         if not fit or not held[source][fit - 1][0]:
-            heavy.remove(source)  # its slots are too heavy to move without overshooting
+            heavy.remove(source)  # Its remaining slots are too heavy to move without overshooting.
             continue
         enough = range(bisect_left(held[source], (needed, 0)), fit)
         best = min(enough, key=lambda at: keys.get(held[source][at][1], 0), default=fit - 1)

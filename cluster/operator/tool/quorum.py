@@ -1,8 +1,11 @@
-"""Changes which sentinels a cluster with synchronous replication has, as a step of `form`.
+"""Replaces the sentinels of a cluster with synchronous replication, as a step of `form`.
 
-Three places list the sentinels, and all must change. Each node has `sync-sentinels`. Each shard's
-record has the voters, which its master replaces once all configured sentinels have answered. Each
-sentinel remembers every other sentinel that it has ever met, and counts it in elections.
+Three places list the sentinels, and all must change:
+
+- Each node has the directive `sync-sentinels`.
+- Each shard's record has the voters, which its master replaces once all configured sentinels have
+  answered.
+- Each sentinel remembers every other sentinel that it has ever met, and counts it in elections.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ TIMEOUT_SECONDS: Final = 120.0
 
 
 async def check_majority_without(pool: NodePool, topology: Topology, host: str) -> None:
-    """Raise Refused unless most sentinels of every shard run on other hosts than this one."""
+    """Raise Refused unless every shard keeps a running sentinel majority without ``host``."""
     silent: dict[Address, bool] = {}
     for master in topology.masters():
         if not (master.me.slots and master.sync.takes_part):
@@ -45,7 +48,7 @@ async def check_majority_without(pool: NodePool, topology: Topology, host: str) 
 
 
 async def is_listening(pool: NodePool, server: Address) -> bool:
-    """Return whether a server answers, without showing it the password."""
+    """Return whether a server answers PING. The password is not sent."""
     with contextlib.closing(pool.open_anonymous(server, pool.timeout)) as connection:
         try:
             await connection.pipeline([["PING"]])
@@ -62,7 +65,7 @@ async def _read_sentinels(pool: NodePool, member: Member) -> set[Address]:
 async def find_outdated_nodes(
     pool: NodePool, topology: Topology, sentinels: Sequence[Address]
 ) -> list[Member]:
-    """Return the nodes that are configured with other sentinels than these, replicas first.
+    """Return the nodes whose `sync-sentinels` differs from ``sentinels``, replicas first.
 
     Raises Refused if a shard could not make the change, and Unreachable.
     """
@@ -73,7 +76,8 @@ async def find_outdated_nodes(
         present = await _read_sentinels(pool, member)
         if present == set(sentinels):
             continue
-        # A majority of the present voters decides, and a node asks only those that it lists.
+        # A majority of the current voters must remain: they decide on the change, and a node only
+        # asks the sentinels in its configuration.
         if 2 * len(kept := present.intersection(sentinels)) <= len(present):
             raise Refused(
                 f"Only {len(kept)} of the {len(present)} sentinels of {member.name} would remain, "
@@ -122,9 +126,10 @@ async def replace_voters(
 async def find_outdated_sentinels(
     pool: NodePool, topology: Topology, sentinels: Sequence[Address]
 ) -> list[ReportedCluster]:
-    """Return the views of the sentinels that count others than these, or need no majority.
+    """Return the views of the ``sentinels`` that have extra peers or a wrong quorum.
 
-    A sentinel that has not found the cluster yet is left out. Raises Unreachable.
+    The quorum must be a simple majority of ``sentinels``. A sentinel that has not found the cluster
+    yet is left out. Raises Unreachable.
     """
     outdated = []
     for sentinel in sentinels:
@@ -137,10 +142,10 @@ async def find_outdated_sentinels(
 
 
 async def dismiss_others(pool: NodePool, sentinels: Sequence[Address], display: Display) -> None:
-    """Make these sentinels forget all others, and set their quorum to a majority.
+    """Make ``sentinels`` forget all other sentinels, and set their quorum to a majority.
 
-    One is reset at a time, so the rest can replace a master meanwhile. Raises ErrorReply, Failed,
-    Unreachable.
+    The sentinels are reset one at a time, so that the others can still fail over a master. Raises
+    ErrorReply, Failed, Unreachable.
     """
     topology = await pool.survey()
     for sentinel in sentinels:
@@ -151,7 +156,7 @@ async def dismiss_others(pool: NodePool, sentinels: Sequence[Address], display: 
         )
         others = await _list_peers(pool, view) - set(sentinels)
         for other in others:
-            # A sentinel that still monitors the cluster would announce itself again.
+            # Stop the old sentinel from monitoring the cluster, or it would announce itself again.
             with contextlib.suppress(ErrorReply, Unreachable):
                 await pool.call(other, "SENTINEL", "REMOVE", view.name)
         if others:

@@ -39,11 +39,12 @@ class SlotState:
 
 @dataclass(frozen=True, slots=True)
 class Repair:
-    """The repair of a slot; the fields are in the order of the steps.
+    """The repair of a slot. The fields are in the order of the steps.
 
     The slot is assigned to ``owner`` if ``claim`` is set, and unassigned from the nodes in
-    ``unassign``. A migration to ``finish`` is completed. Keys on the nodes in ``collect`` are moved
-    to the last owner. The nodes in ``close`` get SETSLOT STABLE. ``reason`` is human-readable.
+    ``unassign``. A migration to the node ``finish`` is completed. Keys on the nodes in ``collect``
+    are moved to :attr:`last_owner`. The nodes in ``close`` get SETSLOT STABLE. ``reason`` is
+    human-readable.
     """
 
     slot: int
@@ -64,10 +65,10 @@ class Repair:
 def decide(
     state: SlotState, masters: Mapping[str, tuple[int, int]], choice: str = ""
 ) -> Repair | None:
-    """Return the repair of a slot, or None if it needs none.
+    """Return the repair of a slot, or None if it needs no repair.
 
     ``masters`` has the config epoch and the number of slots of each reachable master. ``choice`` is
-    the owner of a slot that is unclaimed and has no keys on any master.
+    the master that gets the slot if it is unclaimed and no master has keys in it.
     """
     holders = {node_id: n for node_id, n in state.keys.items() if n and node_id in masters}
     reasons: list[str] = []

@@ -253,7 +253,7 @@ async def _execute_plan(
     display: Display,
     begin: Callable[[], None],
 ) -> dict[str, Any]:
-    """Show the plan, ask for confirmation, and carry it out. ``begin`` is called in between."""
+    """Show the plan, ask for confirmation, call ``begin``, and carry out the plan."""
     if repairs:
         display.say("An earlier move was interrupted. It will be finished first.")
         show_repairs(repairs, topology, display)
@@ -285,9 +285,9 @@ async def _execute_plan(
 async def show_moves(
     pool: NodePool, topology: Topology, moves: Sequence[Move], display: Display
 ) -> list[dict[str, Any]]:
-    """Print which slots will move with how many keys. Return the same for `--json`.
+    """Print the slots that will move and their key counts. Return the same for `--json`.
 
-    Raises Refused if a target cannot read some of them.
+    Raises Refused if a target cannot read some of the keys.
     """
     await check_moves(pool, topology, moves)
     rows: list[list[object]] = []

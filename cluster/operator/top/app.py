@@ -125,7 +125,7 @@ class Top(App[int]):
             self.failure = error
             self.exit(1)
 
-    # Methods for ``work``
+    # The methods that the ``work`` function calls.
 
     async def observe(self, observer: DeploymentObserver) -> None:
         """Run an observer until cancelled: show its surveys, and enable the node actions."""
@@ -183,15 +183,15 @@ class Top(App[int]):
             widget.update(text)
             widget.set_class(bool(text), "-used")
 
-    # Keys
+    # Keyboard actions
 
     def find_chosen(self) -> NodeStatus | None:
-        """Return the chosen node or sentinel."""
+        """Return the node or sentinel that is selected in the table."""
         chosen = self._first("#nodes", SelectionList).chosen
         return next((node for node in self.survey.all() if str(node.address) == chosen), None)
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
-        """Offer only the keys that have an effect."""
+        """Enable only the key bindings that apply to the current screen."""
         if action in MAIN_SCREEN_ACTIONS and len(self.screen_stack) > 1:
             return False
         if action in ("kill", "restart"):
@@ -215,7 +215,7 @@ class Top(App[int]):
             self._guest.cancel()
 
     async def action_fail_over(self) -> None:
-        """Ask whether to replace a master, and do it."""
+        """Ask for confirmation, and then fail over the selected node's shard."""
         chosen = self.find_chosen()
         if chosen is not None and self._observer is not None:
             try:
@@ -253,7 +253,7 @@ class Top(App[int]):
             self.push_screen(ListingPage(lambda: guest.call(read, observer.call, address)))
 
     def action_kill(self) -> None:
-        """Ask whether to kill the chosen process, and do it."""
+        """Ask for confirmation, and then kill the selected process."""
         chosen, owner = self.find_chosen(), self._owner
         if chosen is not None and owner is not None:
             address = chosen.address

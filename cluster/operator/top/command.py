@@ -132,7 +132,10 @@ def status(entry: Address | None, wait: float, **options: Any) -> None:
 
 
 async def await_health(run: CommandRunner, seconds: float) -> Survey:
-    """Return the first survey without problems, or the last one. Raises Refused, Unreachable."""
+    """Poll for up to ``seconds`` until the deployment is healthy, and return the last survey.
+
+    Raises Refused, Unreachable.
+    """
     deadline = trio.current_time() + seconds
     while True:
         try:

@@ -13,13 +13,13 @@ from textual.drivers.linux_driver import LinuxDriver
 
 
 class TolerantOutput:
-    """A file that ignores errors."""
+    """A file wrapper that ignores write errors."""
 
     def __init__(self, file: IO[str]) -> None:
         self._file = file
 
     def write(self, text: str) -> None:
-        """Write a text, if possible."""
+        """Write ``text``, ignoring errors."""
         with contextlib.suppress(OSError):
             self._file.write(text)
 

@@ -1,4 +1,4 @@
-"""The other pages of the view: a question, and a table about one node."""
+"""The secondary screens of `sentrio top`: a confirmation dialog, and a table about one node."""
 
 from __future__ import annotations
 

@@ -18,7 +18,10 @@ from textual.strip import Strip
 
 
 class SelectionList(ScrollView, can_focus=True):
-    """Lines by key. The key of the chosen line is marked, and stays chosen if lines move."""
+    """A list of lines, each identified by a key. ``chosen`` is the selected line's key.
+
+    The selected key is highlighted, and the selection follows it when lines are reordered.
+    """
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("up", "move(-1)", show=False),
@@ -36,7 +39,7 @@ class SelectionList(ScrollView, can_focus=True):
         self._strips: list[Strip] = []
 
     def show(self, lines: Mapping[str, Text]) -> None:
-        """Replace the lines. Each contains its key."""
+        """Replace all lines. The text of each line must contain its key."""
         old = self._lines
         self._lines = dict(lines)
         if self.chosen not in self._lines:
@@ -72,7 +75,7 @@ class SelectionList(ScrollView, can_focus=True):
         return self._strips[place].apply_style(self.rich_style).adjust_cell_length(self.size.width)
 
     def action_move(self, distance: int) -> None:
-        """Choose a line above or below."""
+        """Move the selection by ``distance`` lines; upwards if it is negative."""
         if self._lines:
             self._choose(list(self._lines).index(self.chosen) + distance)
 

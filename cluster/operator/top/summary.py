@@ -22,13 +22,13 @@ from sentrio.cluster.operator.top.table import (
 
 MAX_SHARDS: Final = 8
 MAX_PROBLEMS: Final = 5
-MAX_ARCHIVE_AGE_SECONDS: Final = 60  # as in the alert ArchiveBehind
+MAX_ARCHIVE_AGE_SECONDS: Final = 60  # the same threshold as the alert ArchiveBehind
 HEADER: Final = ("master", "replicas", "keys", "memory", "ops/s", "state")
 NUMBER_COLUMNS: Final = range(1, 5)
 
 
 def format_summary(survey: Survey, width: int) -> list[Text]:
-    """Return the lines of the screen. There are about 30 at most, for any number of nodes."""
+    """Return the lines of the summary: at most about 30, however many nodes there are."""
     health = assess(survey)
     problems = list(map(str, health.problems))
     lines = [_draw_headline(survey, health), Text(), *_draw_shards(survey), Text()]
@@ -64,7 +64,7 @@ def _draw_headline(survey: Survey, health: Health) -> Text:
 
 
 def _draw_shards(survey: Survey) -> list[Text]:
-    """Return a table of the masters. If there are too many, those with problems are preferred."""
+    """Return a table of up to MAX_SHARDS masters, preferring shards that have problems."""
 
     def is_well(master: NodeStatus) -> bool:
         nodes = [master, *survey.replicas_of(master.address)]

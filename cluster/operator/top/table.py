@@ -104,7 +104,7 @@ def _draw_slots_or_role(node: NodeStatus, width: int) -> Text:
 
 
 def _draw_slots(node: NodeStatus, width: int) -> Text:
-    """Draw which part of all slots a master has. Half a column is the smallest step."""
+    """Draw a bar that shows a master's slots, with a resolution of half a character."""
     if node.role is ServerRole.SENTINEL:
         return Text(count(node.monitored, "master") if node.is_reachable else "", "dim")
     text = Text()
@@ -121,7 +121,10 @@ def _draw_slots(node: NodeStatus, width: int) -> Text:
 
 
 def _covers(slots: int, part: int, parts: int) -> bool:
-    """Return whether ``slots`` covers at least half of range ``part`` of ``parts`` equal ranges."""
+    """Return whether ``slots`` has at least half of one of ``parts`` equal slot ranges.
+
+    ``part`` is the index of that range.
+    """
     first, end = SLOTS * part // parts, SLOTS * (part + 1) // parts
     mask = (1 << (end - first)) - 1
     return 2 * (slots >> first & mask).bit_count() >= end - first
@@ -156,7 +159,7 @@ def _draw_lag(node: NodeStatus, _: int) -> Text:
 
 
 def draw_state(node: NodeStatus) -> Text:
-    """Return the state, with how long it has lasted, or else with the guarantee that holds."""
+    """Return a node's state, followed by its duration or else its replication guarantee."""
     text = Text(node.state, STYLES[node.level])
     if node.detail:
         text.append(f" {node.detail}")

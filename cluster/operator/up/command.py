@@ -241,7 +241,7 @@ def up(
         click.echo(f"{dt.datetime.now().astimezone():%H:%M:%S} {event}", err=is_json)
 
     def show(document: object) -> None:
-        """Print the one document of `--json`."""
+        """Print the result for `--json`, unless a result has already been printed."""
         if is_json and not printed:
             printed.append(document)
             click.echo(json.dumps(document, indent=2))

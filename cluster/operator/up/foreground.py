@@ -1,4 +1,4 @@
-"""What `sentrio up` does while the supervisor runs: shows the cluster, and passes signals on."""
+"""The foreground process of `sentrio up`: shows the cluster, and forwards signals."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ class Foreground:
         trio.run(self._run_until_stopped, self._log, partial(await_result, self._pid), observe)
 
     def show_table(self) -> None:
-        """Show the live view, whose keys also kill and start processes. Raises ToolError."""
+        """Show the live view, in which the user can kill and start processes. Raises ToolError."""
         # Imported late, because Textual is slow to import.
         from sentrio.cluster.operator.top.app import Top, run_app
 
@@ -134,7 +134,7 @@ class Foreground:
         async with trio.open_nursery() as nursery:
 
             async def follow() -> None:
-                # The supervisor also reports errors as events.
+                # Errors can be ignored here, because the supervisor also reports them as events.
                 with contextlib.suppress(*EXPECTED_ERRORS):
                     await self._processes.follow()
                 nursery.cancel_scope.cancel()
@@ -146,6 +146,7 @@ class Foreground:
     async def _await_ready(self) -> None:
         with contextlib.suppress(*EXPECTED_ERRORS):
             description = await ask(self._folder, "ready")
-            # A failover can be measured only if the nodes were observed before it.
+            # Report readiness only after the first survey, because a failover can be timed only if
+            # the nodes were observed before it.
             await self._observer.has_surveyed.wait()
             self._on_ready(description)

@@ -29,7 +29,7 @@ Its nodes gossip changes within half of it, and serve clients only after it has 
 
 
 async def form(pool: NodePool, plan: ClusterPlan, folder: Path, log: Callable[[str], None]) -> None:
-    """Form the cluster, unless the nodes already have one, in whatever state it is."""
+    """Form the cluster, or resume it if the nodes already have one, even an unhealthy one."""
     members = [await pool.inspect(address) for address in plan.addresses]
     known = [member.view.members().keys() for member in members]
     running = {member.id for member in members}
@@ -60,7 +60,7 @@ async def form(pool: NodePool, plan: ClusterPlan, folder: Path, log: Callable[[s
 
 
 def _has_masters(topology: Topology) -> bool:
-    """Return whether all slots are served, which takes the sentinels if the nodes have any."""
+    """Return whether all slots have a serving master. That may depend on the sentinels."""
     states = [master.sync.state for master in topology.masters() if master.me.slots]
     return not topology.uncovered() and set(states).isdisjoint(UNAVAILABLE_STATES)
 

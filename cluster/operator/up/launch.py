@@ -47,9 +47,9 @@ DRAIN_TIMEOUT_SECONDS: Final = 10.0
 def launch(plan: ClusterPlan, folder: Path, request: str) -> tuple[int, socket.socket, ClusterPlan]:
     """Start the supervisor. Return its process ID, a connection to it, and the completed plan.
 
-    The connection will answer ``request``. If it is closed before the answer, the cluster is
-    stopped. The cluster therefore does not outlive the program that started it. Must be called
-    before threads or an event loop exist. Raises FolderInUse, Refused.
+    ``request`` is sent on the connection. If the connection is closed before the supervisor has
+    answered, the cluster is stopped, so that it does not outlive the program that started it. Must
+    be called before threads or an event loop exist. Raises FolderInUse, Refused.
     """
     with contextlib.ExitStack() as claims:
         claims.enter_context(claim_folder(folder, plan))
@@ -102,8 +102,9 @@ def _detach(log: Path) -> None:
     output = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
     for source, target in ((null, 0), (output, 1), (output, 2)):
         os.dup2(source, target)
-    # A program that has passed an open file to `sentrio up` may wait until it is closed, as a shell
-    # does with a pipe. Such files are inheritable, and Python's own are not.
+    # Close inherited descriptors, because the parent of `sentrio up` may wait until they are
+    # closed, as a shell does with a pipe. The descriptors that Python opens are not inheritable, so
+    # they stay open.
     for number in [int(path.name) for path in Path("/dev/fd").iterdir()]:
         with contextlib.suppress(OSError):
             if number > 2 and os.get_inheritable(number):
@@ -123,7 +124,8 @@ async def _supervise(
         print(f"{dt.datetime.now().astimezone():%Y-%m-%d %H:%M:%S} {event}", flush=True)
         control.log(event)
 
-    # For the supervisor itself, the console and the archiver.
+    # Let the supervisor, the console and the archiver follow password rotations through the first
+    # node's credentials file.
     os.environ[FOLLOW_VARIABLE] = str(node_home(folder, plan.addresses[0]) / CREDENTIALS_NAME)
     supervisor = ClusterSupervisor(plan, folder, claims, log)
     control = ControlServer(ControlHandlers(supervisor).handlers, FOLLOWING_REQUESTS)
@@ -147,10 +149,11 @@ async def _supervise(
             control_socket = trio.socket.from_stdlib_socket(listener)
             nursery.start_soon(control.accept, control_socket)
             nursery.start_soon(partial(control.serve, follows=True), wrap(owner), lose_owner)
-            # Wait for the owner's request, so that it receives every event.
+            # Wait for the request of `sentrio up`, so that it receives every event.
             await control.asked.wait()
             await supervisor.run()
-            # Another `sentrio up` may start before the clients learn that this one has stopped.
+            # Release the control socket and the ports before the final replies, so that a client
+            # can start a new `sentrio up` as soon as it learns that this one has stopped.
             remove(folder)
             control_socket.close()
             claims.close()

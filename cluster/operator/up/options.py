@@ -1,4 +1,4 @@
-"""The options of `sentrio up`, and the plan that follows from them and from the folder."""
+"""Parses the options of `sentrio up`, and builds the plan from them and the cluster's folder."""
 
 from __future__ import annotations
 
@@ -51,7 +51,10 @@ def parse_optional_port(_: click.Context, __: click.Parameter, value: str) -> in
 
 
 def parse_archive(_: click.Context, __: click.Parameter, value: str) -> str:
-    """Return a URL, or a path that the archiver finds from its own folder. Raises BadParameter."""
+    """Return an s3:// URL or an absolute path. Raises BadParameter.
+
+    A relative path would not work, because the archiver runs in a folder of its own.
+    """
     if "://" not in value:
         return str(Path(value).absolute()) if value else ""
     if not value.startswith(S3_SCHEME):
@@ -60,7 +63,7 @@ def parse_archive(_: click.Context, __: click.Parameter, value: str) -> str:
 
 
 def parse_directives(_: click.Context, __: click.Parameter, words: Sequence[str]) -> Sequence[str]:
-    """Return the directives as the nodes need them, which run in folders of their own."""
+    """Return the directives with absolute module paths, since nodes run in their own folders."""
     return tuple(resolve_module_options(words))
 
 
@@ -78,10 +81,10 @@ def find_given(context: click.Context, options: Mapping[str, Any]) -> dict[str, 
 def make_plan(
     context: click.Context, folder: Path, options: Mapping[str, Any], given: Mapping[str, Any]
 ) -> ClusterPlan:
-    """Return the plan of a cluster to start.
+    """Return the plan of the cluster to start.
 
-    A cluster in the folder keeps its size and its ports, unless other ones are given. Raises
-    UsageError, Refused.
+    An existing cluster in the folder keeps its size and its ports, unless options override them.
+    Raises UsageError, Refused.
     """
     size = read_size(folder)
     kept = {name: value for name, value in size.items() if name in options and name not in given}
@@ -138,9 +141,9 @@ def check_size(plan: ClusterPlan) -> None:
 
 
 def can_replicate_synchronously(plan: ClusterPlan) -> bool:
-    """Return whether the plan has sentinels, and Sentrio's nodes with append-only files.
+    """Return whether the plan has sentinels, and Sentrio nodes with append-only files.
 
-    Without such a file, a master would refuse writes after each failover.
+    Without an append-only file, a master would refuse writes after each failover.
     """
     has_aof = find_directive(plan.directives, "appendonly").lower() != "no"
     return plan.sentinels > 0 and plan.has_sentrio_nodes and has_aof

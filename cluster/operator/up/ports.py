@@ -25,10 +25,10 @@ _LISTENING: Final = "0A"
 
 @contextlib.contextmanager
 def claim_ports(host: str, ports: Sequence[int], option: str = "--port") -> Iterator[None]:
-    """Keep other `sentrio up` from using these ports. An ``option`` has the first as its value.
+    """Reserve ports against other `sentrio up` processes, until the block ends.
 
     Raises Refused if a port is in use. The message names the program using the port, if known, and
-    suggests free ports.
+    suggests a free value for ``option``, the command-line option that sets the first port.
     """
     with contextlib.ExitStack() as claims:
         for port in ports:
@@ -51,7 +51,7 @@ def claim_next_port(host: str, port: int) -> Iterator[int]:
 
 
 def _claim(claims: contextlib.ExitStack, port: int) -> bool:
-    """Claim a port by its name until the stack is closed. Return False if already taken."""
+    """Reserve a port with an abstract Unix socket in ``claims``. Return False if it is taken."""
     if sys.platform != "linux":
         return True
     claim = claims.enter_context(socket.socket(socket.AF_UNIX))
@@ -95,7 +95,7 @@ def find_ports(host: str, ports: Sequence[int], min_offset: int = PORT_STEP) -> 
 
 
 def find_listener(port: int) -> str:
-    """Return the name and ID of the process that listens on a port, or an empty text.
+    """Return the name and ID of the process that listens on a port, or "".
 
     Only processes of the same user can be identified, and only on Linux.
     """

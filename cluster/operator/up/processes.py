@@ -37,12 +37,12 @@ LOG_TAIL_CHARACTERS: Final = 2000
 
 @dataclass(slots=True)
 class ManagedProcess:
-    """A server, with the address at which it listens.
+    """A server process that the supervisor has started, and the address where it listens.
 
-    ``ended`` describes how the process ended, and is empty while it runs. ``is_paused`` is
-    whether :meth:`pause` has stopped it, and ``is_dismissed`` whether a request has ended it.
-    ``successors`` are the processes that have replaced a router in place, the current one last.
-    They are in the process group of ``handle``, but are not children of the supervisor.
+    ``ended`` describes how the process ended, and is empty while it runs. ``is_paused`` says that
+    :meth:`pause` has suspended it, and ``is_dismissed`` that it was stopped on request.
+    ``successors`` are the PIDs of the processes that have replaced a router in place, the current
+    one last. They are in the process group of ``handle``, but are not children of the supervisor.
     """
 
     address: Address
@@ -62,13 +62,13 @@ class ManagedProcess:
 
     @property
     def is_alive(self) -> bool:
-        """Whether the process runs, or one that it has replaced and that still drains."""
+        """Whether the process is running, or a router that it replaced is still draining."""
         is_first_alive = self.handle.poll() is None
         self._find_successor()
         return is_first_alive or any(self._is_successor_alive(pid) for pid in self.successors)
 
     def has_started(self, pid: int) -> bool:
-        """Return whether a process belongs to this one's session, as its descendants do."""
+        """Return whether ``pid`` is in this process's session, as its descendants are."""
         try:
             return os.getsid(pid) == self.handle.pid
         except OSError:
@@ -78,7 +78,7 @@ class ManagedProcess:
         return self.has_started(pid) and is_running(pid)
 
     def _find_successor(self) -> None:
-        """Read the PID file, which a successor writes before the process that it replaces exits."""
+        """Check a router's PID file for a successor, which writes it before the old one exits."""
         if self.is_router:
             with contextlib.suppress(OSError, ValueError):
                 pid = int((self.folder / ROUTER_PID_NAME).read_text())
@@ -90,7 +90,8 @@ class ManagedProcess:
         code = self.handle.poll()
         if self.ended:
             return False
-        # The state is read first: a process that has exited by then has named its successor.
+        # Check for the exit before reading the PID file. If a replaced router has exited by then,
+        # its successor's PID is already in the file.
         pid = self.pid
         has_exited = not self._is_successor_alive(pid) if self.successors else code is not None
         self._find_successor()
@@ -101,7 +102,7 @@ class ManagedProcess:
         return True
 
     def send_signal(self, number: int) -> None:
-        """Signal the process unless it has exited, and for a router all that it has replaced."""
+        """Signal the process unless it has exited. For a router, signal its process group."""
         if not self.is_router:
             self.handle.send_signal(number)
         elif self.is_alive:
@@ -109,7 +110,7 @@ class ManagedProcess:
                 os.killpg(self.handle.pid, number)
 
     def pause(self, is_paused: bool) -> None:
-        """Stop the process or let it continue, unless it has exited."""
+        """Suspend (SIGSTOP) or resume (SIGCONT) the process, unless it has exited."""
         self.send_signal(signal.SIGSTOP if is_paused else signal.SIGCONT)
         self.is_paused = is_paused and not self.ended
 
@@ -150,7 +151,7 @@ def start(command: Sequence[str], folder: Path, address: Address) -> ManagedProc
             cwd=folder,
             start_new_session=True,
             # This process has a single thread, which makes preexec_fn safe. The kernel sends the
-            # signal when that thread ends.
+            # child its parent-death signal when that thread ends.
             preexec_fn=prepare if sys.platform == "linux" else None,  # noqa: PLW1509
         )
     return ManagedProcess(address, folder, handle, command=command)

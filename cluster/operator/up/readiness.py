@@ -1,4 +1,4 @@
-"""Whether the cluster is ready: its processes answer, and work together."""
+"""Checks whether the cluster is ready: all its processes answer and work together."""
 
 from __future__ import annotations
 
@@ -77,13 +77,14 @@ async def await_router(pool: NodePool, process: ManagedProcess) -> None:
 
 
 async def await_archive(pool: NodePool, archiver: ManagedProcess) -> bool:
-    """Wait a while for the archiver to report a current archive. Return whether it has."""
+    """Return whether the archiver reports an up-to-date archive before a timeout."""
     began = trio.current_time()
     with trio.move_on_after(ARCHIVE_TIMEOUT_SECONDS):
         while not archiver.ended:
             with contextlib.suppress(Unreachable, ErrorReply):
                 info = parse_info(await pool.call(pool.entry, "INFO", "replication"))
-                # An earlier run's archive is older than this archiver.
+                # Compare the archive's age with the waiting time, so that the archive of an earlier
+                # run does not count.
                 if 0 <= int(info.get("archive_age_seconds", -1)) <= trio.current_time() - began - 1:
                     return True
             await trio.sleep(POLL_INTERVAL_SECONDS)
@@ -103,14 +104,14 @@ async def await_console(process: ManagedProcess) -> bool:
 
 
 async def _check_identity(pool: NodePool, process: ManagedProcess) -> None:
-    """Make sure that a process answers at its address. Raises Failed if another program does.
+    """Check that ``process`` answers at its address. Raises Failed if another program does.
 
-    Raises Unreachable or ErrorReply if it does not answer yet, or is loading its data.
+    Raises Unreachable or ErrorReply if the process does not answer yet, or is loading its data.
     """
     try:
         await pool.call(process.address, "PING")
     except ErrorReply as error:
-        # A former master stays in this state until the sentinels have made it a replica.
+        # A former master replies BEHIND until the sentinels have made it a replica.
         if error.code != "BEHIND":
             raise
     info = parse_info(await pool.call(process.address, "INFO", "server"))
@@ -149,7 +150,7 @@ async def find_readiness_problem(
 
 
 def check_in_sync(topology: Topology) -> str:
-    """Return why an in-sync set is not complete, or an empty text."""
+    """Return why an in-sync set is incomplete, or "" if all are complete."""
     for member in topology.in_order():
         status = member.sync
         if status.damage:
@@ -165,12 +166,13 @@ def check_in_sync(topology: Topology) -> str:
 
 
 def check_nodes(topology: Topology, links: Mapping[str, str]) -> str:
-    """Return why the nodes are not ready, or an empty text.
+    """Return why the nodes are not ready, or "" if they are.
 
     ``links`` has the `master_link_status` of each node.
     """
     for finding in diagnose(topology):
-        # Open slots are served, and the nodes resolve equal epochs themselves.
+        # Ignore open slots, which are still served, and equal epochs, which the nodes resolve
+        # themselves.
         if finding.kind not in (OPEN, EPOCHS):
             return finding.text
     for member in topology.in_order():
@@ -180,7 +182,7 @@ def check_nodes(topology: Topology, links: Mapping[str, str]) -> str:
 
 
 def check_sentinel(topology: Topology, monitored: Sequence[ReportedCluster], others: int) -> str:
-    """Return why a sentinel is not ready, or "". It must know ``others`` other sentinels."""
+    """Return why a sentinel is not ready, or "". ``others`` is its expected number of peers."""
     for cluster in monitored:
         for finding in diagnose_sentinel(cluster, topology):
             return finding.text

@@ -48,7 +48,7 @@ FOLLOWING_REQUESTS: Final = ("follow", "down")
 
 
 class ControlHandlers:
-    """Answers requests. All arguments are the words after a request's name."""
+    """The handlers of the control socket. Each gets the words after the request's name."""
 
     def __init__(self, supervisor: ClusterSupervisor) -> None:
         self._supervisor = supervisor
@@ -195,7 +195,10 @@ class ControlHandlers:
         await self._supervisor.stopped.wait()
 
     def _find(self, words: Sequence[str]) -> list[ManagedProcess]:
-        """Return the processes with a port or an address, or `all`. Raises Refused."""
+        """Return the processes that ``words[0]`` names: a port, an address or `all`.
+
+        Raises Refused if there is no such process.
+        """
         name = words[0] if words else ""
         processes = self._supervisor.processes
         if name == "all":

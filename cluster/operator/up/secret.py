@@ -17,9 +17,10 @@ SECRET_BYTES: Final = 32
 
 
 def add_cluster_secret(plan: ClusterPlan, folder: Path) -> ClusterPlan:
-    """Return the plan with the folder's secret, which is generated if need be. Raises Refused.
+    """Return the plan with the cluster secret, which is generated and saved if necessary.
 
-    A cluster without a password has none, and neither has one of Redis's nodes.
+    A cluster has no secret if it has no password, or if its nodes are not Sentrio nodes. Raises
+    Refused.
     """
     if not plan.password or not plan.has_sentrio_nodes:
         return plan

@@ -35,15 +35,18 @@ FAILOVER_TIMEOUT_MS: Final = 10_000
 
 
 def prepare(folder: Path, plan: ClusterPlan) -> bool:
-    """Create a config file for each sentinel that has none. No process may run. Raises OSError.
+    """Create the missing config files of the sentinels. Return whether a catalog was deleted.
 
-    If the number of sentinels has changed, all their folders are deleted first: sentinels count
-    majorities among all sentinels that they have ever known. The in-sync sets and the catalog go
-    with them, so the nodes forget their sets, too, and each master begins a new one. The same
-    happens when synchronous replication is switched off, after which the sets would be out of date.
-    Returns whether a catalog was deleted.
+    Call this only while none of the cluster's processes is running. Raises OSError.
 
-    For another password, or with TLS switched on or off, the files keep only their votes.
+    If the number of sentinels has changed, all their folders are deleted first, because sentinels
+    count majorities among all sentinels that they have ever known. That also deletes the in-sync
+    sets and the catalog, so the nodes' state files are removed too, and each master begins a new
+    set. The same happens when synchronous replication is switched off, since the sets would become
+    stale.
+
+    If the password has changed, or TLS was switched on or off, the files are regenerated and keep
+    only their votes.
     """
     homes = [sentinel_home(folder, address) for address in plan.sentinel_addresses]
     old = {path.absolute() for path in folder.glob(f"{SENTINEL_PREFIX}*")}
@@ -62,28 +65,29 @@ def prepare(folder: Path, plan: ClusterPlan) -> bool:
         home.mkdir(parents=True, exist_ok=True)
         path = home / CONFIG_NAME
         has_tls = bool(read_directive(path, b"tls-port"))
-        is_usable = bool(read_directive(path, b"port"))  # it may be missing, or damaged
+        is_usable = bool(read_directive(path, b"port"))  # the file may be missing or damaged
         if not is_usable or (read_password(path), has_tls) != (plan.password, plan.tls):
             content = describe(plan, address).encode() + _read_votes(path)
-            replace_file(str(path), content, 0o600)  # for the password
+            replace_file(str(path), content, 0o600)  # private, since it contains the password
     return has_lost_catalog
 
 
 def _read_votes(path: Path) -> bytes:
-    """Return the lines of a config file that the sentinel cannot discover again."""
+    """Return the lines with a sentinel's ID, epoch and votes, which it cannot rediscover."""
     content = path.read_bytes() if path.exists() else b""
-    # A zeroed block may have taken some of the votes, and their checksum too.
+    # Keep nothing from a file with NUL bytes: a zeroed block may have erased some of the votes
+    # together with their checksum.
     lines = [] if b"\0" in content else content.splitlines(keepends=True)
     return b"".join(line for line in lines if line.startswith(VOTE_STATEMENTS))
 
 
 def read_password(path: Path) -> str:
-    """Return `requirepass` of a config file; empty if it or the file does not exist."""
+    """Return the `requirepass` of a config file, or "" if the directive or file is missing."""
     return read_directive(path, b"requirepass")
 
 
 def read_directive(path: Path, name: bytes) -> str:
-    """Return the value of a directive in a file; empty if it or the file does not exist."""
+    """Return a directive's value in a config file, or "" if the directive or file is missing."""
     with contextlib.suppress(OSError):
         for line in path.read_bytes().splitlines():
             words = split_words(line) or [b""]
@@ -93,7 +97,7 @@ def read_directive(path: Path, name: bytes) -> str:
 
 
 def describe(plan: ClusterPlan, address: Address) -> str:
-    """Return a sentinel's config file."""
+    """Return the content of a sentinel's config file."""
     name, entry = CLUSTER_NAME, plan.addresses[0]
     quorum = plan.sentinels // 2 + 1
     lines = [
@@ -107,7 +111,7 @@ def describe(plan: ClusterPlan, address: Address) -> str:
         quoted = quote(plan.password.encode(errors="surrogateescape")).decode()
         lines += [f"requirepass {quoted}", f"sentinel auth-pass {name} {quoted}"]
     if plan.user:
-        # The nodes' user can log in here, too.
+        # Define the nodes' user on the sentinel too, so that the same login works there.
         user, rule = [
             quote(word.encode(errors="surrogateescape")).decode()
             for word in (plan.user, f">{plan.password}")

@@ -81,13 +81,14 @@ READY_TIMEOUT_SECONDS: Final = 60.0
 POLL_INTERVAL_SECONDS: Final = 0.05
 SUCCESSOR_POLL_INTERVAL_SECONDS: Final = 0.5
 REPLY_TIMEOUT_SECONDS: Final = 5.0
-NO_ADDRESS: Final = Address(LOOPBACK, 0)  # of the archiver, which does not listen
+NO_ADDRESS: Final = Address(LOOPBACK, 0)  # a placeholder for the archiver, which has no port
 
 
 class ClusterSupervisor:
     """Runs the cluster in ``folder``, and reports each event to ``log``.
 
-    ``claims`` holds the ports of the plan. ``state`` is `starting`, `running` or `stopping`.
+    ``claims`` holds the reservations of the plan's ports. ``state`` is `starting`, `running` or
+    `stopping`.
     """
 
     def __init__(
@@ -99,9 +100,9 @@ class ClusterSupervisor:
         self.state = "starting"
         self.nodes: list[ManagedProcess] = []
         self.sentinels: list[ManagedProcess] = []
-        self.routers: list[ManagedProcess] = []  # at most one
-        self._consoles: list[ManagedProcess] = []  # at most one. The cluster works without it
-        self._archivers: list[ManagedProcess] = []  # likewise
+        self.routers: list[ManagedProcess] = []  # at most one router
+        self._consoles: list[ManagedProcess] = []  # at most one; the cluster works without it
+        self._archivers: list[ManagedProcess] = []  # at most one; the cluster works without it
         self.pool = NodePool(
             open_local_network(folder, plan.tls),
             plan.addresses[0],
@@ -156,7 +157,7 @@ class ClusterSupervisor:
         self.stopped.set()
 
     def stop(self, reason: str) -> None:
-        """Stop the cluster in an orderly way, or kill all processes if it is being stopped."""
+        """Stop the cluster in an orderly way. If it is already stopping, kill all processes."""
         if self.stopping:
             self.log("Killing all nodes")
             self._shutdown_scope.cancel()
@@ -191,7 +192,8 @@ class ClusterSupervisor:
 
     def restart_exited(self, processes: Sequence[ManagedProcess]) -> list[ManagedProcess]:
         """Restart the ``processes`` that have exited, and return them. Raises ToolError."""
-        with outside_request():  # it reports the exit of any process
+        # The poll may report unrelated exits, which do not belong in this request's reply.
+        with outside_request():
             self.poll()
         ended = [process for process in processes if process.ended]
         if ended and self.stopping:
@@ -206,7 +208,8 @@ class ClusterSupervisor:
 
     async def replace_router(self, router: ManagedProcess) -> None:
         """Restart the running router in place, so that no client notices. Raises Failed."""
-        await await_router(self.pool, router)  # one that is still starting would miss the signal
+        # A router that is still starting would miss the signal.
+        await await_router(self.pool, router)
         old_pid, log_path = router.pid, router.folder / LOG_NAME
         logged_bytes = log_path.stat().st_size
         os.kill(old_pid, signal.SIGUSR2)
@@ -222,7 +225,10 @@ class ClusterSupervisor:
         self.log(f"{router.address} restarted (process {router.pid})")
 
     async def watch_successors(self) -> None:
-        """Report the exit of a router that has replaced another, for which no SIGCHLD comes."""
+        """Poll for the exit of a router that was replaced in place.
+
+        The successor is not a child of the supervisor, so its exit causes no SIGCHLD.
+        """
         while True:
             await trio.sleep(SUCCESSOR_POLL_INTERVAL_SECONDS)
             if any(router.successors for router in self.routers):
@@ -256,8 +262,8 @@ class ClusterSupervisor:
     async def resize(self, shards: int) -> None:
         """Add or remove shards while clients are served. Raises ToolError, Unreachable.
 
-        The nodes with the highest ports go, whatever their roles. If this fails or is interrupted,
-        all nodes keep running, and the next call or start continues.
+        The nodes with the highest ports are removed, whatever their roles. If the resize fails or
+        is interrupted, all nodes keep running, and the next call or the next start continues it.
         """
         if self._resize_scope is not None or self.stopping:
             raise Refused("The cluster is already being resized or stopped.")
@@ -295,7 +301,7 @@ class ClusterSupervisor:
         self._is_resize_unfinished = False
 
     def _claim_ports(self, nodes: int) -> None:
-        """Claim the ports of this many nodes, unless that was done. Raises Refused."""
+        """Claim the ports that are still missing for ``nodes`` nodes. Raises Refused."""
         plan = self.plan
         firsts = [plan.port, plan.port + BUS_PORT_OFFSET, *plan.metrics_ports[:1]]
         ports = [first + n for first in firsts for n in range(self._claimed_nodes, nodes)]
@@ -325,8 +331,8 @@ class ClusterSupervisor:
             raise Failed(f"{self.folder}: {error.strerror}") from None
         size = read_size(self.folder)
         await self._start_nodes(count_nodes(self.folder, plan))
-        # The sentinels start during cluster formation, which is mostly idle time. Any earlier, they
-        # would replace masters that are still starting.
+        # Start the sentinels during cluster formation, which is mostly idle time. If they started
+        # earlier, they would fail over masters that are still starting.
         self._start_sentinels()
         if plan.router:
             home = self.folder.absolute() / ROUTER_HOME
@@ -385,7 +391,7 @@ class ClusterSupervisor:
         return f"{len(replicas)} shards with {sum(replicas)} replicas in total"
 
     async def _start_archiver(self) -> None:
-        """Start the archiver, and give it a moment, so that the first writes can be restored."""
+        """Start the archiver, and wait briefly until it works, so that early writes are kept."""
         folder = self.folder.absolute()
         try:
             archiver = start(self.plan.archiver_words(folder), folder / ARCHIVER_HOME, NO_ADDRESS)
@@ -400,7 +406,8 @@ class ClusterSupervisor:
     def _start(self, words: Sequence[str], home: Path, address: Address) -> ManagedProcess:
         changes = node_home(self.folder, self.plan.addresses[0]) / CREDENTIALS_NAME
         try:
-            # The command line of a new server has the credentials from before a rotation.
+            # A new server's command line has the credentials from before any rotation. Give it the
+            # first node's credentials file, which records the current ones.
             if changes.exists() and not (home / CREDENTIALS_NAME).exists():
                 home.mkdir(parents=True, exist_ok=True)
                 replace_file(str(home / CREDENTIALS_NAME), changes.read_bytes(), 0o600)
@@ -414,7 +421,8 @@ class ClusterSupervisor:
         """Start the sentinels, if there are any. Raises Failed."""
         for address in self.plan.sentinel_addresses:
             home = sentinel_home(self.folder, address)
-            # A sentinel saves these directives, so one of an earlier run may have to be undone.
+            # A sentinel saves `protected-control` in its config file, so without a secret, the
+            # value from an earlier run must be overridden.
             secret_words = self.plan.secret_words or ["--protected-control", "no"]
             words = [*SENTINEL_COMMAND, str(home / CONFIG_NAME), *secret_words]
             self.sentinels.append(self._start(words, home, address))
@@ -432,8 +440,8 @@ class ClusterSupervisor:
 
     async def _stop_processes(self) -> None:
         self.pool.close()
-        # The router needs all others to answer its last requests. The sentinels go before the
-        # nodes, or they would start a failover.
+        # Stop the router first, since it needs the other servers to answer its last requests. Stop
+        # the sentinels before the nodes, or they would start a failover.
         helpers = [*self._consoles, *self._archivers]
         for group in ([*helpers, *self.routers], self.sentinels, self.nodes):
             for process in await stop(group, self.find_stop_timeout(group)):

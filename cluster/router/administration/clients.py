@@ -1,11 +1,12 @@
 """CLIENT LIST, KILL, UNBLOCK, PAUSE and UNPAUSE over the whole deployment.
 
-Their subject is the applications' connections: those at any router, and those of cluster clients at
-the nodes. The links of routers, replicas and sentinels are neither shown nor killed. IDs are unique
-among all servers (:func:`.peers.find_id_base`), and are translated for the nodes.
+These commands apply to the connections of applications: the clients of any router, and the cluster
+clients of the nodes. The links of routers, replicas and sentinels are neither shown nor killed.
+Client IDs are unique among all servers (:func:`.peers.find_id_base`), and are translated for the
+nodes.
 
-A request of another router, which has sent HELLO with PROXY, concerns only this router's clients.
-Servers that do not answer are left out.
+A request from another router, which has sent HELLO with PROXY, applies only to this router's
+clients. Servers that do not answer are left out.
 """
 
 from __future__ import annotations
@@ -40,20 +41,24 @@ if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
     from sentrio.node.engine.session import Session
 
-    # Does a command's work. Raises ReplyError, or the ErrorReply of another server.
+    # The coroutine that implements a subcommand. It raises ReplyError, or the ErrorReply of another
+    # server.
     Operation = Callable[[Client, Command, list[bytes]], Awaitable[Reply]]
     NodeStep = Callable[[AsyncConnection, UpstreamNode, ServerInstance], Awaitable[PlainReply]]
 
 
 class RouterClients(Clients):
-    """The CLIENT command of `sentrio router`, whose users only the nodes know."""
+    """The router's CLIENT command. It accepts any user name, since only nodes know the users."""
 
     def knows_user(self, name: bytes) -> bool:
         return True
 
 
 class IdFilter:
-    """The options ID and NOT-ID of a valid request, and ``others``: the words of the rest."""
+    """The ID and NOT-ID filters of a validated CLIENT LIST or CLIENT KILL request.
+
+    ``others`` has the words of all remaining options.
+    """
 
     def __init__(self, argv: list[bytes]) -> None:
         self.wanted: set[int] | None = None
@@ -72,7 +77,7 @@ class IdFilter:
                 self.others += (option, args.take())
 
     def accepts(self, client_id: int) -> bool:
-        """Return whether an ID passes."""
+        """Return whether a client ID passes the ID and NOT-ID filters."""
         return client_id not in self._unwanted and (self.wanted is None or client_id in self.wanted)
 
 
@@ -117,11 +122,13 @@ class ClusterClients:
         if client.session.blocked is wait:
             self._engine.blocking.finish(wait, reply)
 
-    # The commands. Each executes or parses the request here first, which reports its errors.
+    # The subcommands. Each first executes or parses the request on this router, which reports any
+    # errors in it.
 
     async def _list(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         session = client.session
-        wait, session.blocked = session.blocked, None  # on one server, it would not be blocked
+        # On a single server, CLIENT LIST would not show its own caller as blocked.
+        wait, session.blocked = session.blocked, None
         try:
             own = command.handler(session, argv)
         finally:
@@ -154,7 +161,8 @@ class ClusterClients:
             connection: AsyncConnection, node: UpstreamNode, process: ServerInstance
         ) -> PlainReply:
             found = _select_lines(await self._peers.list_clients(node), process, ids)
-            numbers = list(found) or [MAX_INTEGER]  # the node still checks the options
+            # If no client matches, send an unused ID, so that the node still checks the options.
+            numbers = list(found) or [MAX_INTEGER]
             return await connection.call("CLIENT", "KILL", "ID", *numbers, *ids.others)
 
         count = 0
@@ -187,9 +195,9 @@ class ClusterClients:
         return sum(counts) or sum(await self._ask_routers(client, argv))
 
     async def _pause(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
-        """Pause the clients of all routers, and the writes of all masters, or end that.
+        """Handle CLIENT PAUSE and UNPAUSE on all routers and nodes.
 
-        Masters go on serving reads, or their sentinels would replace them.
+        Masters pause only writes, even for PAUSE ALL, or their sentinels would fail them over.
         """
         request = argv
         if command.name == b"client|pause" and [w.upper() for w in argv[3:]] in ([], [b"ALL"]):
@@ -220,7 +228,7 @@ class ClusterClients:
             for user in users:
                 await self._ask_routers(client, [b"CLIENT", b"KILL", b"USER", user])
         except ErrorReply:
-            pass  # without this right, the nodes still refuse those clients' requests
+            pass  # Even if CLIENT KILL is denied, the nodes refuse the deleted users' requests.
 
     def flush_scripts_elsewhere(self, client: Client, argv: list[bytes], wire: bytes) -> None:
         """Repeat SCRIPT FLUSH at the other routers, which keep scripts for EVALSHA, too."""
@@ -232,7 +240,7 @@ class ClusterClients:
         if wire[0] != ERROR and not client.session.is_proxy:
             self._start(repeat)
 
-    # Other servers.
+    # Sending requests to the nodes and the other routers.
 
     def _concerns_others(self, session: Session, ids: set[int] | None) -> bool:
         if session.is_proxy:
@@ -242,7 +250,7 @@ class ClusterClients:
     async def _ask_nodes(
         self, client: Client, nodes: list[UpstreamNode], step: NodeStep
     ) -> list[PlainReply]:
-        """Return the results of a step at each node. Raises ErrorReply."""
+        """Run ``step`` on a connection to each node, and return the results. Raises ErrorReply."""
 
         async def ask(node: UpstreamNode, process: ServerInstance) -> PlainReply:
             with closing(await self._peers.connect_to_node(client, node)) as connection:
@@ -286,14 +294,17 @@ def parse_line(line: bytes) -> dict[bytes, bytes]:
 
 
 def is_application(fields: dict[bytes, bytes]) -> bool:
-    """Return whether a line is about a client other than a router, replica, master or sentinel."""
+    """Return whether a CLIENT LIST line is not a router, replica, master or sentinel."""
     return not is_internal_name(fields[b"name"]) and set(b"MS").isdisjoint(fields[b"flags"])
 
 
 def _select_lines(
     text: bytes, process: ServerInstance, ids: IdFilter
 ) -> dict[int, tuple[int, bytes]]:
-    """Return the unique ID and the line of a node's applications, by their IDs at the node."""
+    """Pick the application clients that pass ``ids`` from a node's CLIENT LIST.
+
+    Returns the deployment-wide ID and the line of each client, keyed by its ID on the node.
+    """
     base = find_id_base(process.run_id)
     found = {}
     for line in text.splitlines():

@@ -1,12 +1,12 @@
 """Moves hot slots that transactions keep using together to one shard (`router-colocation`).
 
-Their requests then run on one node, in one round trip. The idea is that of Clay (Serafini and
-others, 2016). A move is an ordinary atomic slot migration, so it is as safe as an operator's, and
-it needs nothing more of the router once it has begun.
+Such transactions then run on one node, in one round trip. The idea comes from Clay (Serafini and
+others, 2016). A move is an ordinary atomic slot migration, so it is as safe as a move by an
+operator, and it does not depend on the router once it has begun.
 
-An operator's work comes first. Slots move only if two surveys in a row have found the same layout,
-no other migration, and all shards serving with synchronous replication. Without that, a failover
-right after a move could lose the slots' keys.
+An operator's changes take priority. Slots move only if two surveys in a row have found the same
+layout, no other migration, and all shards serving with synchronous replication. Without synchronous
+replication, a failover right after a move could lose the slots' keys.
 """
 
 from __future__ import annotations
@@ -36,12 +36,14 @@ from sentrio.node.client.topology import NodeLine
 from sentrio.node.protocol.slots import SLOTS
 
 WINDOW_SECONDS: Final = 1.0
-MAX_PAUSE_WINDOWS: Final = 60  # between attempts that move nothing
-MIN_STAY_SECONDS: Final = 300  # of a slot that has moved, for whatever reason
-# A migration forks its source, which stalls for about 10 ms per GB. This keeps that below 0.1%.
+MAX_PAUSE_WINDOWS: Final = 60  # the longest backoff after attempts that move nothing
+MIN_STAY_SECONDS: Final = 300  # how long a slot stays in place after any migration
+# The minimum time between two exports from one master, per GB of its memory. A migration forks its
+# source, which stalls it for about 10 ms per GB. This interval keeps the stalls below 0.1% of the
+# time.
 EXPORT_INTERVAL_SECONDS_PER_GB: Final = 10
 MAX_REMEMBERED_GROUPS: Final = 64
-MAX_CANDIDATES: Final = 8  # groups that one attempt considers
+MAX_CANDIDATES: Final = 8  # the number of slot groups that one attempt considers
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +74,8 @@ class _Report:
         for move in self.moves:
             age = now - move["last_update_time"]
             if move["operation"] == "EXPORT":
-                # Whatever has made a migration fail would probably stop the next one, too.
+                # Wait longer after a failed migration, since its cause would probably stop the next
+                # one too.
                 may_export &= age >= (interval if move["state"] == SUCCESS else MIN_STAY_SECONDS)
             elif move["state"] == SUCCESS and age < MIN_STAY_SECONDS:
                 bounds = [each.split("-") for each in move["slot_ranges"].split()]
@@ -91,14 +94,17 @@ class _Report:
 
 
 class _Schedule:
-    """Spaces out attempts that move nothing. ``earlier`` is the last window's survey, if any."""
+    """Exponential backoff for colocation attempts that move nothing.
+
+    ``earlier`` is the survey from the previous sampling window, or empty.
+    """
 
     def __init__(self) -> None:
         self.earlier: dict[UpstreamNode, _Report] = {}
-        self._pause = self._elapsed = 0  # in windows, from the end of the last attempt
+        self._pause = self._elapsed = 0  # both in sampling windows since the last attempt
 
     def is_due(self, has_groups: bool) -> bool:
-        """Count a window, and return whether the masters should be surveyed in it."""
+        """Count one sampling window, and return whether to survey the masters now."""
         self._elapsed += 1
         if has_groups and self._elapsed > self._pause:
             return True
@@ -113,7 +119,11 @@ class _Schedule:
 
 
 class Colocation:
-    """Watches the router's samples while there are any. ``moved_slots`` counts its moves."""
+    """Moves slots that are used together to one shard, based on the router's request samples.
+
+    Its task runs only while there are samples. ``moved_slots`` counts the slots whose move it has
+    started.
+    """
 
     def __init__(
         self,
@@ -131,7 +141,8 @@ class Colocation:
         self._log = dispatcher.engine.log
         self._is_running = False
         self._has_warned = False
-        # A group that has been colocated is no longer sampled, but must not be split for another.
+        # The groups that were colocated recently. They are no longer sampled, but must not be split
+        # to colocate another group.
         self._colocated: deque[SlotGroup] = deque(maxlen=MAX_REMEMBERED_GROUPS)
 
     def tick(self) -> None:
@@ -141,7 +152,7 @@ class Colocation:
             self._start(self._watch)
 
     async def _watch(self) -> None:
-        """End one window after the other, until one has no samples."""
+        """Evaluate the samples of each window, until a window has no samples."""
         schedule = _Schedule()
         try:
             while True:
@@ -168,7 +179,7 @@ class Colocation:
             schedule.end_attempt(False)
 
     def _find_split_groups(self) -> list[SlotGroup]:
-        """End a window, and return the groups that are on several shards."""
+        """End the sampling window, and return the hot slot groups that span several shards."""
         groups = self._affinity.end_window(self._config.integer("router-colocation-threshold"))
         if not self._config.boolean("router-colocation"):
             return []
@@ -185,7 +196,7 @@ class Colocation:
         return raise_if_error(await self._discovery.find_probe(node).call(words))
 
     async def _survey(self) -> dict[UpstreamNode, _Report]:
-        """Ask all masters. Raises Unreachable and ErrorReply."""
+        """Return a report from each master. Raises Unreachable and ErrorReply."""
         reports: dict[UpstreamNode, _Report] = {}
         for _, node in self._dispatcher.masters():
             view, _, _ = await self._discovery.find_probe(node).refresh()
@@ -200,7 +211,7 @@ class Colocation:
         earlier: dict[UpstreamNode, _Report],
         reports: dict[UpstreamNode, _Report],
     ) -> bool:
-        """Begin to move the first group that may move, and return whether there is one."""
+        """Start moving the first group that may be moved, and return whether there was one."""
         if not all(report.is_settled(earlier.get(node)) for node, report in reports.items()):
             return False
         masters = {node: report.summarize(earlier[node]) for node, report in reports.items()}

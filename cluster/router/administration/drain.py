@@ -1,15 +1,16 @@
 """Stops a router without leaving an executed request unanswered.
 
-Client libraries resend what a closed connection has left unanswered, and many resend the whole
-pipeline. So a connection must end where a pipeline ends, which the protocol does not mark. The
-router finds that place by holding the replies back: a client that then stops sending is waiting for
-them. It gets them, followed at once by the end of the stream. Later requests are not executed.
+When a connection closes, client libraries resend the unanswered requests, and many resend the whole
+pipeline. So a connection must end where a pipeline ends, but the protocol does not mark that point.
+The router finds it by holding back the replies: a client that then stops sending is waiting for
+them. That client gets its replies, followed at once by the end of the stream. Later requests are
+not executed.
 
 `router-drain-timeout` is divided into stages, for clients that never pause:
 
 - In the first half, a connection ends only after a pause, and outside WATCH and MULTI.
 - In the third quarter, it ends between any two requests outside WATCH and MULTI.
-- In the last quarter, the router takes no further requests from anyone.
+- In the last quarter, the router accepts no further requests from any client.
 - At the deadline, requests without a reply get UNCONFIRMED, and the router exits.
 
 A router that a successor has replaced (`node/server/succession.py`) first serves its clients as
@@ -37,12 +38,15 @@ if TYPE_CHECKING:
     from sentrio.node.system.network import Network
 
 POLL_INTERVAL_SECONDS: Final = 0.01
-# How long a router goes on serving, until sentinels and load balancers prefer the other routers.
+# How long a stopping router keeps accepting connections, so that sentinels and load balancers have
+# time to switch to the other routers.
 NOTICE_SECONDS: Final = 1.5
-# The silence after which a pipeline counts as complete: with held replies, and without any.
+# How long a client must be silent before its pipeline counts as complete: MIN_PAUSE_MS if its
+# replies are being held back, and MIN_IDLE_MS otherwise.
 MIN_PAUSE_MS: Final = 100
 MIN_IDLE_MS: Final = 500
-# A client that keeps sending gets its replies after this long, and then promptly for a while.
+# Replies are held back for at most MAX_HOLD_SECONDS. If the client is still sending then, its
+# replies are not held again for HOLD_INTERVAL_SECONDS.
 MAX_HOLD_SECONDS: Final = 0.25
 HOLD_INTERVAL_SECONDS: Final = 1.0
 # How long a client gets to read its last replies and close the connection. A request that arrives
@@ -52,7 +56,7 @@ MAX_REPORTED_CLIENTS: Final = 20
 
 
 class Closure(Enum):
-    """How a connection has ended, in the words of the log."""
+    """The state in which a drain closed a connection. The values are phrases for the log."""
 
     CLEAN = "between pipelines"
     SENDING = "while the client was sending"
@@ -61,7 +65,10 @@ class Closure(Enum):
 
 
 class Drain:
-    """The :class:`.ShutdownDelay` of a router. :meth:`run` must be running."""
+    """Delays a router's shutdown until its connections are drained (:class:`.ShutdownDelay`).
+
+    :meth:`run` must be running as a task.
+    """
 
     def __init__(self, server: Server, peers: Peers, coordination: Coordination) -> None:
         self._server = server
@@ -112,7 +119,7 @@ class Drain:
         server.finish_shutdown(self._request)
 
     async def _retire(self) -> None:
-        """Once a successor has the listening sockets, let the clients leave, and shut down."""
+        """Wait until a successor takes over, give the clients time to leave, and shut down."""
         await self._server.replaced.wait()
         self._peers.leave_address()
         await self._wait_for_clients(self._timeout_seconds)
@@ -152,7 +159,7 @@ class Drain:
 
 
 class ClosingConnection:
-    """A client's connection during a drain. ``closure`` is None while its requests are taken."""
+    """A client's connection during a drain. ``closure`` is None while requests are accepted."""
 
     def __init__(self, connection: Connection, network: Network) -> None:
         self.connection = connection
@@ -160,9 +167,9 @@ class ClosingConnection:
         self._hub = connection.hub
         self._session = connection.session
         self._count_undelivered = network.count_undelivered
-        self._held_since = 0.0  # when a reply was first seen behind the hold; 0: none was
+        self._held_since = 0.0  # when a held reply was first seen; 0 if there is none
         self._hold_at = 0.0  # when replies may be held again
-        self._linger_end = 0.0  # 0 until the output has ended
+        self._linger_end = 0.0  # when to close the socket; 0 until the output has ended
 
     @property
     def _is_in_transaction(self) -> bool:
@@ -172,7 +179,7 @@ class ClosingConnection:
 
     @property
     def _is_between_requests(self) -> bool:
-        """Whether all that has been read was routed, and has left no transaction open."""
+        """Whether all input so far has been routed, and no transaction is open."""
         connection, parser = self.connection, self.connection.parser
         if connection.backlog or connection.is_throttled or self._session.blocked is not None:
             return False
@@ -180,13 +187,13 @@ class ClosingConnection:
 
     @property
     def _is_answered(self) -> bool:
-        """Whether the connection has all replies, though it may not have sent them."""
+        """Whether all requests have replies, which may still be in the output buffer."""
         session = self._session
         is_waiting = self.connection.backlog or session.blocked is not None
         return not is_waiting and not session.out and session.no_pending_replies
 
     def advance(self, progress: float) -> None:
-        """Take the next step. ``progress`` is the part of the timeout that has passed."""
+        """Advance the drain of this connection. ``progress`` is the elapsed part of the timeout."""
         connection, client = self.connection, self._session.promises
         if isinstance(client, Client) and client.withdraw is not None:
             client.withdraw()
@@ -201,11 +208,12 @@ class ClosingConnection:
             self._finish()
 
     def _find_closure(self, progress: float) -> Closure | None:
-        """Return how the connection ends if no further request should be taken, or else None."""
+        """Return the kind of closure if it is time to stop accepting requests, or else None."""
         connection, session = self.connection, self._session
-        if connection.ignores_input:  # its blocking command was withdrawn
+        if connection.ignores_input:  # the client's blocking command was withdrawn
             return Closure.IN_TRANSACTION if self._is_in_transaction else Closure.CLEAN
-        self._hub.read_now(connection)  # or a delay of this process would look like a pause
+        # Read pending input first, or a delay in this process would look like a client's pause.
+        self._hub.read_now(connection)
         if self._is_between_requests:
             now_ms = session.now
             if connection.has_held_output:
@@ -222,7 +230,11 @@ class ClosingConnection:
         return None
 
     def _pace_replies(self) -> None:
-        """Hold replies back until the client pauses, unless it needs them to get there."""
+        """Hold replies back until the client pauses.
+
+        Replies are released after MAX_HOLD_SECONDS, or if the client may need them to finish a
+        request or a transaction.
+        """
         connection, now = self.connection, trio.current_time()
         if not connection.has_held_output:
             self._held_since = 0.0
@@ -244,7 +256,9 @@ class ClosingConnection:
         if not self._linger_end:
             is_idle = self._session.now - self._session.active >= MIN_IDLE_MS
             if self._is_answered:
-                connection.cork()  # or the client could send again before it sees the end
+                # Send the last replies and the end of the stream in one packet. Otherwise the
+                # client could send another request before it sees the end.
+                connection.cork()
             self._hub.release_output(connection)
             if connection.closed or connection.unsent or not self._is_answered:
                 return

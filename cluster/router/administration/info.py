@@ -1,7 +1,8 @@
-"""INFO through a router: the masters' replies and the router's own figures, as one server's.
+"""INFO through a router: merges the masters' replies and its own figures into one reply.
 
-Numbers are sums over the masters, unless a table below has another rule. Texts are those of the
-first master. Percentages, ratios and sizes for humans are computed again from the merged numbers.
+Numbers are summed over the masters, unless a table below has another rule. Text values come from
+the first master. Percentages, ratios and human-readable sizes are recomputed from the merged
+numbers.
 """
 
 from __future__ import annotations
@@ -18,16 +19,17 @@ from sentrio.node.services.diagnostics.info import Information
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
 
-# By the name of a section, and then of a field: its value at each server that has it.
+# Parsed INFO replies: section name -> field name -> the value from each server that has the field.
 Sections = dict[str, dict[str, list[str]]]
 
 ROUTER_SECTION: Final = "Router"
 DEFAULT_REQUESTS: Final = frozenset((b"default", b"all", b"everything"))
-# These come from the router alone, and follow the others.
+# The sections that come from the router alone. They are appended after the merged sections.
 ADDED_SECTIONS: Final = ("TLS", ROUTER_SECTION)
 NUMBER: Final = re.compile(r"-?\d+(\.\d+)?")
 
-# These describe the process that the client is connected to. The fields of SOFTWARE are excepted.
+# The sections that describe the router itself, since the client is connected to it. Fields that
+# match SOFTWARE are the exception, and come from the masters.
 OWN_SECTIONS: Final = ("Server", "Clients")
 SOFTWARE: Final = re.compile(r"(redis|sentrio)_(?!mode).*|total_blocking_.*")
 OWN_FIELDS: Final = frozenset(
@@ -39,15 +41,18 @@ OWN_FIELDS: Final = frozenset(
         *("client_query_buffer_limit_disconnections", "client_output_buffer_limit_disconnections"),
     )
 )
-# The router executes commands such as PING, and has errors, which count like a master's.
+# The statistics in which the router counts like another master, because it executes commands such
+# as PING itself and has errors of its own.
 COUNTED_SECTIONS: Final = ("Commandstats", "Errorstats", "Latencystats")
 COUNTED_FIELDS: Final = (
     *("total_commands_processed", "total_error_replies"),
     *("acl_access_denied_cmd", "acl_access_denied_key", "acl_access_denied_channel"),
 )
-# These are about one process or its place in the cluster.
+# The sections of the masters that are left out, because they describe a single process or its place
+# in the cluster.
 DROPPED_SECTIONS: Final = ("Threads", "Cluster Info", "Scripting Engines", *ADDED_SECTIONS)
-# Flags that hold if they do for any master, durations, and what every master has a copy of.
+# The fields that are merged by taking the maximum: flags that are set if any master sets them,
+# durations, and counts of things that every master has a copy of.
 MAXIMUM: Final = re.compile(
     r"loading|async_loading|.*_in_progress|.*_scheduled|aof_pending_rewrite|active_defrag_running"
     r"|.*_time_sec|.*_consecutive_failures|current_cow_size_age|loading_eta_seconds|.*stale_perc"
@@ -55,7 +60,7 @@ MAXIMUM: Final = re.compile(
     r"|used_memory_peak_time|number_of_.*|tracking_total_prefixes|hotkeys-.*"
 )
 MINIMUM: Final = frozenset(("rdb_last_save_time", "aof_enabled", "loading_start_time"))
-# By field: the dividend, the divisor, a factor and a suffix.
+# The fields that are recomputed after merging, each as (dividend, divisor, factor, suffix).
 QUOTIENTS: Final = {
     "used_memory_peak_perc": ("used_memory", "used_memory_peak", 100, "%"),
     "used_memory_dataset_perc": ("used_memory_dataset", "used_memory", 100, "%"),
@@ -72,7 +77,10 @@ QUOTIENTS: Final = {
 def merge_info(
     engine: Engine, argv: list[bytes], hosts: Sequence[str], parts: list[bytes]
 ) -> bytes:
-    """Return the reply to ``argv``. ``engine`` is the router's, and ``hosts`` the masters'."""
+    """Merge the masters' INFO replies ``parts`` into the reply to the request ``argv``.
+
+    ``engine`` is the router's engine, and ``hosts`` has the host of each master.
+    """
     sections = _parse([read_text(part) for part in parts])
     for name in DROPPED_SECTIONS:
         sections.pop(name, None)
@@ -119,7 +127,11 @@ def _count_own(sections: Sections, own: Sections) -> None:
 
 
 def _count_hosts_once(memory: dict[str, list[str]], hosts: Sequence[str]) -> None:
-    """Leave one `total_system_memory` for each host. Containers on it differ in their addresses."""
+    """Keep one `total_system_memory` per host, so that the sum counts each host once.
+
+    Hosts are identified by `host_id` if possible, since containers on one host have different
+    addresses.
+    """
     sizes = memory.get("total_system_memory", [])
     known = (memory.pop("host_id", []), hosts, sizes)
     names = next(each for each in known if len(each) == len(sizes))
@@ -127,7 +139,8 @@ def _count_hosts_once(memory: dict[str, list[str]], hosts: Sequence[str]) -> Non
 
 
 def _merge_section(title: str, fields: dict[str, list[str]], own: Sections) -> dict[str, str]:
-    if title == "Replication":  # as in ROLE: the masters' histories have no sum
+    # Report a master without replicas, as ROLE does. Replication IDs and offsets cannot be merged.
+    if title == "Replication":
         return {
             "role": "master",
             "connected_slaves": "0",
@@ -138,7 +151,7 @@ def _merge_section(title: str, fields: dict[str, list[str]], own: Sections) -> d
         }
     if title == "Cluster":
         return {"cluster_enabled": "0"}
-    if title == "Modules":  # its lines all have one name
+    if title == "Modules":  # All lines have the same field name, so list each distinct value once.
         return {name: f"\r\n{name}:".join(dict.fromkeys(values)) for name, values in fields.items()}
     if title in OWN_SECTIONS:
         return _describe_router(fields, own[title])
@@ -158,7 +171,8 @@ def _describe_router(fields: dict[str, list[str]], own: dict[str, list[str]]) ->
             merged[name] = "standalone"
         elif name.startswith("total_blocking_"):
             merged[name] = _add(values)
-        elif SOFTWARE.fullmatch(name):  # clients may use only what the oldest master can do
+        elif SOFTWARE.fullmatch(name):
+            # Report the oldest version, since clients may only use features that all masters have.
             merged[name] = min(values, key=_parse_version) if "version" in name else values[0]
         elif name in own:
             merged[name] = own[name][0]
@@ -176,7 +190,7 @@ def _merge_field(name: str, values: list[str]) -> str:
         return "err" if "err" in values else values[0]
     if MAXIMUM.fullmatch(name):
         return _find_maximum(values)
-    if name in MINIMUM or (name == "maxmemory" and "0" in values):  # 0 is no limit
+    if name in MINIMUM or (name == "maxmemory" and "0" in values):  # maxmemory 0 means no limit
         return min(values, key=float)
     return _add(values)
 
@@ -184,7 +198,8 @@ def _merge_field(name: str, values: list[str]) -> str:
 def _merge_records(name: str, values: list[str]) -> str:
     """Merge values such as `keys=1,expires=0`."""
     records = [dict(pair.partition("=")[::2] for pair in value.split(",")) for value in values]
-    # No percentile of all calls exceeds the greatest among the masters.
+    # Percentiles cannot be added. The maximum over the masters is an upper bound for the percentile
+    # of all calls.
     combine: Callable[[list[str]], str] = _find_maximum if name.startswith("latency_") else _add
     merged = {}
     for key in dict.fromkeys(key for record in records for key in record):

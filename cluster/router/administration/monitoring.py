@@ -1,9 +1,10 @@
 """MONITOR over the whole deployment.
 
-Each router reports the requests of its own clients as it receives them: with their real addresses,
-and without its own steps, retries and probes. The nodes add what routers cannot see: the commands
-of scripts, and of cluster clients. A monitor has a connection to every node and every other router,
-with its own rights. While there is no monitor, nothing here is on the path of a request.
+Each router reports the requests of its own clients as it receives them: with the clients' real
+addresses, and without the router's own steps, retries and probes. The nodes add what routers cannot
+see: the commands of scripts and of cluster clients. For each monitoring client, the router connects
+to every node and every other router with that client's rights. While no client is monitoring, this
+module adds no work to a request.
 """
 
 from __future__ import annotations
@@ -43,13 +44,14 @@ Source = UpstreamNode | Address  # a node, or a router
 
 DISCOVERY_INTERVAL_SECONDS: Final = 1.0
 NO_KEYSPACE: Final = Error(b"ERR Replica can't interact with the keyspace")
-COMMAND: Final = re.compile(rb'\S+ \[\d+ \S+\] "([^"]*)"')  # in a line of MONITOR
-# A node cannot tell whose these are, because a connection sends them before it has a name.
+COMMAND: Final = re.compile(rb'\S+ \[\d+ \S+\] "([^"]*)"')  # finds the command in a MONITOR line
+# Commands that are dropped from a node's MONITOR output. A connection sends them before it has a
+# name, so the node cannot tell whether they come from a router.
 HANDSHAKE: Final = (b"auth", b"hello", b"reset")
 
 
 class Monitoring:
-    """Routes MONITOR, and reports this router's requests. ``start`` begins a task."""
+    """Routes MONITOR, and reports this router's requests. ``start`` spawns a task."""
 
     def __init__(
         self,
@@ -65,7 +67,8 @@ class Monitoring:
         self._engine = dispatcher.engine
         self._start = start
         self._feeds: dict[Session, MonitorFeed] = {}
-        # Each client's last request, which passes the guards again if it has had to wait.
+        # Each client's last request. A postponed request passes the guards again, and must not be
+        # reported twice.
         self._last_requests: dict[Session, list[bytes]] = {}
         handlers[b"monitor"] = self._monitor
 
@@ -82,7 +85,7 @@ class Monitoring:
         return NO_REPLY
 
     def forget(self, session: Session) -> None:
-        """Handle the end of a client, or its RESET."""
+        """Stop tracking a client that has disconnected or sent RESET, and end its feed."""
         self._last_requests.pop(session, None)
         feed = self._feeds.pop(session, None)
         if feed is not None:
@@ -106,7 +109,7 @@ class Monitoring:
         if argv is last or (is_hello and last[:2] == argv[:2] and len(last) == len(argv) + 3):
             return None
         if is_hello and ROUTER_NAME in argv:
-            return None  # all other requests of a router are administrative
+            return None  # a peer router, whose other requests are admin commands
         transaction = session.transaction
         if transaction is not None:
             if command.name not in NEVER_QUEUED:
@@ -147,12 +150,12 @@ class MonitorFeed:
         self._denial = b""
 
     def send(self, line: bytes) -> None:
-        """Pass an encoded line on, once the client has got its OK."""
+        """Send an encoded line to the client, but not before the OK reply to MONITOR."""
         if self._session.monitor and self._session.reply_mode != REPLY_OFF:
             self._session.send(line)
 
     async def run(self) -> None:
-        """Answer MONITOR, and follow the servers until the client leaves or loses the right."""
+        """Answer MONITOR, then relay lines until the client leaves or loses permission."""
         session = self._session
         with self.scope:
             await self._peers.wait_for_cluster()
@@ -166,7 +169,7 @@ class MonitorFeed:
                 session.monitor = True
                 session.set_gate(GATE_NO_KEYSPACE, True)
                 self._reply(OK)
-                if session.is_proxy:  # the nodes have only had to check the rights
+                if session.is_proxy:  # a peer router needs the nodes only to check its rights
                     nursery.cancel_scope.cancel()
                     return
                 while True:
@@ -179,7 +182,10 @@ class MonitorFeed:
             self._session.engine.blocking.finish(self._wait, reply)
 
     async def _update(self, nursery: trio.Nursery) -> list[trio.Event]:
-        """Connect to new servers. Return events that are set when each has answered or failed."""
+        """Connect to new servers, and disconnect from servers that are no longer listed.
+
+        Return one event per new server, which is set once that server has answered or failed.
+        """
         wanted: list[Source] = [*self._client.dispatcher.list_nodes()]
         if not self._session.is_proxy:
             wanted += await self._peers.find_routers()
@@ -207,13 +213,16 @@ class MonitorFeed:
                 if self._session.monitor and self._session.close is not None:
                     self._session.close()
         except Unreachable:
-            pass  # it is tried again as long as it is listed
+            pass  # the next update reconnects if the server is still listed
         finally:
             del self._sources[source]
             settled.set()
 
     async def _follow_node(self, node: UpstreamNode, settled: trio.Event) -> None:
-        """Pass on a node's lines. It leaves out internal connections, also its master's."""
+        """Relay a node's MONITOR lines.
+
+        The node omits requests from internal connections, including the link to its master.
+        """
         if await self._peers.identify([node]):
             with closing(await self._peers.connect_to_node(self._client, node)) as connection:
                 await connection.listen(["MONITOR"], partial(self._take, settled, True))
@@ -235,7 +244,7 @@ def _is_handshake(line: bytes) -> bool:
 
 
 def _redact(command: Command, argv: list[bytes]) -> list[bytes]:
-    """Return a request without the passwords that a node's handler would hide."""
+    """Return a request with its passwords redacted, as a node's MONITOR would show it."""
     if command.name == b"auth":
         return [argv[0], *[REDACTED] * (len(argv) - 1)]
     if command.name not in (b"hello", b"migrate"):

@@ -1,4 +1,4 @@
-"""The other servers of the deployment, for commands that concern them all: nodes and routers.
+"""Finds and connects to the other nodes and routers, for deployment-wide commands.
 
 Routers find each other in the nodes' registry (`cluster/mode/commands/routers.py`).
 """
@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 
 ANNOUNCE_INTERVAL_SECONDS: Final = 5.0
 REPLY_TIMEOUT_SECONDS: Final = 3.0
-# A client's ID has its server's number above these bits. It stays exact in a double.
+# The low bits of a client ID identify the client, and the bits above them identify its server. The
+# whole ID has at most 53 bits, so a double represents it exactly.
 CLIENT_BITS: Final = 32
 MAX_SERVER_NUMBER: Final = (1 << 21) - 1
 # Values of `bind` that stand for all addresses.
@@ -48,7 +49,7 @@ def find_id_base(run_id: str) -> int:
 
 
 class Peers:
-    """Announces this router, finds the others, and connects to any server on a client's behalf."""
+    """Announces this router, finds the other routers, and connects to servers for clients."""
 
     def __init__(
         self,
@@ -68,11 +69,11 @@ class Peers:
         self._own_addresses: set[Address] = set()
         self._has_warned = False
         self._is_announcing = True
-        self.has_others = False  # the nodes knew of another live router when they were last asked
+        self.has_others = False  # whether the nodes last reported another live router
         server.engine.number_sessions_from(self.id_base + 1)
 
     def is_own(self, client_id: int) -> bool:
-        """Return whether an ID is that of one of this server's clients."""
+        """Return whether a client ID was issued by this router."""
         return client_id >> CLIENT_BITS == self.id_base >> CLIENT_BITS
 
     async def run(self) -> None:
@@ -109,12 +110,12 @@ class Peers:
                 nursery.start_soon(tell, node)
 
     async def wait_for_cluster(self) -> None:
-        """Wait a moment for the first slot map of a router that has just started."""
+        """Wait, with a timeout, until a newly started router has its first slot map."""
         with trio.move_on_after(REPLY_TIMEOUT_SECONDS):
             await self._discovery.known.wait()
 
     async def identify(self, nodes: Iterable[UpstreamNode]) -> dict[UpstreamNode, ServerInstance]:
-        """Return the servers of those nodes that answer, and belong to the cluster."""
+        """Return the server instance of each node that answers and belongs to the cluster."""
         found = dict.fromkeys(nodes, UNKNOWN)
 
         async def ask(node: UpstreamNode) -> None:
@@ -127,7 +128,7 @@ class Peers:
         return {node: process for node, process in found.items() if process is not UNKNOWN}
 
     async def find_routers(self) -> list[Address]:
-        """Announce this router to all nodes, and return the others that have done so lately."""
+        """Announce this router to all nodes, and return the other recently seen routers."""
         found: dict[UpstreamNode, list[Address]] = {
             node: [] for node in self._dispatcher.list_nodes()
         }
@@ -160,7 +161,7 @@ class Peers:
 
     def _describe_address(self) -> list[str]:
         config = self._config
-        # The port that the nodes' kind of connections can use comes first.
+        # Prefer the TLS port if `tls-cluster` is set, and the plain port otherwise.
         names = ("tls-port", "port") if config.boolean("tls-cluster") else ("port", "tls-port")
         port = next(filter(None, map(config.integer, names)), 0)
         hosts = [host.strip("-") for host in config.values("bind")]
@@ -179,7 +180,10 @@ class Peers:
             )
 
     async def list_clients(self, node: UpstreamNode) -> bytes:
-        """Return a node's CLIENT LIST, with the router's own rights. Raises like a connection."""
+        """Return a node's CLIENT LIST, requested with the router's own rights.
+
+        Raises Unreachable and ErrorReply.
+        """
         text: bytes = raise_if_error(
             await self._discovery.find_probe(node).call(["CLIENT", "LIST"])
         )
@@ -191,14 +195,15 @@ class Peers:
         return (await self._log_in_as(client, address, client.password))[0]
 
     async def connect_to_router(self, client: Client, address: Address) -> AsyncConnection | None:
-        """Like :meth:`connect_to_node`. Return None if the address is this router's own.
+        """Connect to another router with a client's rights. Raises Unreachable and ErrorReply.
 
-        The other router answers for itself alone.
+        Return None if the address turns out to be this router's own. On this connection, the other
+        router answers only for itself and does not ask further servers.
         """
         password = client.password
         is_operator = self._dispatcher.logins.is_operator(client.user, password)
         if client.user == DEFAULT and not is_operator and has_own_password(self._config):
-            password = self._config.raw_bytes("requirepass")  # `password` is that of the nodes
+            password = self._config.raw_bytes("requirepass")  # `password` is valid only at nodes
         connection, client_id = await self._log_in_as(client, address, password)
         if not self.is_own(client_id):
             return connection
@@ -209,7 +214,10 @@ class Peers:
     async def _log_in_as(
         self, client: Client, address: Address, password: bytes
     ) -> tuple[AsyncConnection, int]:
-        """Like :meth:`_log_in`, with the client's token if its password has been removed."""
+        """Log in as the client, falling back to its login token if the password is refused.
+
+        The password may have been removed since the client logged in.
+        """
         try:
             return await self._log_in(address, client.user, password)
         except ErrorReply as error:
@@ -221,7 +229,7 @@ class Peers:
     async def _log_in(
         self, address: Address, user: bytes, password: bytes
     ) -> tuple[AsyncConnection, int]:
-        """Return a connection, and its ID at the server."""
+        """Connect and log in. Return the connection and its client ID at the server."""
         connection = AsyncConnection(self._network, address, Credentials(), REPLY_TIMEOUT_SECONDS)
         hello: list[Word] = ["HELLO", 2, "SETNAME", ROUTER_NAME, "PROXY"]
         try:

@@ -6,25 +6,29 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-MAX_MOVED_BYTES: Final = 256 << 20  # for one group
-SMALL_BYTES: Final = 16 << 20  # a move of less data counts as free, and needs no balance of memory
-MAX_SLOT_RATIO: Final = 1.05  # of the target's slots afterwards to those of a source before
-# How far a target may be above the masters' mean.
+MAX_MOVED_BYTES: Final = 256 << 20  # the most data that is moved to colocate one group
+# A move of less data than this counts as free, and is exempt from the memory balance check.
+SMALL_BYTES: Final = 16 << 20
+# The limit for the target's slot count after a move, divided by a source's slot count before it.
+MAX_SLOT_RATIO: Final = 1.05
+# The limits for a target's memory use and load, as multiples of the mean over all masters.
 MAX_MEMORY_RATIO: Final = 1.25
 MAX_LOAD_RATIO: Final = 1.5
-HIGH_LOAD: Final = 0.7  # of a core. Below it, an imbalance does no harm
-MAX_MEMORY_SHARE: Final = 0.9  # of the target's `maxmemory`
+# The load, in cores, up to which a target is acceptable however idle the other masters are.
+HIGH_LOAD: Final = 0.7
+MAX_MEMORY_SHARE: Final = 0.9  # the fraction of its `maxmemory` that a target may reach
 
 
 @dataclass(frozen=True, slots=True)
 class MasterState:
-    """What a master has reported.
+    """The state that a master has reported.
 
-    slots       all that it owns, as bits
-    arrived     those that it has imported recently, as bits. They stay, so no slot bounces
-    may_export  it has not forked for a migration recently
-    load        its recent processor time, in cores
-    max_memory  in bytes, like ``used_memory``; 0: no limit
+    - ``slots``: a bitmap of the slots that it owns.
+    - ``arrived``: a bitmap of its recently imported slots. They are not moved again, so no slot
+      bounces between masters.
+    - ``may_export``: it has not forked for a migration recently.
+    - ``load``: its recent processor use, in cores.
+    - ``used_memory``, ``max_memory``: in bytes. A ``max_memory`` of 0 means no limit.
     """
 
     node_id: str
@@ -37,11 +41,12 @@ class MasterState:
 
 
 def choose_target(sizes: Mapping[int, int], masters: Sequence[MasterState]) -> MasterState | None:
-    """Return the master that should get the slots in ``sizes``, or None if none may.
+    """Return the master that should get the slots in ``sizes``, or None if none qualifies.
 
-    ``sizes`` has the bytes of each slot. The target is a master that has some of the slots already:
-    the one that needs the least data and the fewest slots, and then the one with the fewest slots.
-    The choice depends only on what the nodes report, so all routers make the same.
+    ``sizes`` maps each slot to its size in bytes. The target is a master that already owns some of
+    the slots. Candidates are ranked by the data to move, then by the number of slots to move, and
+    then by the number of slots that they own. The choice depends only on what the nodes report, so
+    all routers choose the same target.
     """
     group = sum(1 << slot for slot in sizes)
     owners = [master for master in masters if master.slots & group]
@@ -64,7 +69,7 @@ def choose_target(sizes: Mapping[int, int], masters: Sequence[MasterState]) -> M
 
 def _may_give(source: MasterState, group: int, target: MasterState) -> bool:
     has_newcomer = source.arrived & source.slots & group != 0
-    keeps_a_slot = source.slots & ~group != 0  # or the master would become a replica
+    keeps_a_slot = source.slots & ~group != 0  # a master without slots would become a replica
     is_balanced = (target.slots | group).bit_count() <= MAX_SLOT_RATIO * source.slots.bit_count()
     return source.may_export and keeps_a_slot and is_balanced and not has_newcomer
 

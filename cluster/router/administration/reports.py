@@ -1,7 +1,7 @@
-"""Merges the masters' diagnostic reports into those of one server: logs, statistics and advice.
+"""Merges the masters' diagnostic reports (logs, statistics and advice) into one reply.
 
-Each function takes the encoded replies last, and keeps their protocol: a map of RESP3 stays a map,
-and one of RESP2 a flat array.
+Each function takes the encoded replies as its last argument, and preserves their protocol: a RESP3
+map stays a map, and a RESP2 map stays a flat array.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ AGGREGATES: Final = b"*%"
 INTEGER: Final = ord(":")
 DOUBLE: Final = ord(",")
 DEFAULT_LOG_COUNT: Final = 10
-MAX_LATENCY_SAMPLES: Final = 160  # of an event, as in one server
-# By field of MEMORY STATS: the dividend, the divisor and a factor.
+MAX_LATENCY_SAMPLES: Final = 160  # per event, the same limit as on a single server
+# The ratios in MEMORY STATS, as field name -> (dividend, divisor, factor).
 MEMORY_QUOTIENTS: Final = {
     b"dataset.percentage": (b"dataset.bytes", b"net", 100),
     b"peak.percentage": (b"total.allocated", b"peak.allocated", 100),
@@ -89,7 +89,7 @@ def merge_slow_log(argv: list[bytes], parts: list[bytes]) -> bytes:
 
 def merge_acl_log(argv: list[bytes], parts: list[bytes]) -> bytes:
     """Merge ACL LOG, newest first. Entries about the same denial become one."""
-    if parts[0][0] not in AGGREGATES:  # RESET
+    if parts[0][0] not in AGGREGATES:  # the OK reply to ACL LOG RESET
         return parts[0]
     items = [item for part in parts for item in read_items(part)]
     entries: dict[tuple[bytes, ...], dict[bytes, bytes]] = {}
@@ -120,7 +120,7 @@ def merge_memory_stats(parts: list[bytes]) -> bytes:
         text = b"%.17g" % (factor * sizes[dividend] / max(1, sizes[divisor]))
         model = fields[name]
         fields[name] = b",%b\r\n" % text if model[0] == DOUBLE else write_text(text, model)
-    # A database that only a later master has would come last.
+    # Sort the databases. Otherwise a database that the first master lacks would be listed last.
     names = [name for name in fields if not _is_database(name)]
     at = names.index(b"overhead.total")
     names[at:at] = sorted(filter(_is_database, fields), key=lambda name: int(name[3:]))
@@ -132,7 +132,7 @@ def _is_database(name: bytes) -> bool:
 
 
 def _add_maps(parts: list[bytes]) -> bytes:
-    """Add the integers of nested maps. Other values are those of the first."""
+    """Sum the integers in nested maps. Take all other values from the first map."""
     if parts[0][0] == INTEGER:
         return merge_sum(parts)
     if parts[0][0] not in AGGREGATES:
@@ -141,7 +141,7 @@ def _add_maps(parts: list[bytes]) -> bytes:
 
 
 def _group(parts: list[bytes]) -> dict[bytes, list[bytes]]:
-    """Return the values of several maps by name."""
+    """Return, for each field name, the list of its values in the encoded maps."""
     values: dict[bytes, list[bytes]] = {}
     for part in parts:
         for name, value in read_pairs(part).items():
@@ -150,7 +150,7 @@ def _group(parts: list[bytes]) -> dict[bytes, list[bytes]]:
 
 
 def merge_function_stats(parts: list[bytes]) -> bytes:
-    """Return the FUNCTION STATS of a master that runs a function, or else of the first."""
+    """Return the FUNCTION STATS of a master that is running a function, or the first reply."""
     running = (part for part in parts if read_pairs(part)[b"running_script"] not in NULLS)
     return next(running, parts[0])
 
@@ -175,7 +175,7 @@ def merge_latency_histogram(parts: list[bytes]) -> bytes:
 
 
 def merge_latency_latest(parts: list[bytes]) -> bytes:
-    """Return each event's latest spike at any master, and its worst duration at all of them."""
+    """Merge LATENCY LATEST: each event's latest spike and worst duration over all masters."""
     events: dict[bytes, list[list[bytes]]] = {}
     for part in parts:
         for fields in map(read_items, read_items(part)):
@@ -189,7 +189,7 @@ def merge_latency_latest(parts: list[bytes]) -> bytes:
 
 
 def merge_latency_history(parts: list[bytes]) -> bytes:
-    """Return the worst spike of each second, oldest first."""
+    """Merge LATENCY HISTORY: keep the worst spike of each second, oldest first."""
     items = [item for part in parts for item in read_items(part)]
     samples = dict(sorted((read_number(at), read_number(ms)) for at, ms in map(read_items, items)))
     pairs = [write_items(list(map(write_number, sample))) for sample in samples.items()]
@@ -197,7 +197,7 @@ def merge_latency_history(parts: list[bytes]) -> bytes:
 
 
 def merge_texts(masters: Sequence[str], parts: list[bytes]) -> bytes:
-    """Return the text on which all masters agree, or each master's under its address."""
+    """Merge text reports: one copy if all are equal, or each under its master's address."""
     if len(set(parts)) == 1:
         return parts[0]
     names = masters if len(masters) == len(parts) else ["One of the masters"] * len(parts)
@@ -209,7 +209,10 @@ def merge_texts(masters: Sequence[str], parts: list[bytes]) -> bytes:
 
 
 def merge_debug(argv: list[bytes], parts: list[bytes]) -> bytes:
-    """Merge DEBUG. The XOR of the masters' digests is zero for no data, as in one server."""
+    """Merge DEBUG: XOR the digests of DEBUG DIGEST, and otherwise take the first reply.
+
+    As on a single server, the digest of an empty data set is zero.
+    """
     if argv[1].lower() != b"digest":
         return parts[0]
     digest = 0

@@ -1,4 +1,4 @@
-"""CREDENTIALS at a router, where it concerns the router itself and not the nodes."""
+"""The CREDENTIALS command of a router, which acts on the router itself and not on the nodes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class RouterRotation(CredentialRotation):
-    """Enforces `protected-control` itself, since no node sees the request."""
+    """Credential rotation that checks `protected-control` itself, as no node sees the request."""
 
     def authorize(self, session: Session) -> None:
         client = session.promises

@@ -18,14 +18,16 @@ from sentrio.node.services.diagnostics.info import Information
 if TYPE_CHECKING:
     pass
 
-MASTER_ROLE: Final = Encoded(encode([b"master", 0, []], 2))  # that of a master without replicas
-# Subcommands of DEBUG whose first argument is a key, and those about all data.
+# The reply to ROLE. A router presents itself as a master without replicas.
+MASTER_ROLE: Final = Encoded(encode([b"master", 0, []], 2))
+# The DEBUG subcommands that are routed by the key in their first argument, and the subcommands that
+# concern all data and go to every master.
 DEBUG_BY_KEY: Final = frozenset((b"object", b"sdslen", b"listpack", b"quicklist"))
 DEBUG_AT_MASTERS: Final = frozenset((b"digest", b"loadaof", b"reload", b"set-active-expire"))
 
 
 def add_server_handlers(handlers: Handlers, broadcasting: Broadcasting) -> None:
-    """Add the handlers of these commands."""
+    """Register the handlers for ROLE, DEBUG, INFO and CONFIG SET."""
     handlers[b"role"] = lambda client, call: MASTER_ROLE
     handlers[b"debug"] = partial(_route_debug, broadcasting)
     handlers[b"info"] = partial(_route_info, broadcasting)

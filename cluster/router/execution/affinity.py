@@ -5,16 +5,19 @@ from __future__ import annotations
 from typing import Final
 
 MAX_GROUP_SLOTS: Final = 32
-MIN_SAMPLES: Final = 2  # of a slot in one window. At a high rate, a single one may be chance
+# The number of samples in one window that a slot needs to count as busy. At a high request rate, a
+# single sample may be chance.
+MIN_SAMPLES: Final = 2
 
 SlotGroup = frozenset[int]
 
 
 class Affinity:
-    """The sampled requests of the current window that have used several shards.
+    """The cross-shard requests that were sampled in the current time window.
 
-    A slot is *hot* if enough requests have used it in this window and in the one before. So the
-    slot of a job's key, which is busy for a moment, is not.
+    A slot is *hot* if enough requests have used it both in this window and in the previous one.
+    This excludes slots that are busy only for a moment, such as the slot of one job's key in a job
+    queue.
 
     >>> affinity = Affinity()
     >>> for window in range(2):
@@ -35,7 +38,7 @@ class Affinity:
             self.samples.append((slots, weight))
 
     def end_window(self, min_requests: int) -> list[SlotGroup]:
-        """Return the groups of hot slots that at least so many requests have used together.
+        """Return the groups of hot slots that at least ``min_requests`` requests used together.
 
         The most frequent group comes first. Requests that use more cold slots than hot ones are
         ignored, because they would span the shards anyway.
@@ -60,7 +63,7 @@ class Affinity:
 
 
 def extend_group(group: SlotGroup, others: list[SlotGroup]) -> SlotGroup:
-    """Return a group with all that overlap it, directly or not, as far as its size allows.
+    """Merge ``group`` with the groups that overlap it, transitively, up to MAX_GROUP_SLOTS.
 
     >>> sorted(extend_group(frozenset({1, 2}), [frozenset({3, 4}), frozenset({2, 3})]))
     [1, 2, 3, 4]

@@ -1,11 +1,12 @@
-"""Executes one or more jobs as one transaction, and repeats it until an attempt has an outcome.
+"""Executes one or more jobs as one transaction, and retries until an attempt has an outcome.
 
 The jobs' plans take effect one after the other, and see each other's changes. They share the locks,
-the time, the commit, and where possible their round trips. So jobs that would otherwise fight over
-the same hot keys cost little more than their own steps.
+the timestamp, the commit, and where possible their round trips. So jobs that would otherwise
+contend for the same hot keys cost little more than their own steps.
 
-No job may suffer for another. If anything but a brief conflict fails a shared attempt, the batch is
-*dissolved*: nothing has changed, and each of its jobs starts again alone.
+One job's failure must not fail the others. If a shared attempt fails for any reason but a brief
+lock conflict, the batch is *dissolved*: nothing has changed, and each of its jobs starts again
+alone.
 """
 
 from __future__ import annotations
@@ -56,24 +57,31 @@ from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.slots import key_slot
 
-# After this long a wait for a lock, an attempt gives up the locks that it has.
+# How long an attempt waits for a lock before it releases the locks that it holds.
 MAX_LOCK_WAIT_NS: Final = 2_000_000_000
-MAX_SHARED_LOCK_WAIT_ROUND_TRIPS: Final = 400  # at least 200 ms
-MIN_CONFLICT_TIMEOUT_NS: Final = 5_000_000_000  # even if `router-timeout` is shorter
+# The lock timeout for a batch of several jobs, in round trips. It amounts to at least 200 ms.
+MAX_SHARED_LOCK_WAIT_ROUND_TRIPS: Final = 400
+# A job that meets lock conflicts is retried for at least this long, even if `router-timeout` is
+# shorter.
+MIN_CONFLICT_TIMEOUT_NS: Final = 5_000_000_000
 MAX_IMMEDIATE_RETRIES: Final = 3
-# After this many conflicts a batch is dissolved, and a job that keeps finding new keys locks all.
+# After this many lock conflicts, a batch of several jobs is dissolved, and a single job that keeps
+# finding new keys locks all shards.
 MAX_CONFLICTS: Final = 8
-# After this long a batch commits, and leaves its other jobs to the next. With a fixed time, slow
-# round trips would leave one job for each commit, just when sharing matters most.
-MAX_PLANNING_ROUND_TRIPS: Final = 20  # at least 10 ms
+# After this many round trips' worth of time, a batch commits and leaves its remaining jobs to the
+# next batch. With a fixed time limit, slow round trips would leave one job per commit, just when
+# sharing matters most.
+MAX_PLANNING_ROUND_TRIPS: Final = 20  # amounts to at least 10 ms
 MAX_PLANNING_NS: Final = MAX_LOCK_WAIT_NS // 4
-HEARTBEAT_AGE_NS: Final = 100_000_000  # older attempts show their nodes that the router lives
-KEEP_ALIVE_NS: Final = 300_000_000  # between two requests that keep an idle part from timing out
+HEARTBEAT_AGE_NS: Final = 100_000_000  # an attempt older than this sends heartbeats to its nodes
+# The interval between the keep-alive requests that stop a node from timing out its idle part of a
+# transaction.
+KEEP_ALIVE_NS: Final = 300_000_000
 INTERNAL_ERROR: Final = encode_error(refusals.COORDINATOR_FAILED)
 
 
 class BatchDriver:
-    """What a batch needs of its scheduler. ``start`` begins a task."""
+    """The interface between a batch and its scheduler. ``start`` spawns a task."""
 
     def __init__(
         self, masters: Masters, start: Callable[[Callable[[], Awaitable[None]]], None]
@@ -86,11 +94,11 @@ class BatchDriver:
         self.mispredictions = 0  # attempts in which a predicted reply has misled a script
 
     def note_out_of_turn(self, jobs: list[Job]) -> None:
-        """Note that the plans of these jobs could not be interleaved."""
+        """Note that interleaving these jobs' plans broke their serial order."""
         raise NotImplementedError
 
     def end(self, batch: Batch, unexecuted: list[Job]) -> None:
-        """Note that a batch has ended. ``unexecuted`` are those of its jobs that have no reply."""
+        """Note that a batch has ended. ``unexecuted`` lists its jobs that have no reply."""
         raise NotImplementedError
 
 
@@ -103,24 +111,26 @@ class Batch:
         self.masters = driver.masters
         self.created_ns = driver.masters.dispatcher.engine.ended_ns
         self.attempt: Coordinator | None = None
-        self.missing = 0  # replies of the current round
-        self.held_back: list[Job] = []  # jobs of later batches that need its locks
-        self.chunks: list[bytes] = []  # of a long reply that has been claimed
+        self.missing = 0  # the number of outstanding replies in the current round
+        self.held_back: list[Job] = []  # later jobs that wait for this batch's locks
+        self.chunks: list[bytes] = []  # the chunks of a slow read's long reply, once claimed
         self._driver = driver
         self._dispatcher = driver.masters.dispatcher
-        self._began_ns = self._kept_alive_ns = self.created_ns  # of the attempt
-        self._sent_ns = 0  # of the current round, if the nodes answer it at once
-        self._pool = jobs[0].client.pool  # for a lone job's direct messages, even if it disconnects
+        self._began_ns = self._kept_alive_ns = self.created_ns  # both are reset for each attempt
+        self._sent_ns = 0  # when the current round was sent; 0 if its replies may be delayed
+        # A single job sends its direct messages over this pool. The reference keeps the pool open
+        # even if the client disconnects.
+        self._pool = jobs[0].client.pool
         self._pool.ref_count += 1
         self._commits: list[Request] = []  # messages of the attempt that may have changed something
         self._is_serial = not self.is_shared  # each plan ends before the next one starts
         self._may_speculate = True
-        self._planned = 0  # jobs whose plans the attempt has begun
-        self._replies: list[bytes] = []  # of the first jobs
+        self._planned = 0  # the number of jobs whose plans this attempt has started
+        self._replies: list[bytes] = []  # the replies so far, in the order of `jobs`
         self._rounds = self._run()
 
     def advance(self) -> None:
-        """Continue until replies are missing, or the batch has ended."""
+        """Run the batch until it has to wait for replies, or has ended."""
         engine = self._dispatcher.engine
         if self._sent_ns:
             self.masters.note_round_trip(engine.ended_ns - self._sent_ns)
@@ -143,7 +153,7 @@ class Batch:
             self.missing -= 1
 
     def tick(self, now_ns: int) -> None:
-        """Keep the nodes from aborting an attempt that takes long."""
+        """Send heartbeats and keep-alives, so that the nodes do not abort a long attempt."""
         attempt = self.attempt
         if attempt is None or now_ns - self._began_ns <= HEARTBEAT_AGE_NS:
             return
@@ -178,7 +188,7 @@ class Batch:
         for at in range(len(replies)):
             jobs[at].finish(replies[at])
 
-    # Attempts.
+    # Running and retrying attempts.
 
     def _run(self) -> Rounds:
         dispatcher = self._dispatcher
@@ -212,7 +222,8 @@ class Batch:
             self._commits.clear()
             if isinstance(failure, StepRefused):
                 if failure.wire == RUNAWAY_REQUEST:
-                    # Alone, the job at fault would stop the next master, too.
+                    # Fail all started jobs. If they were retried alone, the job at fault would hang
+                    # the next master, too.
                     self._replies = [failure.wire] * max(self._planned, 1)
                 else:
                     self._replies = [] if self.is_shared else [failure.wire]
@@ -224,7 +235,8 @@ class Batch:
                     return
                 continue
             if self._may_speculate and (is_waiting or not failure.is_conflict):
-                # Perhaps only a wrong prediction has led to the slot that is unavailable.
+                # Retry without speculation, since a wrong prediction may be the only reason why the
+                # script needed the unavailable slot.
                 self._may_speculate = False
                 known = KnownLocks()
             if conflicts >= MAX_CONFLICTS and failure.is_conflict and not is_waiting:
@@ -251,7 +263,10 @@ class Batch:
         return attempt
 
     def _lock_remaining(self) -> None:
-        """Ask for the later jobs' locks together with the first ones, since only those can wait."""
+        """Add the remaining jobs' locks to the first lock request.
+
+        Only an attempt's first lock request may wait. Later locks are merely tried.
+        """
         assert self.attempt is not None
         for job in self.jobs[self._planned :]:
             for slot, is_exclusive in job.find_locks().items():
@@ -261,7 +276,7 @@ class Batch:
         engine = self._dispatcher.engine
         began_ns = engine.ended_ns
         plans: list[RunningPlan] = []
-        samples: list[tuple[RunningPlan, int]] = []  # with their weights
+        samples: list[tuple[RunningPlan, int]] = []  # the sampled plans and their weights
         interleaving = None if self._is_serial else Interleaving(attempt)
         try:
             for job in self.jobs:
@@ -307,21 +322,23 @@ class Batch:
         return any(job.is_cancelled for job in self.jobs)
 
     def _check_retry(self, job: Job, failure: AttemptFailed) -> bytes:
-        """Return the error that ends a lone job after a failed attempt, or b""."""
+        """Return the error that ends a single job after a failed attempt, or b"" to retry."""
         dispatcher = self._dispatcher
         client = job.client
         waited_ns = dispatcher.engine.ended_ns - self.created_ns
         if job.is_cancelled:
             return DROPPED
         if failure.is_conflict:
-            # A script may have run for long before it met the conflict.
+            # The timeout counts from the first failure, because a script may have run for a long
+            # time before it met the conflict.
             is_late = dispatcher.record_failure(job.request)
             return TIMED_OUT if is_late and waited_ns > MIN_CONFLICT_TIMEOUT_NS else b""
         if dispatcher.refusal:
             return dispatcher.refusal
         connection = client.connection
         if (connection.input_ended or connection.closed) and waited_ns > HEARTBEAT_AGE_NS:
-            # The client has probably timed out, and sends the request again.
+            # The client has closed its connection. It has probably timed out and will resend the
+            # request.
             client.drop_from(job.request)
             return DROPPED
         return (failure.wire or TIMED_OUT) if dispatcher.record_failure(job.request) else b""
@@ -332,7 +349,7 @@ class Batch:
                 self.masters.post(message.node, message.argv, None)
             self.attempt = None
 
-    # Messages.
+    # Sending an attempt's messages.
 
     def _send(self, message: Message) -> None:
         dispatcher = self._dispatcher
@@ -383,7 +400,7 @@ class Batch:
         dispatcher.send(pool, request)
 
     def note_commit(self, node: object) -> None:
-        """Let WAIT know that a node without synchronous replication has the clients' writes."""
+        """Record the commit for the clients' WAIT, unless the node replicates synchronously."""
         assert isinstance(node, UpstreamNode)
         upstream = self.masters.pool.upstreams.get(node)
         if upstream is not None and not upstream.stream:
@@ -392,7 +409,7 @@ class Batch:
 
 
 class _Delivery(Receiver):
-    """Takes the reply to a message."""
+    """Receives the reply to one message, and advances the batch after a round's last reply."""
 
     def __init__(self, batch: Batch, message: Message) -> None:
         self.batch = batch
@@ -441,4 +458,4 @@ async def _continue_later(delivery: _Delivery) -> None:
     dispatcher = delivery.batch.masters.dispatcher
     dispatcher.engine.refresh()
     delivery.finish(b"")
-    dispatcher.flush()  # no batch of the hub is running, which would do it
+    dispatcher.flush()  # this task runs outside the hub's batches, which normally flush

@@ -11,9 +11,10 @@ from sentrio.node.protocol.replies import ERROR
 
 
 class ReplyCollector:
-    """The replies to the parts of a request. ``on_end`` gets the merged one, or the first error.
+    """Collects the replies to the parts of a request, and merges them.
 
-    If long arrays are concatenated, ``on_chunks`` gets the result instead, unless it is None.
+    ``on_end`` is called with the merged reply, or with the first error. If ``on_chunks`` is set and
+    long arrays are concatenated, it is called instead, with the result in chunks.
     """
 
     __slots__ = (
@@ -26,13 +27,13 @@ class ReplyCollector:
     ) -> None:
         self.client = client
         self.on_end = on_end
-        self.size = 0  # bytes of the parts so far
+        self.size = 0  # the total bytes of the replies so far
         self.parts: list[bytes] = [b""] * count
         self.missing = count
         self.merge = merge
-        self.one_success_suffices = False  # one part that succeeds is enough
+        self.one_success_suffices = False  # if set, errors are ignored unless all parts fail
         self.on_chunks: Callable[[list[bytes]], None] | None = None
-        self._chunks: dict[int, list[bytes]] = {}  # what follows the first chunk of a long part
+        self._chunks: dict[int, list[bytes]] = {}  # each long reply's chunks after the first
 
     def take_chunks(self, number: int, chunks: list[bytes]) -> None:
         """Take a long reply to one part."""
@@ -44,7 +45,7 @@ class ReplyCollector:
         self.take(number, chunks[0])
 
     def take(self, number: int, wire: bytes) -> None:
-        """Take the reply to one part. If that is SKIPPED, the part is left out."""
+        """Take the reply to one part. A reply of SKIPPED leaves the part out of the merge."""
         self.size += len(wire)
         self.parts[number] = wire if self.client.admit(self.size) else DISCARDED
         self.missing -= 1
@@ -54,7 +55,9 @@ class ReplyCollector:
             if all(part[:1] == b"*" or part == SKIPPED for part in self.parts):
                 self.on_chunks(chain_arrays(self.parts, self._chunks))
                 return
-            self.one_success_suffices = False  # the long parts are incomplete in `parts`
+            # Report the error, because `parts` holds only the first chunk of each long reply and
+            # cannot be merged.
+            self.one_success_suffices = False
         self.parts = [part for part in self.parts if part != SKIPPED] or [SKIPPED]
         errors = [part for part in self.parts if part[0] == ERROR]
         # For SCRIPT KILL, prefer the error of the node that is running the script.

@@ -1,9 +1,10 @@
 """Groups the requests that need a transaction into batches.
 
-One batch runs at a time, and the jobs that arrive meanwhile form the next. So batches grow with the
-load, and a router's own transactions do not compete for locks. A batch that has met a fault or a
-long script holds the next one back only briefly, except for the jobs that need its locks. Those
-would only queue up at a node, in many small transactions, and make each other time out.
+One batch runs at a time, and the jobs that arrive meanwhile form the next batch. So batches grow
+with the load, and a router's own transactions do not compete for locks. A batch that is stalled by
+a fault or a long script delays the next batch only briefly. It holds back for longer only the jobs
+that need its locks, because they would otherwise queue up at a node as many small transactions, and
+make each other time out.
 """
 
 from __future__ import annotations
@@ -25,22 +26,26 @@ from sentrio.cluster.router.upstream.errors import DROPPED
 from sentrio.cluster.router.upstream.request import Callback, Request
 from sentrio.node.engine.command import FAST, MAY_REPLICATE, READONLY, Command
 
-MAX_JOBS: Final = 1_024  # in one batch
-MAX_BATCH_BYTES: Final = 512 * 1024  # of their arguments; the last job may exceed it
-MAX_DELAY_NS: Final = 20_000_000  # for which a batch holds back the next
-MAX_HOLD_NS: Final = 2_000_000_000  # for which it holds back the jobs that need its locks
-MAX_REGROUPINGS: Final = 2  # then a job runs alone, since it may be the one that fails its batches
-# A script whose steps are out of turn twice within this many runs waits for conflicting requests
-# during about as many. Once may be chance: two of its keys have met in one slot.
+MAX_JOBS: Final = 1_024  # the limit for one batch
+# The limit for the arguments of all jobs in a batch. The last job may exceed the limit.
+MAX_BATCH_BYTES: Final = 512 * 1024
+MAX_DELAY_NS: Final = 20_000_000  # how long a running batch may delay the next batch
+MAX_HOLD_NS: Final = 2_000_000_000  # how long a batch may hold back jobs that need its locks
+# How often a job may join another batch after its batch was dissolved. It then runs alone, since it
+# may be the job that makes the batches fail.
+MAX_REGROUPINGS: Final = 2
+# A script that breaks the serial order of a batch twice within this many runs is no longer
+# interleaved with conflicting requests, for about as many runs. A single violation may be chance:
+# two of its keys may have hashed to the same slot.
 CAUTIOUS_RUNS: Final = 2_000
 MAX_CAUTIOUS_SCRIPTS: Final = 10_000
 
 
 class Coordination(BatchDriver):
-    """The transactions of one router. ``start`` begins a task.
+    """Schedules the transactions of one router. ``start`` spawns a task.
 
-    ``batches`` are running. ``executed`` counts the jobs that have left a batch with a reply, and
-    ``committed`` those batches.
+    ``batches`` holds the running batches. ``executed`` counts the jobs that have got a reply from a
+    batch, and ``committed`` counts the batches that have produced a reply.
     """
 
     def __init__(
@@ -54,9 +59,13 @@ class Coordination(BatchDriver):
         self.batches: dict[Batch, None] = {}
         self.executed = self.committed = 0
         self._planner = planner
-        self._queue: deque[Job] = deque()  # none of them follows an unanswered request
-        self._cautious: dict[int, int] = {}  # runs until it is forgiven, by `identify_script`
-        self._current: Batch | None = None  # the one that the queue waits for
+        # The jobs for the next batches. None of them has to wait for an earlier request of its
+        # client.
+        self._queue: deque[Job] = deque()
+        # A countdown of runs for each script (`identify_script`) that has broken the serial order.
+        # While it is above CAUTIOUS_RUNS, the script waits for conflicting requests.
+        self._cautious: dict[int, int] = {}
+        self._current: Batch | None = None  # the running batch that delays the queued jobs
         self._linger = Linger(dispatcher.hub)
         dispatcher.distribute = self._distribute
 
@@ -87,7 +96,7 @@ class Coordination(BatchDriver):
         self.masters.tick(now_ns)
         self.dispatcher.flush()
 
-    # Jobs.
+    # Creating and queueing jobs.
 
     def _distribute(self, request: Request) -> None:
         self._enqueue(self._make_job(request))
@@ -131,14 +140,17 @@ class Coordination(BatchDriver):
         else:
             self._start(Batch(self, [job]))
 
-    # Batches.
+    # Forming and starting batches.
 
     def _start(self, batch: Batch) -> None:
         self.batches[batch] = None
         batch.advance()
 
     def _start_next(self) -> None:
-        """Start a batch, unless the current one is still young. The router is about to flush."""
+        """Start the next batch, unless the current one is younger than MAX_DELAY_NS.
+
+        The dispatcher calls this just before it flushes.
+        """
         now_ns = self.dispatcher.engine.ended_ns
         while self._queue:
             current = self._current
@@ -148,7 +160,9 @@ class Coordination(BatchDriver):
                 return
             jobs = self._take_jobs()
             if len(jobs) == 1 and not jobs[0].request.is_distributed:
-                jobs[0].request.may_share = False  # nothing has joined it, so its node is faster
+                # No other job has joined this request, so sending it straight to its node is faster
+                # than a transaction.
+                jobs[0].request.may_share = False
                 jobs[0].client.proceed(jobs[0].request)
             elif jobs:
                 self._current = Batch(self, jobs)
@@ -156,10 +170,11 @@ class Coordination(BatchDriver):
         self.dispatcher.before_flush = None
 
     def _take_jobs(self) -> list[Job]:
-        """Remove the jobs of the next batch from the queue, with the pipelines behind them.
+        """Dequeue the jobs of the next batch, along with the requests pipelined behind them.
 
         A read that may be slow shares a batch only with other reads, because a node can refuse it
-        only before the commit. Other reads join writes only in a pipeline.
+        only before the commit. Other reads share a batch with writes only if they are pipelined
+        behind a write.
         """
         queue = self._queue
         is_read = queue[0].is_read
@@ -197,7 +212,7 @@ class Coordination(BatchDriver):
         return batch.attempt is not None and age_ns < MAX_HOLD_NS
 
     def _try_to_hold_back(self, job: Job) -> bool:
-        """Let a job wait for a running batch whose locks it needs. Return whether there is one."""
+        """Hold a job back if it needs a running batch's locks. Return whether it was held."""
         for batch in self.batches:
             attempt = batch.attempt
             if attempt is not None and self._may_hold_back(batch):
@@ -233,6 +248,7 @@ class Coordination(BatchDriver):
             elif executed or job.regroupings >= MAX_REGROUPINGS or not self._try_to_hold_back(job):
                 self._enqueue(job)
             else:
-                # One job of the dissolved batch already waits for these locks, on behalf of all.
+                # The job is held back behind a job of the dissolved batch that already waits for
+                # the same locks. It may join a batch again afterwards.
                 job.regroupings += 1
                 request.may_share = True

@@ -1,10 +1,10 @@
-"""Runs the plans of a batch, so that those with several rounds share their round trips.
+"""Runs the plans of a batch, so that plans with several rounds share their round trips.
 
-A plan starts while earlier ones still wait for replies, unless the keys that they declare conflict.
-Scripts start even then: sixteen scripts that each pop from one list and then add to another take
-two round trips together. The order of the steps is checked (:class:`Turns`), and a script that has
-broken it is treated like other requests for a while. No plan waits for a script that only has its
-predictions left to verify.
+A plan starts while earlier plans still wait for replies, unless their declared keys conflict.
+Scripts start even if their keys conflict: sixteen scripts that each pop from one list and then add
+to another take two round trips together. :class:`Turns` checks that the steps keep the serial
+order. A script that has broken that order waits for conflicting plans for a while, as other
+requests do. No plan waits for a script that only has its predictions left to verify.
 """
 
 from __future__ import annotations
@@ -17,11 +17,13 @@ from sentrio.cluster.machine.transactions.steps import Finish, Plan, Rounds, rep
 from sentrio.cluster.machine.transactions.turns import Turns
 from sentrio.cluster.router.execution.job import Job
 
-MAX_WAITING: Final = 16  # plans at once. Each script among them needs an interpreter
+# The limit for the plans that wait for replies at the same time. Each waiting script occupies an
+# interpreter.
+MAX_WAITING: Final = 16
 
 
 class RunningPlan:
-    """A job's plan in one attempt, with the attributes of the attempt that are its own."""
+    """A job's plan in one attempt, with the state that the attempt needs while running it."""
 
     __slots__ = (
         *("job", "turn", "plan", "context", "home_slot"),
@@ -36,11 +38,12 @@ class RunningPlan:
         self.home_slot = home_slot
         self.is_in_script = False
         self.is_ending = False
-        self.keys: list[bytes] | None = [] if is_sampled else None  # those that it has used
+        # The keys that the plan has used, or None if the plan is not sampled.
+        self.keys: list[bytes] | None = [] if is_sampled else None
         self.finish: Finish = _NO_REPLY
 
     def enter(self, attempt: Coordinator) -> Plan:
-        """Let the attempt act for this plan, and return the plan."""
+        """Load this plan's state into the attempt, and return the plan's generator."""
         job = self.job
         attempt.context = self.context
         attempt.home_slot = self.home_slot
@@ -64,7 +67,7 @@ _NO_REPLY: Final = reply_with(b"")
 
 
 class Interleaving:
-    """The plans of one shared attempt. ``waiting`` have made steps, and need their replies."""
+    """Interleaves the plans of one attempt. ``waiting`` lists the plans that await replies."""
 
     def __init__(self, attempt: Coordinator) -> None:
         self.waiting: list[RunningPlan] = []
@@ -86,19 +89,22 @@ class Interleaving:
         """Run a plan until it needs a reply. Raises OutOfTurn."""
         attempt = self._attempt
         if not self.waiting:
-            attempt.turns = None  # no earlier plan is left that could come too late
+            attempt.turns = None  # without earlier plans, the order needs no checking
         elif attempt.turns is None:
             attempt.turns = Turns()
         self.waiting.append(running)
         yield from self._resume([running])
 
     def advance(self) -> Rounds:
-        """Give the waiting plans their replies. Raises what the plans and the attempt raise."""
+        """Send the waiting plans' steps, and resume the plans with the replies.
+
+        Exceptions from the plans and from the attempt propagate.
+        """
         yield from self._attempt.send_collected()
         yield from self._resume(self.waiting)
 
     def drain(self) -> Rounds:
-        """Run the waiting plans to their ends. Raises like :meth:`advance`."""
+        """Run the waiting plans to completion. Their exceptions and the attempt's propagate."""
         while self.waiting:
             yield from self.advance()
 
@@ -110,9 +116,10 @@ class Interleaving:
         self.waiting = []
 
     def _resume(self, plans: list[RunningPlan]) -> Rounds:
-        """Continue plans in turn, each until it has ended or needs a reply.
+        """Resume the plans in order, each until it has ended or needs a reply.
 
-        While a script pauses to let other work run, the later plans wait. They would overtake it.
+        While a script pauses to let other work run, the later plans wait, so that they do not
+        overtake it.
         """
         attempt = self._attempt
         for running in plans:
@@ -132,7 +139,10 @@ class Interleaving:
 
 
 def _conflict(one: Locks, other: Locks) -> bool:
-    """Return whether requests conflict. One that declares no keys may use any."""
+    """Return whether two sets of locks conflict.
+
+    An empty set conflicts with everything, since a request that declares no keys may use any key.
+    """
     if not one or not other:
         return True
     for slot, is_exclusive in one.items():

@@ -18,10 +18,10 @@ from sentrio.node.protocol.slots import key_slot
 class Job:
     """A request, and the function that makes its plan for each attempt.
 
-    - ``is_read``: it is a single command that changes nothing.
-    - ``may_be_slow``: it is such a read, and a node may want to leave it to a child.
-    - ``is_optimistic``: it is a script that may be interleaved with others on the same keys.
-    - ``regroupings``: how often it has joined another batch after its own was dissolved.
+    - ``is_read``: the request is a single command that changes nothing.
+    - ``may_be_slow``: it is a read that a node may want to offload to a child process.
+    - ``is_optimistic``: it is a script that may be interleaved with other scripts on the same keys.
+    - ``regroupings``: how often the job has joined another batch after its batch was dissolved.
     - ``read_keys``: for a client with tracking, the keys that the last attempt has read.
     - ``commits``: the messages of its transaction that may have changed something.
     """
@@ -56,12 +56,15 @@ class Job:
         self.read_keys: list[bytes] | None = None
         self.commits: list[Request] | None = None
         self._locks: Locks | None = None
-        if request.script_state is None:  # a request of a dissolved batch may get another job
+        if request.script_state is None:  # an earlier job for this request may have set it
             seed = client.session.engine.keyspace.random.getrandbits(30)
             request.script_state = ScriptState(seed)
 
     def cancel(self) -> bool:
-        """Prevent the first write. Return True if there is none. Otherwise the reply will tell."""
+        """Cancel the job unless it may have committed. Return True if it has had no effect.
+
+        After False, only the job's reply tells whether it took effect.
+        """
         self.is_cancelled = True
         return not self.commits
 
@@ -83,7 +86,7 @@ class Job:
         return self._locks
 
     def measure(self) -> int:
-        """Return the bytes of the request's arguments."""
+        """Return the total size of the request's arguments, in bytes."""
         request = self.request
         size = 0
         for argv in [request.argv] if request.group is None else request.group.requests:
@@ -94,7 +97,9 @@ class Job:
     def finish(self, wire: bytes) -> None:
         """Answer the request."""
         if wire[0] == ERROR and wire.startswith(SCRIPT_ERROR):
-            wire = SCRIPT_ERROR + wire[1:]  # a script's own text, which must not lose the prefix
+            # A script's own error text begins with the marker that `Request.answer` strips. Add a
+            # second marker, so that the text arrives unchanged.
+            wire = SCRIPT_ERROR + wire[1:]
         self.request.answer(wire if self.client.admit(len(wire)) else DISCARDED)
         self._invalidate()
 

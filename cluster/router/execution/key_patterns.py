@@ -14,20 +14,21 @@ from sentrio.node.engine.information import Fields
 SAMPLE_INTERVAL_NS: Final = 10_000_000
 MAX_ENTRIES: Final = 64
 MAX_SHOWN: Final = 10
-MAX_SAMPLED_KEYS: Final = 64  # of one request
-MAX_PATTERNS: Final = 6  # of one entry
+MAX_SAMPLED_KEYS: Final = 64  # how many of a request's keys are examined
+MAX_PATTERNS: Final = 6  # how many key patterns one entry may list
 MAX_KEY_BYTES: Final = 80
 FIELD_PREFIX: Final = "router_cross_shard_"
 
 _SEPARATORS: Final = (b":", b"/", b".")
 _IDENTIFIER: Final = re.compile(rb"[\w-]*\d[\w-]*")  # a word with a digit
-_UNSAFE: Final = re.compile(rb"[^!-~]|[,=|]")  # for a field of INFO
+_UNSAFE: Final = re.compile(rb"[^!-~]|[,=|]")  # bytes that are not allowed in an INFO field
 
 
 def suggest_hash_tag(keys: list[bytes]) -> bytes:
     """Return a hash tag for keys that are used together, with ``*`` for what varies.
 
-    An identifier that they all have is best, because such keys still spread over the shards.
+    The best tag is an identifier that all the keys contain, because keys with different identifiers
+    still spread over the shards.
 
     >>> suggest_hash_tag([b"cart:17", b"user:17:total"])
     b'{*}'
@@ -52,7 +53,7 @@ def _generalize(key: bytes) -> bytes:
 
 
 class KeyPatterns:
-    """The estimated number of requests for each set of patterns, with its hash tag."""
+    """Estimated request counts for each set of key patterns and its suggested hash tag."""
 
     def __init__(self) -> None:
         self._counts: dict[tuple[bytes, bytes], int] = {}
@@ -60,7 +61,10 @@ class KeyPatterns:
         self._next_ns = 0
 
     def take_sample(self, now_ns: int) -> int:
-        """Count a request. Return how many it stands for if it is to be sampled, or else 0."""
+        """Count a request. Return its weight if it is to be sampled, or else 0.
+
+        The weight is the number of requests since the previous sample.
+        """
         self._skipped += 1
         if now_ns < self._next_ns:
             return 0

@@ -12,9 +12,12 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from sentrio.node.server.hub import Hub
 
-MIN_CLIENTS: Final = 4  # fewer gain too little
-MAX_LINGER_NS: Final = 4_000_000  # and no longer than the last batch has taken
-SKIPPED_BATCHES: Final = 32  # after a wait in which fewer than half of the clients have returned
+MIN_CLIENTS: Final = 4  # with fewer clients, delaying a batch gains too little
+# The longest delay of a batch. The delay is also limited to the duration of the previous batch.
+MAX_LINGER_NS: Final = 4_000_000
+# How many batches start without delay after a wait in which fewer than half of the clients sent
+# another request.
+SKIPPED_BATCHES: Final = 32
 
 
 class Linger:
@@ -23,13 +26,16 @@ class Linger:
     def __init__(self, hub: Hub) -> None:
         self._hub = hub
         self._queued = 0  # jobs that were in the queue when the last batch ended
-        self._clients = 0  # of that batch; 0 if the next one starts at once
+        self._clients = 0  # how many clients the last batch had; 0 if the next starts at once
         self._until_ns = 0
         self._is_waiting = False
-        self._skipped = 0  # batches that are still to start at once
+        self._skipped = 0  # how many more batches start without delay
 
     def note_end(self, clients: int, queued: int, began_ns: int, now_ns: int) -> None:
-        """Expect the ``clients`` of a batch that has just ended, besides the ``queued`` jobs."""
+        """Note that a batch with ``clients`` clients has ended, with ``queued`` jobs waiting.
+
+        The next batch may then wait for one more job from each of these clients.
+        """
         if self._skipped:
             self._skipped -= 1
         elif clients + queued >= MIN_CLIENTS:

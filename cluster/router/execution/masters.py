@@ -1,7 +1,8 @@
-"""The coordinators' connections to the masters.
+"""The connections over which a router's transaction coordinators reach the masters.
 
-All transactions share one connection to each master, on which the router logs in as itself. A node
-answers there at once, so nothing that waits for a lock delays the request that releases it.
+All transactions share one connection to each master, on which the router logs in with its own
+credentials. A node never blocks on this connection, so a request that waits for a lock cannot delay
+the request that releases the lock.
 """
 
 from __future__ import annotations
@@ -16,13 +17,14 @@ from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Receiver, Request
 
-MAX_FORGOTTEN: Final = 256  # transactions in one request
-MIN_ROUND_TRIP_NS: Final = 500_000  # the limits that depend on it are fixed below this
+MAX_FORGOTTEN: Final = 256  # the limit for the IDs in one TRANSACTION_FORGET request
+# The floor for the round-trip estimate, and thus for the timeouts that are counted in round trips.
+MIN_ROUND_TRIP_NS: Final = 500_000
 FORGET: Final = [b"CLUSTER", b"TRANSACTION_FORGET"]
 
 
 class _LockWait:
-    """A request that its node has queued, and that is sent again when it has got its locks."""
+    """A request that waits for locks at a node. It is resent when the node grants them."""
 
     __slots__ = ("node", "request", "receiver", "deadline_ns")
 
@@ -62,7 +64,7 @@ class Masters(CoordinatorDriver):
         return b"%b%x" % (self._secret, self._serial)
 
     def note_round_trip(self, duration_ns: int) -> None:
-        """Move the estimate by a fixed fraction, so that a stalled node hardly affects it."""
+        """Update the round-trip estimate, by at most 25% so that a stalled node hardly matters."""
         step = self.round_trip_ns // 4
         change = max(-step, min(step, duration_ns - self.round_trip_ns))
         self.round_trip_ns = max(self.round_trip_ns + change, MIN_ROUND_TRIP_NS)
@@ -97,7 +99,7 @@ class Masters(CoordinatorDriver):
         self.pool.open(node).post(request)
 
     def send_heartbeat(self, node: object) -> None:
-        """Show a node with the next tick that the router lives."""
+        """Schedule a heartbeat to a node for the next tick."""
         assert isinstance(node, UpstreamNode)
         self._forgotten.setdefault(node, [])
 
@@ -113,10 +115,12 @@ class Masters(CoordinatorDriver):
     def wait_for_locks(
         self, node: object, request: Request, receiver: Receiver, timeout_ns: int
     ) -> None:
-        """Send a queued request again when its node has granted its locks, or answer LOCKED."""
+        """Resend a request once its node has granted its locks. On a timeout, answer LOCKED."""
         deadline_ns = self.dispatcher.engine.ended_ns + timeout_ns
         self._waits[request.argv[2]] = _LockWait(node, request, receiver, deadline_ns)
-        self.pool.on_push = self._grant  # only meanwhile, since the watchdog probes such pools
+        # The push handler is set only while a request waits, because the watchdog probes every pool
+        # that has one.
+        self.pool.on_push = self._grant
 
     def _end_wait(self, txid: bytes) -> _LockWait | None:
         wait = self._waits.pop(txid, None)

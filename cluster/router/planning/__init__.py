@@ -1,12 +1,12 @@
-"""Turns a request into steps for the shards (`docs/reference/cross-slot.md`). Nothing here sends.
+"""Turns a request into steps for the shards (`docs/reference/cross-slot.md`), without any I/O.
 
 A request with keys in several slots becomes a *plan*
 (:mod:`sentrio.cluster.machine.transactions.steps`), which :mod:`..execution` runs.
 
-- :mod:`.planner`: the plans of all commands, among them those of :mod:`.keys`, :mod:`.gathering`,
-  :mod:`.elements` and :mod:`.scripts`.
-- :mod:`.script_runner` and :mod:`.speculation`: run Lua for a script's plan, ahead of its replies.
-- :mod:`.broadcasts`: the nodes of a request for all masters.
+- :mod:`.planner`: chooses the plan for any command. The plans for multi-key commands and scripts
+  are in :mod:`.keys`, :mod:`.gathering`, :mod:`.elements` and :mod:`.scripts`.
+- :mod:`.script_runner` and :mod:`.speculation`: run a script's Lua code, with predicted replies.
+- :mod:`.broadcasts`: chooses the nodes that get a broadcast.
 - :mod:`.cursors`: keeps scans complete across failovers and slot migrations.
-- :mod:`.merging`: makes one reply of those of several nodes.
+- :mod:`.merging`: merges the replies of several nodes into one.
 """

@@ -1,10 +1,10 @@
-"""Chooses the nodes of a request for all masters or all nodes, and how their replies are merged.
+"""Chooses the nodes that get a broadcast request, and how their replies are merged.
 
-Which requests are broadcast, and how replies are merged, follows from the command's tips, which
-COMMAND shows: ``request_policy`` and ``response_policy``.
+Both follow from the command's tips, which COMMAND shows: ``request_policy`` and
+``response_policy``.
 
-A change of settings, users or libraries goes to just one node if that enters it in the catalog
-(`cluster/mode/sharing/`). A node that is down then misses nothing.
+A change of settings, users or libraries goes to just one node if that node records the change in
+the shared catalog (`cluster/mode/sharing/`). A node that is down then misses nothing.
 """
 
 from __future__ import annotations
@@ -35,11 +35,12 @@ from sentrio.node.engine.command import Command
 
 ALL_NODES: Final = "request_policy:all_nodes"
 ALL_SHARDS: Final = "request_policy:all_shards"
-# Commands for all masters that are not about their data, so that failed ones can be left out.
+# Broadcast commands that do not concern the masters' data, so failed masters can be skipped.
 BEST_EFFORT: Final = frozenset((b"info", b"pubsub", b"script"))
-# Settings of each node, although the tips do not say so.
+# Commands that must reach every node, although their tips do not say so.
 NODE_SETTINGS: Final = frozenset((b"acl|load", b"config|resetstat", b"config|rewrite"))
-# Reports about the clients' requests. Those of replicas would repeat their masters' writes.
+# Reports about client requests. Only masters are asked, because a replica's report would repeat its
+# master's writes.
 MASTER_REPORTS: Final = frozenset(
     (
         *(b"acl|log", b"commandlog|get", b"commandlog|len", b"slowlog|get", b"slowlog|len"),
@@ -47,7 +48,8 @@ MASTER_REPORTS: Final = frozenset(
         b"latency|latest",
     )
 )
-# Commands whose tips do not say how to merge their replies, or not for one server.
+# The merge functions for commands whose tips give no response policy, or a policy that would not
+# produce the reply of a single server.
 SPECIAL_MERGES: Final[dict[bytes, Merge]] = {
     b"randomkey": choose_any,
     b"pubsub|channels": merge_union,
@@ -56,7 +58,7 @@ SPECIAL_MERGES: Final[dict[bytes, Merge]] = {
     b"pubsub|shardnumsub": merge_counts,
     b"pubsub|numpat": merge_patterns,
     b"acl|deluser": merge_max,
-    b"script|exists": merge_max,  # the router brings a script to the masters that lack it
+    b"script|exists": merge_max,  # one master suffices: the router copies scripts to the others
     b"latency|reset": merge_max,
     b"lastsave": merge_min,
     **dict.fromkeys((b"save", b"bgrewriteaof", b"scrub", *NODE_SETTINGS), take_first),
@@ -67,7 +69,7 @@ ReportMerge = Callable[[list[bytes], list[bytes]], bytes]
 
 
 class Broadcasts:
-    """Plans the requests for all masters. ``report_merges`` are by the names of commands."""
+    """Plans broadcast requests. ``report_merges`` maps command names to merge functions."""
 
     def __init__(self, dispatcher: Dispatcher, report_merges: dict[bytes, ReportMerge]) -> None:
         self._dispatcher = dispatcher
@@ -83,14 +85,15 @@ class Broadcasts:
         return command.name in self.names or ALL_SHARDS in tips or ALL_NODES in tips
 
     def is_shared(self, command: Command, argv: list[bytes]) -> bool:
-        """Return whether one node is enough for a request, because it changes the catalog."""
+        """Return whether a request changes the shared catalog, so that one node is enough."""
         return is_shared(command, argv, self._dispatcher.sharing)
 
     def fan_out(self, command: Command, argv: list[bytes], to_one: bool) -> tuple[Parts, Merge]:
-        """Return a request for each master, with its first slot, and how to merge their replies.
+        """Return a (first slot, request) pair for each master, and the replies' merge function.
 
-        Masters that have failed are left out if the request does not need their data. Without any
-        parts, one node has to report the error. With ``to_one``, the first live master is chosen.
+        Failed masters are left out if the request does not need their data. If the list is empty,
+        the caller must have one node report the error. With ``to_one``, only the first live master
+        is returned.
         """
         masters = self._dispatcher.masters()
         alive = [(slot, target) for slot, target in masters if not target.is_failed]
@@ -126,14 +129,17 @@ def concerns_all_nodes(command: Command, argv: list[bytes]) -> bool:
 
 
 def is_best_effort(command: Command) -> bool:
-    """Return whether a request for all masters can do without those that have failed."""
+    """Return whether a broadcast may skip the masters that have failed."""
     if command.name in NODE_SETTINGS or command.name in MASTER_REPORTS:
         return True
     return (command.container or command).name in BEST_EFFORT or ALL_NODES in command.spec.tips
 
 
 def changes_settings(command: Command) -> bool:
-    """Return whether a broadcast changes node settings. Clients reload missing scripts."""
+    """Return whether a broadcast changes node settings.
+
+    SCRIPT subcommands do not count, because clients reload missing scripts.
+    """
     if command.name in NODE_SETTINGS:
         return True
     tips = command.spec.tips

@@ -1,8 +1,8 @@
 """Checks that the masters' replies to DBSIZE, KEYS, RANDOMKEY or INFO cover each slot once.
 
-Each master says which slots its reply covers, and which it leaves to others
+Each master says which slots its reply covers, and which slots it leaves to other masters
 (`cluster/mode/commands/coverage.py`). If a slot has changed its owner between two replies, either
-two masters cover it, or all leave it to others. The latter also happens if a master was not asked.
+two masters cover it or none does. A slot is also left uncovered if its master was not asked.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ KEYSPACE_SECTIONS: Final = (b"keyspace", b"default", b"all", b"everything")
 
 
 class Coverage:
-    """What the masters say in one attempt of a broadcast. Only reports of keys need to ask."""
+    """Collects the slots that each master's reply covers, in one attempt of a broadcast.
+
+    It does nothing unless the command counts or lists keys.
+    """
 
     def __init__(self, command: Command, argv: list[bytes]) -> None:
         self._is_needed = command.name in KEY_REPORTS
@@ -40,7 +43,7 @@ class Coverage:
         covered, left_by_all = 0, -1
         for group in self._groups:
             if not group.replies or group.replies[0][0] == ERROR:
-                return True  # the master has been skipped, or does not answer the question
+                return True  # cannot tell: the master was skipped, or refused CLUSTER COVERAGE
             own, left = read_items(group.replies[0])
             slots = int.from_bytes(read_text(own), "little")
             if covered & slots:

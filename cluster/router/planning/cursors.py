@@ -28,13 +28,17 @@ if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
 
 SCANS: Final = frozenset((b"scan", b"hscan", b"sscan", b"zscan"))
-# A cursor is the node's cursor times this, plus a tag that is not 0. With the 32 bits of our nodes,
-# it fits the numbers of JavaScript.
+# The router's cursor is the node's cursor * TAG_RANGE + a non-zero tag. Sentrio nodes issue 32-bit
+# cursors, so the result fits in a JavaScript number.
 TAG_RANGE: Final = 1 << 20
 
 
 class ScanStep:
-    """One request of a scan. ``argv`` is what the ``importer`` gets, or else ``slot``'s owner."""
+    """One request of a scan.
+
+    ``argv`` is the request with the node's cursor. It goes to ``importer`` if that is set, and
+    otherwise to the owner of ``slot``.
+    """
 
     def __init__(self, dispatcher: Dispatcher, command: Command, argv: list[bytes]) -> None:
         self._dispatcher = dispatcher
@@ -47,10 +51,10 @@ class ScanStep:
         importers = [] if self._is_keyed else dispatcher.list_importers()
         self._count = len(self._slots) + len(importers)
         self._layout = self._find_layout()
-        self._run_id = ""  # of the process that has answered
+        self._run_id = ""  # the run ID of the process that has answered
         self._position = self._tag = self._master_index = 0
-        # Set if the reply ends a SCAN. Nodes never redirect SCAN, so refresh the slot map to detect
-        # moved slots, then call `confirm`.
+        # Set if the reply ends a SCAN. Nodes never redirect SCAN, so the caller must refresh the
+        # slot map to detect moved slots, and then call `confirm`.
         self.needs_refresh = False
         self.has_next_master = False  # the reply ends one master's part, and another follows
         self.argv = argv
@@ -70,7 +74,10 @@ class ScanStep:
         return 0 if self._is_keyed else self._dispatcher.find_layout()
 
     def _make_tag(self, master_index: int, position: int) -> int:
-        """Return the tag for a position in the answering process. Position 0 is valid in any."""
+        """Return the cursor tag for a position in the process that has answered.
+
+        Position 0 is valid in every process, so its tag does not depend on the run ID.
+        """
         run_id = self._run_id if position else ""
         count = self._count
         return (
@@ -80,7 +87,7 @@ class ScanStep:
         )
 
     def rewrite_reply(self, wire: bytes, run_id: str) -> bytes:
-        """Return the client's reply, given that of the process with this run ID."""
+        """Translate the reply of the process with this run ID into the reply for the client."""
         self._run_id = run_id
         if wire[0] == ERROR:
             return wire

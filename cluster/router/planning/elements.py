@@ -1,7 +1,8 @@
 """Plans for commands that take a few elements from collections, such as LMOVE and BLPOP.
 
-With whole values (:mod:`.gathering`), they would take time in proportion to the collections. Here
-they become reads and single-key writes, which take as long as the command does on one server.
+Sending whole values (:mod:`.gathering`) would take time in proportion to the collections' sizes.
+Instead, these commands are split into reads and single-key writes, which cost as much as the
+command does on one server.
 """
 
 from __future__ import annotations
@@ -21,7 +22,9 @@ from sentrio.node.protocol.slots import key_slot
 from sentrio.node.types.list.commands import ListMoveOptions
 from sentrio.node.types.stream.read_commands import ReadOptions
 
-MAX_LOOKAHEADS: Final = 16  # in one transaction. Each of its writes is compared with all
+# The limit for the list moves that read ahead in one transaction. Each write of the transaction is
+# checked against all of them.
+MAX_LOOKAHEADS: Final = 16
 
 ElementPlan = Callable[[Execution, Command, list[bytes], list[int]], Plan]
 """Plans a command that pops or moves elements. The last argument holds the positions of the
@@ -40,10 +43,10 @@ def _write(execution: Execution, name: bytes, key: bytes, *words: bytes) -> Step
 def plan_pop(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Plan:
-    """BLPOP, LMPOP and their relatives: the same command for the first key that exists.
+    """Plan BLPOP, LMPOP or a relative as the same command on the first key that exists.
 
-    The last key needs no test. So when the workers of a job queue share a transaction, and the
-    keys before it are missing, only the first of their equal pops costs a round trip.
+    The last key needs no EXISTS test. So when the workers of a job queue send identical pops in one
+    transaction, and only the last key exists, only the first pop costs a round trip.
     """
     head = argv[: positions[0]]
     if command.name.endswith(b"mpop"):
@@ -69,7 +72,7 @@ def plan_pop(
 def plan_list_move(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Plan:
-    """LMOVE, RPOPLPUSH, LMOVEM and their blocking forms."""
+    """Plan LMOVE, RPOPLPUSH, LMOVEM or one of their blocking forms."""
     is_many = command.name.endswith(b"movem")
     words = [*argv[:3], b"RIGHT", b"LEFT"] if command.name.endswith(b"lpush") else argv[:5]
     if is_many:
@@ -90,7 +93,7 @@ def plan_list_move(
         test = _read(execution, b"LLEN", target)
         yield from execution.run([check, peek, test])
         if ahead.moves > 1 and find_error([peek]):
-            # The further elements may have made the reply too large.
+            # Reading ahead may have made the reply too large, so try again without it.
             return (yield from plan_list_move(execution, command, argv, positions))
         if problem := find_error([check, peek]):
             return reply_with(problem)
@@ -104,7 +107,7 @@ def plan_list_move(
     items, remaining = items[: move.count], items[move.count :]
     pop = _write(execution, b"LPOP" if move.from_left else b"RPOP", source, b"%d" % len(items))
     execution.defer(pop, False)
-    # They are in the order of popping now, and then in that of the target.
+    # Change the items from the order in which they are popped to their order in the target list.
     if move.to_left if move.one_by_one else not move.from_left:
         items.reverse()
     elements = [read_text(item) for item in (items[::-1] if move.to_left else items)]
@@ -125,7 +128,7 @@ def _peek(execution: Execution, move: ListMoveOptions, count: int) -> Step:
 def plan_set_move(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Plan:
-    """SMOVE."""
+    """Plan SMOVE as a membership test, followed by SREM and SADD."""
     source, target, member = argv[1], argv[2], argv[3]
     exists = _read(execution, b"EXISTS", source)
     is_member = _read(execution, b"SISMEMBER", source, member)
@@ -146,7 +149,7 @@ def plan_set_move(
 def plan_stream_read(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Plan:
-    """XREAD and XREADGROUP: the same command for each stream."""
+    """Plan XREAD or XREADGROUP as one command per stream."""
     head = argv[: positions[0]]
     kind = WRITE if command.name == b"xreadgroup" else READ
     reads = [
@@ -172,7 +175,7 @@ def plan_stream_read(
 
 
 def _find_limits(argv: list[bytes], has_group: bool) -> ReadOptions | None:
-    """Return the options of a valid read that has a limit for all its streams together."""
+    """Return a stream read's options if they are valid and set MAXCOUNT or MAXSIZE."""
     try:
         options = ReadOptions(argv, has_group, 0)
     except ReplyError:
@@ -184,12 +187,12 @@ def _read_in_turn(execution: Execution, reads: list[Step], limits: ReadOptions) 
     """Read one stream after the other, each with what is left of MAXCOUNT and MAXSIZE."""
     protocol = execution.context.protocol
     replies: list[bytes] = []
-    count = size = 0  # of the entries so far, and of their part of the reply in bytes
+    count = size = 0  # the number of entries so far, and their size in the reply in bytes
     for read in reads:
         is_full = 0 < limits.max_count <= count or (count > 0 and 0 < limits.max_size <= size)
         if is_full and read.kind == WRITE:
             break
-        rest: list[bytes] = []  # a repeated option replaces the earlier one
+        rest: list[bytes] = []  # appended options, which override the client's
         if is_full:
             rest = [b"COUNT", b"1"]  # XREAD still reports the errors of this stream
         elif limits.max_count:
@@ -230,10 +233,10 @@ def _join_streams(protocol: int, replies: list[bytes]) -> bytes:
 def plan_json_set(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Plan:
-    """JSON.MSET, which checks all its changes against the old documents before it makes any."""
+    """Plan JSON.MSET, which checks all changes against the old documents before it makes any."""
     parts = [argv[at : at + 3] for at in positions]
     if len(argv) % 3 != 1:
-        parts = [argv[1:]]  # for the error
+        parts = [argv[1:]]  # malformed: pass all arguments to a node to get the error
     trials = [execution.make(TRIAL, [argv[0], *part], key_slot(part[0])) for part in parts]
     yield from execution.run([execution.make(CHECK, argv, key_slot(argv[1])), *trials])
     if error := find_error(trials):

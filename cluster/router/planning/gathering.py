@@ -43,20 +43,25 @@ from sentrio.node.engine.command import WRITE, Command
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.services.keys.sort import SortPattern, select_unsorted
 
-CHUNK_BYTES: Final = 512 * 1024  # of a value, so that no `proto-max-bulk-len` is too low
-MAX_HELD_BYTES: Final = 1024 * 1024  # of the whole values that the router keeps for a command
+# Values are split into arguments of this size, so that they fit any `proto-max-bulk-len`.
+CHUNK_BYTES: Final = 512 * 1024
+# The limit for the whole values that the router holds in memory for one command.
+MAX_HELD_BYTES: Final = 1024 * 1024
 SOURCES: Final = (KEY_SOURCE, RESULT_SOURCE)
-MAX_SMALL_BYTES: Final = b"4096"  # a value that takes no more memory is fetched unasked
-INTEGER: Final = 58  # :
-INTERSECTIONS: Final = (b"sinter", b"zinter")  # the beginnings of the commands' names
+# Values that take at most this much memory are fetched in the first round, before their sizes are
+# known.
+MAX_SMALL_BYTES: Final = b"4096"
+INTEGER: Final = 58  # ":", the first byte of an integer reply
+INTERSECTIONS: Final = (b"sinter", b"zinter")  # prefixes of command names
 DIFFERENCES: Final = (b"sdiff", b"zdiff")
 
 
 class _Inputs:
     """The keys that a command reads.
 
-    values   what has been fetched, by key, or a source at the key's shard; b"" for a missing key
-    sizes    the bytes of the values that were too large for the first request
+    - ``values``: for each key, its fetched value, a reference to the value at its shard (see
+      SOURCES), or b"" if the key does not exist.
+    - ``sizes``: the sizes in bytes of the values that were too large for the first fetch.
     """
 
     __slots__ = ("keys", "values", "sizes")
@@ -67,14 +72,18 @@ class _Inputs:
         self.sizes: dict[bytes, int] = {}
 
     def measure(self, key: bytes) -> int:
-        """Return the bytes of a key, roughly."""
+        """Return the approximate size of a key's value, in bytes."""
         return self.sizes.get(key) or len(self.values[key])
 
 
 def plan_at_one_shard(
     execution: Execution, command: Command, argv: list[bytes], unnamed: list[bytes]
 ) -> Plan:
-    """Execute a command at one shard. It may read the ``unnamed`` keys, too."""
+    """Plan a command that runs at one shard, with the values that it needs from other shards.
+
+    ``unnamed`` lists further keys that the command may read, although its arguments do not name
+    them.
+    """
     named = command.keys_with_flags(argv)
     read = [argv[at] for at, flags in named if not is_overwritten(command.name, flags)]
     inputs = _Inputs(list(dict.fromkeys(read + unnamed)))
@@ -82,8 +91,9 @@ def plan_at_one_shard(
     slot = key_slot(keys[0])
     if any(execution.group(key_slot(key)) != execution.group(slot) for key in keys):
         execution.is_private = True
-        # A command that will be denied must not move values around.
-        # A full shard may still be the source of a write, so the destination's shard checks it.
+        # Check the command first, so that no values are moved for a command that will be denied.
+        # The check runs at the destination's shard, because a shard that is out of memory may still
+        # be the source of a write.
         written_keys = [argv[at] for at, flags in named if "RO" not in flags]
         check = execution.make(CHECK, argv, key_slot(written_keys[0]) if written_keys else slot)
         targets = [argv[at] for at, _ in named if argv[at] not in read]
@@ -92,14 +102,14 @@ def plan_at_one_shard(
         for key, test in zip(targets, tests, strict=True):
             inputs.values.setdefault(key, EXISTING if test.reply == b":1\r\n" else b"")
         if command.name == b"copy":
-            slot = key_slot(argv[2])  # only that shard knows the other database
+            slot = key_slot(argv[2])  # only the destination's shard can check COPY's target DB
         else:
             slot = _choose_slot(execution, inputs, slot)
         error = yield from _fetch_large(execution, command, inputs, slot)
         if error:
             return reply_with(error)
         if command.name in MOVING_COMMANDS and inputs.values[argv[1]].startswith(SOURCES):
-            inputs.values[argv[1]] = EXISTING  # it is sent once it is known to be needed
+            inputs.values[argv[1]] = EXISTING  # a placeholder; `_adopt` sends the value if needed
     elif not command.flags & WRITE and not unnamed:
         return (yield from _read(execution, READ, argv, keys, []))
     local = [key for key in keys if execution.group(key_slot(key)) == execution.group(slot)]
@@ -115,14 +125,17 @@ def plan_at_one_shard(
 
 
 def plan_undeclared(execution: Execution, command: Command, argv: list[bytes]) -> Plan:
-    """Execute a module's command that declares no keys, each time with those that it lacked."""
+    """Plan a module command that declares no keys.
+
+    The command is rerun with the keys that its previous run asked for, until it lacks none.
+    """
     execution.is_private = True
     slot = execution.find_any_slot()
     inputs = _Inputs([])
     while True:
         export = execution.make(EXPORT, argv, slot)
         export.is_write = command.flags & WRITE != 0
-        export.is_global = True  # it follows all deferred steps
+        export.is_global = True  # so that it runs after all deferred steps
         steps = yield from _provide(execution, inputs, inputs.keys, slot, True)
         yield from execution.run([*steps, export])
         items = [] if find_error([export]) else read_items(export.reply)
@@ -141,7 +154,7 @@ def plan_undeclared(execution: Execution, command: Command, argv: list[bytes]) -
 def plan_sort(
     execution: Execution, command: Command, argv: list[bytes], patterns: list[SortPattern]
 ) -> Plan:
-    """SORT with BY or GET: read the elements first, since they name the other keys."""
+    """Plan SORT with BY or GET. The elements are read first, since they name the other keys."""
     slot = key_slot(argv[1])
     check = execution.make(CHECK, argv, slot)
     request = [b"SORT_RO", argv[1], b"BY", b"nosort"]
@@ -149,7 +162,7 @@ def plan_sort(
     if selection:
         kind = execution.make(READ, [b"TYPE", argv[1]], slot, False)
         yield from execution.run([kind])
-        if kind.reply != b"+set\r\n":  # which has no order
+        if kind.reply != b"+set\r\n":  # a set has no order to select from
             request += selection
     listing = execution.make(READ, request, slot, False)
     yield from execution.run([check, listing])
@@ -159,14 +172,18 @@ def plan_sort(
     keys = [each.prefix + element + each.suffix for each in patterns for element in elements]
     for key in keys:
         execution.lock(key_slot(key), False)
-    # Without any, the command would run where cluster mode restricts its patterns.
+    # Pass at least one unnamed key. Otherwise the command would run as a plain request, for which
+    # cluster mode restricts the BY and GET patterns.
     return (yield from plan_at_one_shard(execution, command, argv, keys or [argv[1]]))
 
 
 def _fetch(
     execution: Execution, inputs: _Inputs, keys: list[bytes], limit: list[bytes], first: list[Step]
 ) -> Generator[Round, None, None]:
-    """Fetch keys after the steps ``first``. ``limit`` may have the greatest size to fetch."""
+    """Run the steps ``first``, and fetch the values of ``keys`` into ``inputs``.
+
+    ``limit`` is empty, or holds a size limit. For a larger value, only its size is fetched.
+    """
     steps = [execution.make(FETCH, [key, *limit], key_slot(key), False) for key in keys]
     yield from execution.run(first + steps)
     for key, step in zip(keys, steps, strict=True):
@@ -180,7 +197,7 @@ def _fetch(
 
 
 def _fetch_medium(execution: Execution, inputs: _Inputs, keys: list[bytes]) -> Rounds:
-    """Fetch as many of these large values as the router can hold. The others are sent in chunks."""
+    """Fetch as many large values as fit in MAX_HELD_BYTES. The rest will be sent in chunks."""
     chosen: list[bytes] = []
     room = MAX_HELD_BYTES
     for key in keys:
@@ -206,10 +223,14 @@ def _choose_slot(execution: Execution, inputs: _Inputs, default: int) -> int:
 def _fetch_large(
     execution: Execution, command: Command, inputs: _Inputs, slot: int
 ) -> Generator[Round, None, bytes]:
-    """Fetch what the shard of ``slot`` needs of other shards' large values. Return any error."""
+    """Fetch the large values that the shard of ``slot`` needs from other shards.
+
+    For an intersection or a difference, the values are filtered first. Return an error reply or
+    b"".
+    """
     runner = execution.group(slot)
     foreign = [key for key in inputs.sizes if execution.group(key_slot(key)) != runner]
-    probe = None  # no member that this key lacks can matter
+    probe = None  # the key to filter by: only its members can affect the result
     if command.name.startswith(INTERSECTIONS):
         probe = min(inputs.keys, key=inputs.measure)
     elif command.name.startswith(DIFFERENCES):
@@ -220,7 +241,8 @@ def _fetch_large(
     if probe in inputs.sizes:
         yield from _fetch_medium(execution, inputs, [probe])
     filtered = [key for key in foreign if key != probe]
-    # Each filter needs a copy of the probe, and returns up to as much.
+    # Limit the number of filters per round. Each filter needs a copy of the probe's value, and its
+    # result may be as large.
     size = inputs.measure(probe)
     count = 1 if inputs.values[probe].startswith(SOURCES) else MAX_HELD_BYTES // (size + 1) + 1
     for at in range(0, len(filtered), count):
@@ -233,12 +255,17 @@ def _fetch_large(
 def _filter(
     execution: Execution, command: Command, inputs: _Inputs, keys: list[bytes], probe: bytes
 ) -> Generator[Round, None, bytes]:
-    """Fetch the parts of sets or sorted sets that are also in ``probe``. Return any error."""
+    """Fetch the members of sets or sorted sets that ``probe`` has, too. Return an error or b"".
+
+    Each key is intersected with ``probe`` at the key's own shard.
+    """
     context, execution.context = execution.context, execution.context.allow_oom()
     steps: list[Step] = []
     for key in keys:
         slot = key_slot(key)
-        result, members = key + b":result", key + b":members"  # given keys hide those of the shard
+        # These names cannot clash with real keys, because a key from a GIVE step hides the shard's
+        # own.
+        result, members = key + b":result", key + b":members"
         argv = [b"SINTERSTORE", result, key, members]
         if command.name.startswith(b"z"):
             argv = [b"ZINTERSTORE", result, b"2", key, members, b"WEIGHTS", b"1", b"0"]
@@ -265,7 +292,10 @@ def _filter(
 def _send(
     execution: Execution, inputs: _Inputs, key: bytes, name: bytes, slot: int
 ) -> Generator[Round, None, bytes]:
-    """Return the value of an input for a GIVE at ``slot``. A large one is sent there first."""
+    """Return an input's value for a GIVE step at ``slot``.
+
+    A large value is first transferred to that shard, and a reference to it is returned.
+    """
     value = inputs.values.get(key, b"")
     if value.startswith(SOURCES):
         return (yield from transfers.send_input(execution, value, key_slot(key), name, slot))
@@ -300,14 +330,14 @@ def _provide(
 def _read(
     execution: Execution, kind: bytes, argv: list[bytes], local: list[bytes], given: list[Step]
 ) -> Plan:
-    """Execute a command that changes nothing at the shard of the ``local`` keys."""
+    """Execute a read-only command at the shard of the ``local`` keys, after the ``given`` steps."""
     step = execution.make(kind, argv, key_slot(local[0]))
     step.slots = [key_slot(key) for key in local]
     step.may_offload = execution.may_offload
     if execution.may_offload:
         for each in [*given, step]:
-            each.slots = step.slots  # so that they are sent together
-            execution.defer(each)  # so that no writer waits for the result
+            each.slots = step.slots  # steps with the same slots are sent together
+            execution.defer(each)  # run at the commit, so that no writer waits for a slow read
     else:
         yield from execution.run([*given, step])
     return lambda: step.reply

@@ -1,4 +1,4 @@
-"""Plans for commands on whole keys: those that divide by key, such as MGET and MSET."""
+"""Plans for commands that can be split by key, such as MGET and MSET."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from sentrio.node.protocol.slots import key_slot
 
 
 def is_divisible(command: Command) -> bool:
-    """Return whether a command does the same for each key. JSON.MGET has no tip for that."""
+    """Return whether a command can be split by key. JSON.MGET can, although it has no such tip."""
     return "request_policy:multi_shard" in command.spec.tips or command.name == b"json.mget"
 
 
@@ -30,18 +30,18 @@ def find_error(steps: list[Step]) -> bytes:
 
 
 def merge_replies(steps: list[Step], merge: Merge) -> Finish:
-    """Return the function that gives the first error of the steps, or else their merged reply."""
+    """Return a function that returns the steps' first error, or else their merged reply."""
     return lambda: find_error(steps) or merge([step.reply for step in steps])
 
 
 def divide(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Finish:
-    """Defer a command for each slot, or for each shard if it only reads."""
+    """Split a write by slot or a read by shard, and defer one step for each part."""
     spec = command.spec.keys[0]
     is_write = command.flags & commands.WRITE != 0
     end = positions[-1] + spec.step
-    groups: dict[object, list[int]] = {}  # the numbers of the keys
+    groups: dict[object, list[int]] = {}  # indexes into `positions`, by slot or by shard
     slots = [key_slot(argv[at]) for at in positions]
     for number, slot in enumerate(slots):
         groups.setdefault(slot if is_write else execution.group(slot), []).append(number)
@@ -61,9 +61,9 @@ def divide(
 
 
 class _KeyOrder:
-    """Brings the elements of several arrays into the order of the keys.
+    """Merges several array replies into one, in the order of the request's keys.
 
-    ``places`` has the positions of each array's elements.
+    ``places`` holds, for each array, the positions of its elements in the result.
     """
 
     __slots__ = ("places",)
@@ -82,7 +82,7 @@ class _KeyOrder:
 def plan_conditional_set(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Plan:
-    """MSETNX, and MSETEX with NX or XX: set all keys or none."""
+    """Plan MSETNX, or MSETEX with NX or XX, which set all keys or none."""
     check = execution.make(CHECK, argv, key_slot(argv[positions[0]]))
     tests = [
         execution.make(READ, [b"EXISTS", argv[at]], key_slot(argv[at]), False) for at in positions

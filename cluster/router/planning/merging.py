@@ -1,4 +1,4 @@
-"""Merges the nodes' replies to the parts of a request into that of one server."""
+"""Merges the nodes' replies to the parts of a request into the reply of a single server."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def merge_max(parts: list[bytes]) -> bytes:
 
 
 def _merge_numbers(choose: Callable[[list[int]], int], parts: list[bytes]) -> bytes:
-    """Choose one of the numbers, or one for each position in arrays."""
+    """Apply ``choose`` to integer replies, or element by element to arrays of integers."""
     if parts[0][0] != ord("*"):
         return write_number(choose([read_number(part) for part in parts]))
     columns = zip(*map(read_items, parts), strict=True)
@@ -49,7 +49,7 @@ def take_first(parts: list[bytes]) -> bytes:
 
 
 def concatenate(parts: list[bytes]) -> bytes:
-    """Join arrays. Of other replies, return the first."""
+    """Concatenate aggregate replies into one array. For any other type, return the first reply."""
     if parts[0][0] not in b"*~%":
         return parts[0]
     if all(part[:1] == b"*" for part in parts):
@@ -58,7 +58,10 @@ def concatenate(parts: list[bytes]) -> bytes:
 
 
 def chain_arrays(parts: list[bytes], rests: dict[int, list[bytes]]) -> list[bytes]:
-    """Return the chunks of one array with the items of all. ``rests`` continue ``parts``."""
+    """Concatenate encoded arrays, and return the result as a list of chunks.
+
+    If a part is only the first chunk of its array, ``rests`` has the other chunks under its index.
+    """
     count = 0
     chunks: list[bytes] = []
     for number, part in enumerate(parts):
@@ -74,7 +77,7 @@ def merge_union(parts: list[bytes]) -> bytes:
 
 
 def merge_counts(parts: list[bytes]) -> bytes:
-    """Add the numbers that follow the names, which are the same in all parts."""
+    """Sum the counts in replies of name and count pairs. All replies list the same names."""
     columns = list(zip(*map(read_items, parts), strict=True))
     return write_items(
         [merge_sum(list(column)) if at % 2 else column[0] for at, column in enumerate(columns)],
@@ -83,7 +86,10 @@ def merge_counts(parts: list[bytes]) -> bytes:
 
 
 def merge_subscribers(parts: list[bytes]) -> bytes:
-    """Merge PUBSUB NUMSUB. A subscriber to keyspace events is at every master, and counts once."""
+    """Merge PUBSUB NUMSUB.
+
+    A subscriber to keyspace events is subscribed at every master, but must be counted once.
+    """
     items = read_items(merge_counts(parts))
     counts = list(zip(*map(read_items, parts), strict=True))
     for at in range(1, len(items), 2):
@@ -114,7 +120,7 @@ MERGES: Final[dict[str, Merge]] = {
 
 
 def find_merge(command: Command, default: Merge) -> Merge:
-    """Return how the command's tips say that replies are merged."""
+    """Return the merge function for the command's ``response_policy`` tip, or ``default``."""
     for tip in command.spec.tips:
         if tip.startswith("response_policy:"):
             return MERGES.get(tip.partition(":")[2], default)

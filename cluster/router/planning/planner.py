@@ -26,7 +26,8 @@ from sentrio.node.protocol.slots import key_slot
 from sentrio.node.services.keys.sort import find_patterns
 
 FLUSHES: Final = (b"flushall", b"flushdb")
-# Commands that see all keys of a shard. BGSAVE does so at one instant for all, if these are locked.
+# Commands that read all keys of a shard. With all shards locked, BGSAVE takes their snapshots at
+# the same instant.
 LISTINGS: Final = (b"dbsize", b"keys", b"randomkey", b"bgsave")
 NO_MIGRATE: Final = (
     b"-CROSSSLOT MIGRATE changes another server, so it cannot be a part of a transaction over "
@@ -40,14 +41,20 @@ def is_script(command: Command) -> bool:
 
 
 def is_setting(command: Command) -> bool:
-    """Return whether a command concerns no data, and is sent after the commit."""
+    """Return whether a command is a keyless admin, SCRIPT or ACL command.
+
+    Such a command concerns no data, so a transaction sends it after the commit.
+    """
     if command.spec.keys or command.name in LISTINGS:
         return False
     return command.flags & commands.ADMIN != 0 or command.name.startswith((b"script|", b"acl|"))
 
 
 def find_positions(command: Command, argv: list[bytes]) -> list[int]:
-    """Return the positions of a request's keys. A malformed one has none: a node refuses it."""
+    """Return the positions of a request's keys, or [] for a malformed request.
+
+    The node that gets a malformed request reports the error.
+    """
     if 0 < command.only_key < len(argv):
         return [command.only_key]
     try:
@@ -65,7 +72,7 @@ def find_accesses(command: Command, argv: list[bytes]) -> list[tuple[int, bool]]
         found = command.keys_with_flags(argv)
     except ValueError:
         return []
-    # XREADGROUP declares that it only reads its keys.
+    # If a write marks all its keys as RO, as XREADGROUP does, treat them all as changed.
     has_sources = not all("RO" in flags for _, flags in found)
     return [(at, not (has_sources and "RO" in flags)) for at, flags in found]
 
@@ -80,12 +87,15 @@ def lock_keys(execution: Execution, command: Command, argv: list[bytes]) -> list
 
 
 def _may_write(command: Command) -> bool:
-    """Return whether a command may be logged. PFCOUNT is, when it caches its result."""
+    """Return whether a command may be replicated. PFCOUNT is, when it caches its result."""
     return command.flags & (commands.WRITE | commands.MAY_REPLICATE) != 0
 
 
 class Planner:
-    """Makes plans. ``plan_script`` makes those of scripts, which in turn call :meth:`plan`."""
+    """Makes the plan for any command.
+
+    Scripts are delegated to ``plan_script``, which calls :meth:`plan` for each of their commands.
+    """
 
     def __init__(
         self,
@@ -104,7 +114,7 @@ class Planner:
     def plan(self, execution: Execution, command: Command, argv: list[bytes]) -> Plan:
         """Return the plan of any command that does not concern the client's connection."""
         if execution.passed_pops and command.name not in POPS:
-            execution.passed_pops = []  # the command may create one of their keys
+            execution.passed_pops = []  # this command may create a key that a pop found missing
         if is_script(command):
             execution.is_private = True
             return (yield from self._plan_script(execution, command, argv))
@@ -120,12 +130,15 @@ class Planner:
         if command.flags & commands.MODULE and command.flags & commands.TOUCHES_ARBITRARY_KEYS:
             return (yield from gathering.plan_undeclared(execution, command, argv))
         if command.name == b"scan" or command.name in FLUSHES or command.name in LISTINGS:
-            if self._dispatcher.list_importers():  # steps find a master by its slots
+            # Steps are addressed by slot, so they cannot reach a master that is still importing its
+            # first slot.
+            if self._dispatcher.list_importers():
                 raise AttemptFailed(False)
         if command.name in SCANS:
             return self._scan(execution, command, argv)
         if is_setting(command):
-            # It runs after the commit, when a denial could no longer abort the transaction.
+            # The command runs after the commit, when a denial could no longer abort the
+            # transaction. So check the user's rights now.
             slot = execution.find_any_slot()
             execution.lock(slot, False)
             yield from execution.run([execution.make(CHECK, argv, slot)])
@@ -139,7 +152,9 @@ class Planner:
             return _defer(execution, command, argv, slot)
         context = execution.context
         if command.flags & commands.WRITE and not command.flags & commands.DENYOOM:
-            execution.context = context.allow_oom()  # SMOVE runs where its SADD would not
+            # The command is allowed when memory is full, so its steps must be, too. An example is
+            # the SADD step of SMOVE.
+            execution.context = context.allow_oom()
         try:
             return (yield from _plan_slots(execution, command, argv, positions))
         finally:
@@ -147,7 +162,8 @@ class Planner:
 
     def _scan(self, execution: Execution, command: Command, argv: list[bytes]) -> Finish:
         if execution.is_in_script and (command.name != b"scan" or self._dispatcher.has_one_shard):
-            # The script's next run may be at the node, which knows only its own cursors.
+            # Use the node's cursor without the router's tag. The script's next run may be at the
+            # node itself, which knows only its own cursors.
             if command.name != b"scan":
                 return _defer(execution, command, argv, key_slot(argv[1]))
             execution.lock_shard(0, False)
@@ -168,26 +184,30 @@ class Planner:
             return self._select(execution, command, argv)
         is_global = command.name in FLUSHES or command.name in LISTINGS
         if command.name == b"publish":
-            slots = [execution.home_slot]  # where the client's other messages go, so none overtakes
+            # Use the node that gets the client's other messages, so that they stay in order.
+            slots = [execution.home_slot]
         elif command.name == b"spublish":
             slots = [key_slot(argv[1])]
         else:
             slots = [execution.find_any_slot()]
         merge: Merge = take_first
         if is_global or self._broadcasts.is_broadcast(command):
-            # Libraries are data, which a transaction changes on all masters at once.
+            # Function libraries count as data, so a transaction changes them on all masters at
+            # once.
             to_one = is_setting(command) and self._broadcasts.is_shared(command, argv)
             parts, merge = self._broadcasts.fan_out(command, argv, to_one)
             slots = [slot for slot, _ in parts] or slots
         is_write = _may_write(command)
         kind = READ
         if is_write:
-            # A script needs the reply before the commit. A message can be held back, and a command
-            # that should have keys is malformed, so both may run in place.
+            # Writes without keys wait for the commit (DEFER), but a script needs the reply earlier.
+            # Two kinds may run at once: a publish, whose message the node holds back, and a command
+            # that should have keys, which is malformed.
             kind = WRITE if command.flags & commands.PUBSUB or command.spec.keys else DEFER
         steps = [execution.make(kind, argv, slot) for slot in slots]
         for step in steps:
-            # Passwords must not reach the log of a prepared transaction.
+            # Settings are sent after the commit, because passwords must not reach the log of a
+            # prepared transaction.
             if is_setting(command):
                 step.is_write = True
                 execution.send_afterwards(step)
@@ -202,7 +222,7 @@ class Planner:
         return keys.merge_replies(steps, merge)
 
     def _select(self, execution: Execution, command: Command, argv: list[bytes]) -> Finish:
-        """Let a node reply, and use the database for the next steps if it can exist."""
+        """Plan SELECT: a node replies, and later steps use the database if its index is valid."""
         finish = _defer(execution, command, argv, execution.find_any_slot())
         index = parse_integer(argv[1])
         if index is not None and 0 <= index < len(self._dispatcher.engine.keyspace.databases):
@@ -225,7 +245,7 @@ def _plan_slots(
     end = positions[-1] + command.spec.keys[0].step
     if command.name in (b"mset", b"msetnx", b"msetex") and end > len(argv):
         check = execution.make(CHECK, argv, key_slot(argv[1]))
-        yield from execution.run([check])  # for the error
+        yield from execution.run([check])  # the request is malformed: get the error from a node
         return reply_with(check.reply)
     is_conditional = command.name == b"msetnx" or (
         command.name == b"msetex" and any(word.upper() in (b"NX", b"XX") for word in argv[end:])

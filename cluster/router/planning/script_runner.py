@@ -29,18 +29,19 @@ if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
     from sentrio.node.lua.interpreter import Interpreter
 
-TIME_SLICE_NS: Final = 5_000_000  # for which Lua runs before the router does other work
-MAX_COMPILED: Final = 1_000  # scripts and libraries in one runner
-STATUS: Final = 43  # +
-INTEGER: Final = 58  # :
-BULK: Final = 36  # $
+TIME_SLICE_NS: Final = 5_000_000  # how long Lua runs before the router does other work
+MAX_COMPILED: Final = 1_000  # the limit for the compiled scripts and functions in one runner
+STATUS: Final = 43  # "+", the first byte of a status reply
+INTEGER: Final = 58  # ":", the first byte of an integer reply
+BULK: Final = 36  # "$", the first byte of a bulk string
 MINUS: Final = 45
 DENIED: Final = b"-NOPERM "
 
-# What a call asks for.
+# The actions that a script can request for a command.
 EXECUTE: Final = 0
-CHECK_RIGHTS: Final = 1  # the command fails in any case, but a denial comes first, and is logged
-QUERY_RIGHTS: Final = 2  # for `redis.acl_check_cmd`
+# The command will fail anyway. Only check the ACL, because a denial takes priority and is logged.
+CHECK_RIGHTS: Final = 1
+QUERY_RIGHTS: Final = 2  # only ask whether the ACL allows it, for `redis.acl_check_cmd`
 
 Call = tuple[Command, list[bytes], int]
 """A script's call: the command, its arguments, and the action (EXECUTE, CHECK_RIGHTS or
@@ -49,10 +50,10 @@ QUERY_RIGHTS).
 
 
 class ScriptRunner(Runner):
-    """Runs one script at a time in a greenlet, which it leaves whenever it needs a reply.
+    """Runs one script at a time in a greenlet, which is suspended whenever it needs a reply.
 
-    ``held_lines`` collects what the script logs, unless it is None, because a run may be replayed.
-    ``seed`` is where ``math.random`` starts. Left alone, all runners would draw the same numbers.
+    Unless ``held_lines`` is None, it buffers the script's log lines, because the run may be
+    replayed. ``seed`` seeds ``math.random``. Without it, all runners would draw the same numbers.
     """
 
     def __init__(self, engine: Engine) -> None:
@@ -63,12 +64,13 @@ class ScriptRunner(Runner):
         self.held_lines: list[tuple[Callable[[str], None], str]] | None = None
         self._interpreter: Interpreter | None = None
         self._libraries = LibraryCompiler(self)
-        self._compiled: dict[tuple[bytes, bytes], Script] = {}  # by text and function, if any
+        # The key is (source text, function name). The name is empty for an EVAL script.
+        self._compiled: dict[tuple[bytes, bytes], Script] = {}
         self._worker: Any = None
-        self._busy_ns = 0  # for which the script has computed since :meth:`end_slice` returned True
+        self._busy_ns = 0  # the script's computing time since `end_slice` last returned True
 
     def compile(self, text: bytes, function: bytes) -> Script:
-        """Return a script, or the ``function`` of a library. Raises ReplyError."""
+        """Compile a script, or a library's ``function``, with caching. Raises ReplyError."""
         script = self._compiled.get((text, function.lower()))
         if script is not None:
             return script
@@ -134,7 +136,10 @@ class ScriptRunner(Runner):
         return call
 
     def end_slice(self) -> bool:
-        """Return whether the script, over several calls, has computed long enough for a pause."""
+        """Return True, and start a new time slice, if the script has used up its current one.
+
+        The script's computing time is summed over its calls.
+        """
         if self._busy_ns < TIME_SLICE_NS:
             return False
         self._busy_ns = 0
@@ -152,7 +157,7 @@ class ScriptRunner(Runner):
         for write, text in lines or ():
             write(text)
 
-    # In the greenlet.
+    # Callbacks from Lua, which run in the greenlet.
 
     def log(self, write: Callable[[str], None], text: str) -> None:
         if self.held_lines is None:
@@ -197,12 +202,13 @@ class ScriptRunner(Runner):
 
 
 def _find_problem(run: ScriptRun, command: Command) -> bytes:
-    """Return why a script cannot call a command even if its user may, or b""."""
+    """Return the error for a call that is forbidden whatever the ACL says, or b""."""
     if run.read_only and command.flags & (WRITE | MAY_REPLICATE):
         return b"ERR Write commands are not allowed from read-only scripts."
     if command.name == b"swapdb":
         return refusals.NO_SWAPDB
-    # A write without keys, such as FT.CREATE, cannot be undone, so it would run only at the commit.
+    # A write without keys, such as FT.CREATE, cannot be undone. It could run only at the commit,
+    # which is too late for the script to get the reply.
     has_keys = len(command.spec.keys) > 0 or command.flags & TOUCHES_ARBITRARY_KEYS != 0
     is_late = command.flags & WRITE != 0 and not has_keys and command.name not in FLUSHES
     return refusals.SETTING_IN_SCRIPT % command.name if is_late or is_setting(command) else b""

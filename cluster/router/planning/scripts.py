@@ -1,7 +1,8 @@
-"""The plans of scripts and functions: the router runs the Lua, and each call is a further plan.
+"""Plans for scripts and functions. The router runs the Lua, and plans each command it calls.
 
-Keys that a script has not declared are locked when it first uses them. If it has to start again,
-nothing that it has done was visible. An error of the script keeps its earlier writes, as in Redis.
+Keys that a script has not declared are locked when it first uses them. If a script has to be
+restarted, none of its effects have become visible. As in Redis, a script that fails keeps its
+earlier writes.
 """
 
 from __future__ import annotations
@@ -54,18 +55,25 @@ if TYPE_CHECKING:
 
 EVALS: Final = (b"eval", b"eval_ro")
 DIGEST_BYTES: Final = 40
-MAX_RUNNING: Final = 64  # scripts at once, each with an interpreter
+MAX_RUNNING: Final = 64  # the limit for concurrent scripts; each needs an interpreter
 MAX_IDLE_RUNNERS: Final = 16
-MAX_UNSENT_STEPS: Final = 256  # then a script waits for its replies, even if they are predictable
-MAX_HELD_LINES: Final = 100  # of the log, while a run may still be replayed
-SEED_STEP: Final = 0x1E37_79B9  # between the seeds of a MULTI's scripts. Close ones draw alike
-# Limits of the texts for EVALSHA, which are kept for the masters that lack them.
+# With this many unsent steps, a script waits for its replies even if they are predictable.
+MAX_UNSENT_STEPS: Final = 256
+# The limit for the log lines that are buffered while a run may still be replayed. Beyond it, the
+# script stops speculating.
+MAX_HELD_LINES: Final = 100
+# The difference between the random seeds of consecutive scripts in one MULTI. Seeds that are close
+# together would produce similar numbers.
+SEED_STEP: Final = 0x1E37_79B9
+# The limits of the router's cache of script texts, which serves EVALSHA when a master lacks a
+# script.
 MAX_CACHED_SCRIPTS: Final = 1_000
 MAX_CACHED_SCRIPT_BYTES: Final = 32 * 1024 * 1024
-# After a script has used another shard, it must stay on its own for this many runs before a node
-# gets it again. A wrong choice costs time, but changes no result.
+# After a script has used a shard other than that of its declared keys, the router runs it. It is
+# sent to a node again once it has stayed on one shard for this many runs. A wrong choice costs
+# time, but changes no result.
 LOCAL_RUNS: Final = 8
-MAX_REMEMBERED: Final = 10_000  # scripts for which that is counted
+MAX_REMEMBERED: Final = 10_000  # the limit for the scripts whose local runs are counted
 LUA: Final = b"lua"  # the context of a script's denials in ACL LOG
 OUT_OF_MEMORY: Final = b"-OOM "
 # Errors with which a node refuses a script's first write.
@@ -74,9 +82,10 @@ NOT_READ_ONLY: Final = b"ERR Can not execute a script with write flag using *_ro
 
 
 class ScriptPlans:
-    """Makes the plans of scripts, and has the ``planner`` for all commands.
+    """Makes the plans for scripts, and owns the ``planner`` for all commands.
 
-    ``on_call`` gets a script's client, the database and the request of each call (MONITOR).
+    ``on_call`` is a callback for MONITOR. For each command that a script calls, it gets the
+    script's session, the database and the arguments.
     """
 
     def __init__(self, dispatcher: Dispatcher, broadcasts: Broadcasts) -> None:
@@ -84,18 +93,20 @@ class ScriptPlans:
         self.on_call: Callable[[Session, int, list[bytes]], None] | None = None
         self._dispatcher = dispatcher
         self._engine = dispatcher.engine
-        self._missing_runs: dict[int, int] = {}  # of LOCAL_RUNS, by `identify_script`
+        # For each script (`identify_script`), how many more local runs it needs before it is sent
+        # to a node again.
+        self._missing_runs: dict[int, int] = {}
         self._idle: list[ScriptRunner] = []
         self._running: dict[ScriptRunner, ScriptState] = {}  # oldest first
         self._sites: dict[SiteKey, CallSite] = {}
-        self._texts: dict[bytes, bytes] = {}  # by digest
+        self._texts: dict[bytes, bytes] = {}  # script texts by their SHA1 digest
         self._known_texts: set[bytes] = set()
         self._text_bytes = 0
 
-    # The texts of scripts.
+    # The cache of script texts.
 
     def remember(self, text: bytes) -> None:
-        """Keep a text for EVALSHA. A node must have let the client run or load it."""
+        """Cache a script for EVALSHA. A node must have allowed the client to run or load it."""
         if self.knows(text):
             return
         self._texts[make_digest(text)] = text
@@ -107,27 +118,27 @@ class ScriptPlans:
             self._text_bytes -= len(oldest)
 
     def knows(self, text: bytes) -> bool:
-        """Return whether a text is kept."""
+        """Return whether a script's text is in the cache."""
         return text in self._known_texts
 
     def recall(self, digest: bytes) -> bytes:
-        """Return the text with this digest, or b""."""
+        """Return the cached script with this SHA1 digest, or b""."""
         return self._texts.get(digest.lower(), b"")
 
     def forget_all(self) -> None:
-        """Forget all texts (SCRIPT FLUSH)."""
+        """Empty the cache of scripts (SCRIPT FLUSH)."""
         self._texts = {}
         self._known_texts = set()
         self._text_bytes = 0
 
     def reset_libraries(self) -> None:
-        """Discard the variables of libraries, as a node does when it loads them again."""
+        """Discard the variables of function libraries, as a node does when it reloads them."""
         self._idle = []
 
     def kill(self, is_function: bool) -> bool:
-        """End the script or function that has run longest. Return whether there is one.
+        """Kill the script or function that has run longest. Return whether one was running.
 
-        The others are most likely ordinary requests, which are about to finish.
+        Other running scripts are spared, as they are most likely ordinary requests about to finish.
         """
         kind = b"FUNCTION" if is_function else b"SCRIPT"
         for runner, state in self._running.items():
@@ -138,7 +149,7 @@ class ScriptPlans:
                 return True
         return False
 
-    # Where scripts run.
+    # Choosing whether a node or the router runs a script.
 
     def has_used_other_shards(self, argv: list[bytes]) -> bool:
         """Return whether a script has recently needed more than the shard of its declared keys."""
@@ -152,21 +163,23 @@ class ScriptPlans:
         if missing > 0:
             self._missing_runs[script] = missing
 
-    # Plans.
+    # Planning and running scripts.
 
     def plan(self, execution: Execution, command: Command, argv: list[bytes]) -> Plan:
         """Return the plan of EVAL, FCALL or one of their relatives."""
         state = execution.script_state
         if state.stop:
-            raise StepRefused(encode_error(state.stop))  # in an attempt that it shared with others
+            # The script was killed during an earlier attempt, which it shared with other requests.
+            raise StepRefused(encode_error(state.stop))
         positions = lock_keys(execution, command, argv)
         slot = key_slot(argv[positions[0]]) if positions else execution.find_any_slot()
         if execution.used_keys is not None:
-            execution.used_keys += [argv[at] for at in positions]  # they choose the script's node
+            # The declared keys count as used, because they decide which node gets the script.
+            execution.used_keys += [argv[at] for at in positions]
         is_function = command.name.startswith(b"fcall")
         try:
             if not is_function and (len(argv[1]) == DIGEST_BYTES or b"sha" not in command.name):
-                script_key_count(argv)  # its error precedes those about the script
+                script_key_count(argv)  # a bad numkeys is reported before errors about the script
             source = yield from self._find_source(
                 execution, command, argv[: 3 + len(positions)], slot
             )
@@ -174,7 +187,8 @@ class ScriptPlans:
         except ReplyError as error:
             return reply_with(encode_error(error.text))
         if not execution.is_shared:
-            # The script would take a denial of an earlier command in MULTI for one of its own.
+            # Run the earlier commands of the MULTI first. Otherwise the script would mistake an ACL
+            # denial of one of them for a denial of its own call.
             yield from execution.run_awaited()
         if len(self._running) >= MAX_RUNNING:
             raise AttemptFailed(False)
@@ -216,7 +230,10 @@ class ScriptPlans:
     def _find_source(
         self, execution: Execution, command: Command, argv: list[bytes], slot: int
     ) -> Generator[Round, None, tuple[bytes, int]]:
-        """Return what :meth:`_check` does. The plans of a batch ask only once for each script."""
+        """Return a script's text and memory limit, asking a node once per script and batch.
+
+        Raises ReplyError if the node refuses the script.
+        """
         name, sources = (command.name, argv[1]), execution.sources
         if name in sources and sources[name] is None:
             yield from execution.run([])  # another plan has asked, so await its reply
@@ -228,7 +245,10 @@ class ScriptPlans:
     def _check(
         self, execution: Execution, command: Command, argv: list[bytes], slot: int
     ) -> Generator[Round, None, tuple[bytes, int]]:
-        """Return the text to run and its memory limit, if a node accepts it. Raises ReplyError."""
+        """Have a node check a script request, and return the text and its memory limit.
+
+        Raises ReplyError if the node refuses the request.
+        """
         check = execution.make(CHECK, argv, slot)
         yield from execution.run([check])
         if check.reply.startswith(b"-NOSCRIPT "):
@@ -247,7 +267,7 @@ class ScriptPlans:
     def _ask_masters(
         self, execution: Execution, argv: list[bytes]
     ) -> Generator[Round, None, bytes]:
-        """Return the text that EVALSHA names if any master has it, or else b""."""
+        """Ask all live masters for the script that EVALSHA names. Return its text, or b""."""
         checks = [
             execution.make(CHECK, [argv[0], argv[1], b"0"], slot)
             for slot, master in self._dispatcher.masters()
@@ -260,11 +280,15 @@ class ScriptPlans:
     def _serve(
         self, execution: Execution, runner: ScriptRunner, run: ScriptRun
     ) -> Generator[Round, None, set[int]]:
-        """Execute the calls of a script until it ends. Return their slots, with -1 for all."""
+        """Execute a script's calls until it ends, and return the slots that they used.
+
+        The result contains -1 if a call concerned all keys.
+        """
         slots: set[int] = set()
         protocol = execution.context.protocol
         speculation = None
-        # A replay would change a library's variables twice, and MONITOR must show only real calls.
+        # Functions do not speculate, because a replay would change their library's variables twice.
+        # Nor does any script during MONITOR, which must show only real calls.
         if execution.may_speculate and not run.script.is_function and self.on_call is None:
             user = execution.context.user
             speculation = Speculation(self._sites, run.script.name, user, runner.memory_limit)
@@ -273,7 +297,8 @@ class ScriptPlans:
         call = runner.resume(b"")
         while True:
             if speculation is not None:
-                # A script that computes for long may be in a loop because of a wrong prediction.
+                # Stop speculating if the script has used up a time slice, since a wrong prediction
+                # may have sent it into a loop.
                 is_busy = call is None and runner.run is not None
                 is_last = is_busy or len(runner.held_lines or ()) > MAX_HELD_LINES
                 if is_last or not _may_run_ahead(call) or speculation.is_due():
@@ -329,7 +354,8 @@ class ScriptPlans:
             speculation.end_call(recorded, reply, None)
             return reply
         if len(positions) != 1 and _is_first_write(execution, command):
-            # Its plan may find that there is nothing to write, and so meet no refusal.
+            # Ask explicitly whether the shards accept writes. The command's plan may find nothing
+            # to write, and would then miss the refusal.
             for step in _make_admissions(execution, command, argv):
                 execution.defer(step)
         try:
@@ -342,7 +368,7 @@ class ScriptPlans:
                 reply = finish()
                 speculation.end_call(recorded, reply, None)
         except StepRefused:
-            raise Mispredicted from None  # only a run that waits can tell which call is refused
+            raise Mispredicted from None  # only a run without predictions shows which call failed
         if command.flags & WRITE:
             execution.context = execution.context.allow_oom()
         return reply
@@ -350,7 +376,11 @@ class ScriptPlans:
     def _call(
         self, execution: Execution, call: Call, positions: list[int]
     ) -> Generator[Round, None, bytes]:
-        """Return the reply to a call. That may be a refusal after which the script can go on."""
+        """Execute a script's call, and return the real reply.
+
+        A refusal is returned as the reply if the script can continue after it. Otherwise
+        StepRefused is raised.
+        """
         command, argv, action = call
         if action != EXECUTE:
             context = LUA if action == CHECK_RIGHTS else b""
@@ -366,7 +396,8 @@ class ScriptPlans:
             reply = refusal.wire
             if _is_first_write(execution, command):
                 is_clean = reply.startswith(WRITE_REFUSALS)
-            else:  # a part of this command, or of an earlier one, may be what is refused
+            else:
+                # The refusal may concern only a part of this command, or an earlier command.
                 is_clean = is_alone and reply.startswith(OUT_OF_MEMORY)
             if execution.is_shared or not (is_clean or reply.startswith(DENIED)):
                 raise
@@ -388,7 +419,7 @@ class ScriptPlans:
         finish = yield from self.planner.plan(execution, command, argv)
         if command.name in FLUSHES:
             for step in execution.deferred[first:]:
-                step.is_awaited = False  # it cannot run before the commit
+                step.is_awaited = False  # a flush runs only at the commit, so use CHECK's reply
                 step.reply = foreseen
         yield from execution.run_awaited()
         return finish()
@@ -404,12 +435,12 @@ def _may_take_several_steps(command: Command, argv: list[bytes], positions: list
 
 
 def _is_first_write(execution: Execution, command: Command) -> bool:
-    """Return whether a call is a write that the rules of memory and disk may still refuse."""
+    """Return whether a call is the script's first write, which OOM or disk errors may refuse."""
     return command.flags & WRITE != 0 and not execution.context.allows_oom
 
 
 def _make_admissions(execution: Execution, command: Command, argv: list[bytes]) -> list[Step]:
-    """Return the steps that ask each shard which a script's first write may change."""
+    """Return steps that ask each shard affected by a first write whether it accepts writes."""
     slots = [key_slot(argv[at]) for at, is_changed in find_accesses(command, argv) if is_changed]
     shards = {execution.group(slot): slot for slot in slots or [execution.find_any_slot()]}
     name = command.name.split(b"|")
@@ -419,9 +450,10 @@ def _make_admissions(execution: Execution, command: Command, argv: list[bytes]) 
 def _check_call(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Generator[Round, None, bytes]:
-    """Return the reply without data to a call that may take several steps. Raises StepRefused.
+    """Check a call that may take several steps. Raises StepRefused if a node refuses it.
 
-    The script may go on after a refusal, so that must come before any of these steps.
+    Return the reply that the call would get if there were no data. The script may continue after a
+    refusal, so the refusal must come before any of the call's steps has run.
     """
     slot = key_slot(argv[positions[0]]) if positions else execution.find_any_slot()
     check = execution.make(CHECK, argv, slot)
@@ -434,7 +466,7 @@ def _check_call(
     except StepRefused as refusal:
         wire = refusal.wire
     if wire.startswith(WRITE_REFUSALS):
-        yield from execution.run([check])  # a denial at another shard comes first
+        yield from execution.run([check])  # an ACL denial at another shard takes priority
     if wire:
         raise StepRefused(wire)
     execution.context = execution.context.allow_oom()
@@ -442,7 +474,11 @@ def _check_call(
 
 
 def _may_run_ahead(call: Call | None) -> bool:
-    """Return whether a call may rest on predictions, since only its keys or its message matter."""
+    """Return whether a call may be made while earlier predictions are still unverified.
+
+    This holds for commands with keys and for PUBLISH, which affect only their keys or their
+    message.
+    """
     if call is None:
         return False
     command, _, action = call
@@ -467,7 +503,8 @@ def _verify(
 ) -> Generator[Round, None, Call | None]:
     """Get the real replies, and replay the script if any differs. Raises Mispredicted.
 
-    ``call`` is what the script is waiting for. The result is the same for the verified script.
+    ``call`` is the call that the script is waiting on, or None. Return the call that it is waiting
+    on after the verification.
     """
     if not speculation.has_predictions():
         return call
@@ -502,10 +539,14 @@ def _verify(
             raise Mispredicted
         call = runner.resume(recorded.reply)
     if had_ended and call is not None:
-        speculation.blame(len(speculation.calls))  # nothing is lost, but the replay was avoidable
+        # The attempt remains valid, but penalize the call site to avoid such replays in future.
+        speculation.blame(len(speculation.calls))
     return call
 
 
 def identify_script(argv: list[bytes]) -> int:
-    """Tell scripts apart. One script may be local with hash tags, and distributed without."""
+    """Return a hash that identifies a script, and whether its first key has a hash tag.
+
+    The same script may stay on one shard with hash tags, and need several shards without them.
+    """
     return hash(argv[1]) ^ (len(argv) > 3 and b"{" in argv[3])

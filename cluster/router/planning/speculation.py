@@ -17,26 +17,31 @@ from typing import Final
 from sentrio.cluster.machine.transactions.steps import Finish
 from sentrio.node.protocol.replies import ERROR
 
-MAX_SITES: Final = 4_096  # of all scripts
+MAX_SITES: Final = 4_096  # the limit for the call sites of all scripts together
 MAX_PREDICTION_BYTES: Final = 2_048
-FIRST_VERIFICATION: Final = 256  # the calls after which a long run is verified
-# Of the calls and replies that a run keeps for replays. Beyond it each call takes a round trip, for
-# which all that need the script's locks wait. It is enough to move 50,000 due jobs of 1 kB.
+FIRST_VERIFICATION: Final = 256  # the number of calls after which a run is first verified
+# The limit for the calls and replies that a run records for replays. Beyond it, each call takes a
+# round trip, which delays all requests that need the script's locks. The limit is enough for a job
+# queue's script to move 50,000 due jobs of 1 kB.
 MAX_RECORD_BYTES: Final = 256 * 1024 * 1024
-BYTES_PER_CALL_TIME: Final = 1_024  # replaying this much data counts as much as replaying a call
-CALL_BYTES: Final = 256  # the memory of a recorded call, besides its words and its reply
-# After a reply has misled a script, this many calls at its site wait for their replies. A reply
-# that equals the one before counts for several calls, so one exception is soon forgiven.
+BYTES_PER_CALL_TIME: Final = 1_024  # replaying this many bytes costs about as much as one call
+CALL_BYTES: Final = 256  # the memory overhead of a recorded call, besides its arguments and reply
+# After a wrong prediction has misled a script, the call site is not predicted for PENALTY calls. A
+# reply that equals the previous one counts as REPEAT_CREDIT calls, so a site with stable replies is
+# soon predicted again.
 PENALTY: Final = 8_192
 REPEAT_CREDIT: Final = 128
 
 
 class Mispredicted(Exception):
-    """Nothing has changed, and the next attempt must not predict replies."""
+    """A wrong prediction has aborted the attempt. The next attempt must not predict replies.
+
+    The aborted attempt has changed nothing.
+    """
 
 
 class CallSite:
-    """A place in a script that calls a command, with its last ``reply``, or b""."""
+    """A place in a script that calls a command. ``reply`` is its last reply, or b""."""
 
     __slots__ = ("reply", "penalty")
 
@@ -56,8 +61,9 @@ class CallSite:
             self.reply = reply
 
 
-# The script's digest, its user, the names of the previous command and of this one, the number of
-# words, and the protocol. With the user in the key, no script sees a reply to another user.
+# Identifies a call site: the script's digest, the user, the names of the previous and the current
+# command, the number of arguments, and the protocol. The user is included so that no script sees a
+# reply that was meant for another user.
 SiteKey = tuple[bytes, bytes, bytes, bytes, int, int]
 
 
@@ -76,12 +82,12 @@ class RecordedCall:
         self.was_wrong = False  # the reply was predicted, and the real one differs
 
     def matches(self, argv: list[bytes], is_executed: bool, protocol: int) -> bool:
-        """Return whether a replay has made this call."""
+        """Return whether a call made during a replay is the same as this recorded call."""
         return argv == self.argv and is_executed == self.is_executed and protocol == self.protocol
 
 
 class Speculation:
-    """The calls of one run of a script. ``sites`` are shared by all runs.
+    """Records the calls of one run of a script. ``sites`` is shared by all runs.
 
     The record takes at most half as many bytes as the script's ``memory_limit``.
     """
@@ -108,12 +114,12 @@ class Speculation:
         self._script = script
         self._user = user
         self._previous = b""
-        self._verified = 0  # the first calls, which the script has made knowing all real replies
+        self._verified = 0  # the number of leading calls whose replies have been verified
         self._has_predictions = False
-        self._replayed = 0  # calls in all replays
+        self._replayed = 0  # the total number of calls in all replays so far
         self._size = 0
         self._max_size = min(memory_limit // 2, MAX_RECORD_BYTES)
-        self._next_verification = FIRST_VERIFICATION  # the number of calls by then
+        self._next_verification = FIRST_VERIFICATION  # in calls since the start of the run
 
     def begin_call(
         self, name: bytes, argv: list[bytes], is_executed: bool, protocol: int
@@ -131,7 +137,7 @@ class Speculation:
         return call
 
     def end_call(self, call: RecordedCall, reply: bytes, finish: Finish | None) -> None:
-        """Record a real reply, or a predicted one with the function that will have the real one."""
+        """Record a call's reply. If it is a prediction, ``finish`` later returns the real one."""
         call.reply = reply
         call.finish = finish
         if finish is None:
@@ -149,8 +155,9 @@ class Speculation:
     def is_due(self) -> bool:
         """Return whether the predictions must be verified before the next call.
 
-        That happens whenever the number of calls has doubled, so all replays take linear time. It
-        happens later after large replies, which make each replay slow.
+        Verification is due whenever the number of calls has doubled, so that all replays together
+        take linear time. It is due later if the replies are large, since they make each replay
+        slow.
         """
         return len(self.calls) >= self._next_verification or self._size > self._max_size
 
@@ -160,7 +167,10 @@ class Speculation:
         return is_slow or self._size > self._max_size
 
     def compare(self) -> bool:
-        """Take the real replies, which must have arrived. Return whether a replay is needed."""
+        """Compare the predictions with the real replies. Return whether a replay is needed.
+
+        The real replies must have arrived.
+        """
         needs_replay = False
         for call in self.calls[self._verified :]:
             if call.finish is not None:
@@ -180,11 +190,12 @@ class Speculation:
         return needs_replay
 
     def blame(self, position: int) -> None:
-        """Note that a replay has done something else than the earlier run at this position.
+        """Penalize the call site that made a replay diverge from the first run at ``position``.
 
-        The last wrong prediction before it is the most likely cause. If it is innocent, a later run
-        finds the next one. If there is none, the script depends on something else, such as the
-        clock, and must not need a replay at all.
+        The most likely cause is the last wrong prediction before that position. If that guess is
+        wrong, a later run blames the next candidate. If no earlier prediction was wrong, the script
+        depends on something else, such as the clock. All mispredicted sites are then penalized, so
+        that it needs no replay at all.
         """
         for call in reversed(self.calls[:position]):
             if call.was_wrong:

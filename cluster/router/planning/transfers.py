@@ -20,7 +20,7 @@ from sentrio.cluster.router.planning.keys import find_error
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.protocol.slots import key_slot
 
-INTEGER: Final = 58  # :
+INTEGER: Final = 58  # ":", the first byte of an integer reply
 
 Transfer = Generator[Round, None, bytes]
 """A generator that copies a value to another shard. It returns a reference to the copy, for use in
@@ -38,7 +38,8 @@ def send_input(
 def stage(execution: Execution, source: bytes, source_slot: int, key: bytes, db: bytes) -> Transfer:
     """Copy a value to a temporary key, which an ADOPT can rename to ``key``."""
     slot = key_slot(key)
-    # The next attempt uses the same name, and so replaces what a failover has left of this one.
+    # A retry uses the same temporary name, so it overwrites whatever this attempt has left behind
+    # after a failover.
     execution.staged_values += 1
     name = b"%b{%b}:%d" % (STAGED_PREFIX, slot_tag(slot), execution.staged_values)
     return _transfer(execution, source, source_slot, STAGE, [name, db], slot)
@@ -53,7 +54,7 @@ def _transfer(
     slot: int,
 ) -> Transfer:
     if execution.is_shared:
-        raise AttemptFailed(False)  # the other requests of the batch must not wait for this
+        raise AttemptFailed(False)  # run alone, so that the transfer does not delay a batch
     execution.is_private = True
     name = words[0]
     delivery: list[Step] = []

@@ -1,4 +1,4 @@
-"""The clients' side of the router: their requests, in their order, and their connection state.
+"""The client-facing side of the router: request handling, ordering and connection state.
 
 :mod:`.guard` classifies a request, and calls one handler. Handlers never call the guard: they
 forward or postpone the request through its :class:`..client.Client`.

@@ -24,7 +24,10 @@ if TYPE_CHECKING:
 
 
 def has_own_password(config: Config) -> bool:
-    """Return whether the router's `requirepass` stands for another password of the nodes."""
+    """Return whether the router's `requirepass` differs from its `masterauth` for the nodes.
+
+    Both must be set, and the router must log in to the nodes as the default user.
+    """
     own, upstream = config.text("requirepass"), config.text("masterauth")
     is_default = config.raw_bytes("masteruser") in (b"", DEFAULT)
     return is_default and bool(own) and upstream not in ("", own)
@@ -54,11 +57,11 @@ class AuthGate:
     def translate(self, user: bytes, password: bytes) -> tuple[bytes, bytes] | None:
         """Return the credentials to use at the nodes, or None if the router rejects them.
 
-        The nodes decide, unless the router has a password of its own. The default user then logs in
-        to them with `masterauth`.
+        Normally the nodes check the credentials. If the router has a password of its own, it checks
+        the default user's password itself, and logs that user in at the nodes with `masterauth`.
 
-        AUTH with a user name also succeeds at nodes that require no password, and AUTH without one
-        fails there. So the name is left out of a password that is not the router's `requirepass`.
+        At a node that requires no password, AUTH succeeds with a user name and fails without one.
+        So the name is omitted if the password is not the router's `requirepass`.
         """
         config = self._config
         if not config.text("requirepass") or user not in (b"", DEFAULT):
@@ -71,7 +74,7 @@ class AuthGate:
         return DEFAULT if is_known else b"", password
 
     def adapt_error(self, wire: bytes) -> bytes:
-        """Return a node's reply to AUTH, as a server with the router's `requirepass` gives it."""
+        """Turn a node's "no password set" error into WRONGPASS if the router has `requirepass`."""
         is_open = wire == encode_error(NO_PASSWORD) and self._config.text("requirepass")
         return encode_error(WRONG_PASSWORD) if is_open else wire
 

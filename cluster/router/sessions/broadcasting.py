@@ -44,16 +44,17 @@ from sentrio.node.protocol.resp import NO_REPLY, Reply, encode_error
 from sentrio.node.protocol.retries import NOT_EXECUTED
 
 NOT_SENTRIO: Final = b"-" + refusals.NOT_A_SENTRIO_NODE.partition(b"%")[0]
-# An inexact report is repeated for at least this long. INFO is then answered anyway, since it is
-# needed most during faults.
+# The minimum time for retrying a broadcast whose replies do not cover each slot exactly once. After
+# this time, INFO is answered anyway, since it is needed most during faults.
 MIN_TIMEOUT_NS: Final = 1_000_000_000
 
 
 @dataclass(frozen=True, slots=True)
 class _Broadcast:
-    """A client's request, the place of its reply, and the monotonic time of its first attempt.
+    """A client's broadcast request, with the place of its reply (``batch``, ``index``).
 
-    ``is_shared``: it goes to one node, which changes the catalog.
+    ``began_ns`` is the monotonic time of the first attempt. ``is_shared`` means that the request
+    goes to only one node, which records the change in the shared catalog.
     """
 
     client: Client
@@ -67,9 +68,11 @@ class _Broadcast:
 class Broadcasting:
     """Routes the requests that concern all masters or all nodes.
 
-    ``reply_filters`` take a broadcast's arguments and merged reply, and return the client's reply.
-    ``observers`` get the client, too, once its reply is queued. ``own_parts`` return what the
-    router itself adds to the nodes' replies.
+    Other components register callbacks by command name:
+
+    - ``reply_filters`` take the arguments and the merged reply, and return the client's reply.
+    - ``observers`` get the client, the arguments and the merged reply, once the reply is queued.
+    - ``own_parts`` return the router's own contribution, which is merged with the nodes' replies.
     """
 
     def __init__(
@@ -107,8 +110,9 @@ class Broadcasting:
         dispatcher = self._dispatcher
         pool = client.pool
         if command.name in URGENT:
-            # A shared connection may be stuck behind the script. Use database 0, because a busy
-            # node refuses SELECT.
+            # SCRIPT KILL and similar commands need new connections, because a shared connection may
+            # be stuck behind the running script. Use database 0, because a busy node refuses
+            # SELECT.
             identity = Identity(client.user, client.password, client.session.protocol, 0)
             pool = dispatcher.open_pool(identity)
         slotless_nodes = [] if broadcast.is_shared else self._list_slotless_nodes(command, argv)
@@ -165,7 +169,8 @@ class Broadcasting:
             self._reply(broadcast, wire)
 
     async def _reply_when_followed(self, broadcast: _Broadcast, wire: bytes) -> None:
-        # For other changes than those of libraries, the node itself has waited for the sentinels.
+        # A timeout fails only changes of libraries. For other changes, the node itself has already
+        # waited for the sentinels.
         if not await self._await_nodes() and broadcast.call.command.name in LIBRARY_CHANGES:
             wire = encode_error(refusals.CATALOG_UNCONFIRMED)
         self._reply(broadcast, wire)
@@ -174,7 +179,7 @@ class Broadcasting:
     def complete_settings(
         self, client: Client, settings: list[QueuedCommand], then: Callable[[], None]
     ) -> None:
-        """Bring the settings that a transaction has changed to all nodes, then call ``then``."""
+        """Propagate a transaction's changes of settings to all nodes, then call ``then``."""
         dispatcher = self._dispatcher
         dispatcher.expire_topology()
         for queued in settings:
@@ -193,7 +198,7 @@ class Broadcasting:
         then()
 
     async def _await_nodes(self) -> bool:
-        """Wait for the nodes to follow the catalog. Return whether all have done so in time."""
+        """Wait for the nodes to apply the current catalog. Return whether all did so in time."""
         lagging = await await_catalog(self._discovery, self._dispatcher.list_nodes())
         if lagging:
             self._dispatcher.engine.log.warning(
@@ -237,7 +242,7 @@ class Broadcasting:
 
     async def _repeat_later(self, broadcast: _Broadcast, delay_ns: int) -> None:
         await trio.sleep(delay_ns / 1e9)
-        self._dispatcher.refresh(partial(self._repeat, broadcast))  # there may be another master
+        self._dispatcher.refresh(partial(self._repeat, broadcast))  # a new master may have appeared
 
     def _repeat(self, broadcast: _Broadcast) -> None:
         parts, merge = self.broadcasts.fan_out(broadcast.call.command, broadcast.call.argv, False)
@@ -249,7 +254,7 @@ class Broadcasting:
     def _note_skipped(
         self, command: Command, slot: int, take: Callable[[bytes], None], wire: bytes
     ) -> None:
-        """Pass on the reply of a slot's owner, which may have failed since the request was made."""
+        """Pass on a master's reply, with a warning if the master was skipped as failed."""
         owner = self._dispatcher.owners[slot]
         if wire == SKIPPED and owner is not None:
             self.broadcasts.warn_missed(command, owner)
@@ -260,10 +265,9 @@ class Broadcasting:
     ) -> None:
         """Pass on the reply of a node without slots, or skip the node if it is down.
 
-        A replica that runs Redis or Valkey is skipped, too.
-
-        Its other errors matter only for commands that change settings, because a node that has just
-        joined may not know the user yet. One whose keys are needed is never skipped.
+        A replica that runs Redis or Valkey is skipped, too. Other errors are passed on only for
+        commands that change settings, because a node that has just joined may not know the user
+        yet. An importing node is never skipped if the command needs its keys.
         """
         if command.name in KEY_REPORTS and not is_best_effort(command):
             wire = UNBOUND if wire.startswith((*NOT_EXECUTED, UNCERTAIN)) else wire

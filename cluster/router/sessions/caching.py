@@ -1,7 +1,7 @@
 """Client-side caching for the router's clients: CLIENT TRACKING.
 
-A node remembers what a connection has read. So a client that caches gets connections of its own,
-and the messages that arrive there are passed on to it.
+A node tracks the keys that each connection has read. So a caching client gets private connections,
+and the router relays the invalidations that arrive on them.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.session import Session
 
-# All that the client has cached may be out of date.
+# The push message that invalidates a client's whole cache.
 INVALIDATE_ALL: Final = b">2\r\n$10\r\ninvalidate\r\n_\r\n"
 INVALIDATE_PREFIX: Final = INVALIDATE_ALL[:-3]
 CHANNEL: Final = b"__redis__:invalidate"
@@ -44,7 +44,7 @@ NEEDS_RESP3: Final = Error(refusals.TRACKING_NEEDS_RESP3)
 
 
 class Caching:
-    """Routes CLIENT TRACKING and what belongs to it."""
+    """Routes CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR."""
 
     def __init__(self, handlers: Handlers, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
@@ -80,7 +80,7 @@ class Caching:
         wait = client.block(call)
         previous = client.tracker if isinstance(client.tracker, _UpstreamTracker) else None
         if previous is not None:
-            argv = argv + _list_prefixes(previous.argv)  # a server adds the new ones to them
+            argv = argv + _list_prefixes(previous.argv)  # as in Redis, the earlier prefixes remain
         own_pool = self._track(client, target, argv)
         # With BCAST, all masters must be connected now. Otherwise one node validates the options.
         slots = [slot for slot, _ in self._dispatcher.masters()] if b"BCAST" in options else []
@@ -97,7 +97,7 @@ class Caching:
         return NO_REPLY
 
     def _track(self, client: Client, target: Session, argv: list[bytes]) -> Pool:
-        """Give the client new connections that begin with ``argv``, and return them."""
+        """Give the client new private connections, set up with the tracking request ``argv``."""
         client.close_own_pool()
         client.tracker = _UpstreamTracker(client, target, argv)
         return client.get_own_pool()
@@ -134,7 +134,7 @@ class Caching:
             client.caching_target = []
             client.pool_is_current = False
             return OK
-        return client.forward(call, NO_SLOT)  # the node says what is wrong
+        return client.forward(call, NO_SLOT)  # a node reports the error
 
     def describe(self, client: Client, call: Call) -> Reply:
         """Forward CLIENT TRACKINGINFO or CLIENT GETREDIR to a node."""
@@ -142,7 +142,7 @@ class Caching:
 
 
 def _list_prefixes(argv: list[bytes]) -> list[bytes]:
-    """Return the options PREFIX of CLIENT TRACKING, with their values."""
+    """Return the PREFIX options of a CLIENT TRACKING request, with their values."""
     options: list[bytes] = []
     args = ArgumentCursor(argv, 3)
     while args.remaining():
@@ -152,9 +152,10 @@ def _list_prefixes(argv: list[bytes]) -> list[bytes]:
 
 
 class _UpstreamTracker(ClientTracker):
-    """The tracking of one client. ``target`` gets the invalidations.
+    """The tracking state of one client. The session ``target`` gets the invalidations.
 
-    If that is another client, the nodes send them to further connections, the redirect pool.
+    If ``target`` is another client (REDIRECT), the nodes send the invalidations to a separate set
+    of connections, the redirect pool.
     """
 
     def __init__(self, client: Client, target: Session, argv: list[bytes]) -> None:
@@ -179,12 +180,14 @@ class _UpstreamTracker(ClientTracker):
             return self._dispatcher.open_pool(identity, None, on_loss, on_move, prepare)
         pool = self._dispatcher.open_pool(identity, self._invalidate, on_loss, on_move)
         pool.setup_requests = [self.argv]
-        pool.is_recorded = True  # its messages are pushes, which do not count as replies
+        # Completion records, which count replies, work on this pool because invalidations are
+        # pushes and not replies.
+        pool.is_recorded = True
         return pool
 
     def recover(self, is_loss: bool) -> None:
         now = self._dispatcher.engine.ended_ns
-        if is_loss or now != self._recovered_ns:  # thousands of slots may move at once
+        if is_loss or now != self._recovered_ns:  # once, if thousands of slots move together
             self._recovered_ns = now
             self._invalidate(INVALIDATE_ALL)
             self.on_new_masters()
@@ -194,7 +197,7 @@ class _UpstreamTracker(ClientTracker):
             self._invalidate(INVALIDATE_PREFIX + encode([*dict.fromkeys(keys)], 3))
 
     def on_new_masters(self) -> None:
-        """With BCAST, connect to all masters, since they report changes without being read."""
+        """With BCAST, connect to all masters, since even unread keys must be invalidated."""
         own_pool = self._client.own_pool
         if own_pool is not None and self._is_broadcast:
             for slot, master in self._dispatcher.masters():

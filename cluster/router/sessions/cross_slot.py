@@ -23,7 +23,7 @@ LIBRARY_CHANGES: Final = (b"function|load", b"function|restore", b"function|flus
 
 
 def may_share(command: Command) -> bool:
-    """Return whether a command for one slot is as cheap in a transaction as at its node."""
+    """Return whether a single-slot command is cheap enough to join a batch's transaction."""
     return not is_script(command) and command.name not in (b"migrate", b"sort", b"sort_ro")
 
 
@@ -53,9 +53,10 @@ class CrossSlotRequests:
         }
 
     def route(self, client: Client, call: Call) -> Reply:
-        """Send a request to the node that has all its keys, or execute it by a transaction.
+        """Send a request to the node that has all its keys, or run it as a transaction.
 
-        If the node finds that it needs another shard after all, the dispatcher does the latter.
+        If the node finds that the request needs another shard after all, the dispatcher falls back
+        to a transaction.
         """
         command = call.command
         slot = self.choose_slot(command, call.argv, call.slot)
@@ -77,13 +78,13 @@ class CrossSlotRequests:
     def _flush_scripts(self, broadcasting: Broadcasting, client: Client, call: Call) -> Reply:
         if not client.session.is_proxy:
             return broadcasting.broadcast(client, call)
-        self.scripts.forget_all()  # the router that sends this has flushed the nodes
+        self.scripts.forget_all()  # a peer router sent this, and has flushed the nodes itself
         return OK
 
     def choose_slot(self, command: Command, argv: list[bytes], slot: int) -> int:
         """Return a slot of the node that should execute a request, NO_SLOT, or MULTI_SLOT.
 
-        ``slot`` is that of the keys that it names, as ``find_slot`` returns it.
+        ``slot`` is the slot of the request's declared keys, as ``find_slot`` returns it.
         """
         dispatcher = self._dispatcher
         if is_script(command):
@@ -103,7 +104,8 @@ class CrossSlotRequests:
                     return MULTI_SLOT
         return slot
 
-    # Filters of the nodes' replies. A successful one shows that the user is permitted.
+    # Reply filters for broadcasts. A successful reply from the nodes shows that the user is
+    # permitted to run the command.
 
     def _note_load(self, argv: list[bytes], wire: bytes) -> bytes:
         if wire[0] != ERROR:
@@ -121,5 +123,8 @@ class CrossSlotRequests:
         return wire
 
     def _kill(self, is_function: bool, argv: list[bytes], wire: bytes) -> bytes:
-        """End the router's scripts if no node runs one. Unlike there, that undoes their writes."""
+        """Kill a script in the router if no node is running one.
+
+        Unlike on a node, this undoes the script's writes.
+        """
         return OK.wire if wire.startswith(b"-NOTBUSY") and self.scripts.kill(is_function) else wire

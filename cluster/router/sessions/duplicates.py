@@ -1,9 +1,9 @@
-"""Keeps a subscriber from getting a message twice when the router changes to another node.
+"""Keeps a subscriber from getting a message twice when the router switches to another node.
 
 A published message travels to the other nodes over the cluster bus. It may reach the new node after
 the router has subscribed there, although the former node has delivered it already. Messages have no
-IDs, so one that equals a recent one counts as its duplicate, once and for a short time. At worst,
-this drops a message that the change could have lost anyway.
+IDs, so for a short time after a switch, a message that equals a recent message is dropped as a
+duplicate, once. At worst, this drops a message that the switch could have lost anyway.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ class Duplicates:
     __slots__ = ("_recent", "_recent_ns", "_possible_duplicates", "_possible_duplicates_ns")
 
     def __init__(self) -> None:
-        self._recent: deque[int] = deque(maxlen=MAX_REMEMBERED)  # hashes
-        self._recent_ns = 0  # when the last of them was delivered
-        self._possible_duplicates: set[int] = set()  # those that a former node has delivered
+        self._recent: deque[int] = deque(maxlen=MAX_REMEMBERED)  # hashes of the messages
+        self._recent_ns = 0  # when the last message was delivered
+        self._possible_duplicates: set[int] = set()  # hashes of the former node's last messages
         self._possible_duplicates_ns = 0
 
     def note_change(self) -> None:

@@ -30,11 +30,13 @@ from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, QUEUED, Error, Reply
 from sentrio.node.protocol.slots import key_slot
 
-MAX_UNREAD_BYTES: Final = 1024 * 1024  # of replies. With more, a client's requests are held back
+# A client's requests are postponed while it has this many bytes of unread replies.
+MAX_UNREAD_BYTES: Final = 1024 * 1024
 # The commands whose handlers keep the order of requests by themselves.
 ORDERED: Final = frozenset((*SCRIPTS, b"exec", b"sort", b"sort_ro"))
 
-# All that routers send each other. Their connections are not listed, so they may do nothing else.
+# The commands that routers send to each other. Connections between routers are hidden from CLIENT
+# LIST, so they must not run any other command.
 PEER_COMMANDS: Final = frozenset(
     (
         *(b"client|kill", b"client|list", b"client|pause", b"client|unblock", b"client|unpause"),
@@ -46,11 +48,12 @@ PEER_COMMANDS: Final = frozenset(
 class _Route:
     """How the requests of one command are routed.
 
-    - ``handler``: None if the router's engine executes them.
-    - ``is_simple``: their first argument is the only key, and they go to its owner as they are.
-    - ``is_checked``: a node may not get them as they are, so the router checks the user's rights.
-    - ``keeps_order``: the handler does so by itself. Other requests wait for all earlier replies,
-      and later requests wait for theirs.
+    - ``handler``: the routing function, or None if the router's engine executes the command.
+    - ``is_simple``: the first argument is the only key, and requests go unchanged to its owner.
+    - ``is_checked``: requests may not reach a node unchanged, so the router checks the user's
+      rights.
+    - ``keeps_order``: the handler keeps the client's requests in order by itself. Otherwise a
+      request waits for all earlier replies, and later requests wait for its reply.
     """
 
     __slots__ = ("handler", "is_simple", "is_checked", "keeps_order")
@@ -65,7 +68,10 @@ class _Route:
 
 
 class RouterGuard:
-    """Routes the requests of all clients. ``handlers`` must be complete before the first one."""
+    """Routes the requests of all clients.
+
+    ``handlers`` must be complete before the first request arrives.
+    """
 
     def __init__(
         self,
@@ -77,7 +83,7 @@ class RouterGuard:
         broadcasting: Broadcasting,
         blocking: BlockingRouter,
     ) -> None:
-        self.is_fully_ordered = True  # router-order full
+        self.is_fully_ordered = True  # whether `router-order` is `full`
         self._handlers = handlers
         self._logins = logins
         self._rights = rights
@@ -88,7 +94,7 @@ class RouterGuard:
         self._routes: dict[Command, _Route] = {}
 
     def admit(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Return None if the router's engine executes the request, an error, NO_REPLY or QUEUED."""
+        """Route a request. Return an error, NO_REPLY, QUEUED, or None to let the engine run it."""
         client = session.promises
         if not isinstance(client, Client):
             return None
@@ -136,7 +142,7 @@ class RouterGuard:
                     self._transactions.end_watches(client)  # the engine discards the transaction
                 return denial
         if gate & GATE_MULTI and command.name not in NEVER_QUEUED:
-            return QUEUED  # by the engine
+            return QUEUED  # the engine queues the command
         if gate & GATE_SUBSCRIBED and session.protocol == 2:
             if command.name not in SUBSCRIBED_ALLOWED:
                 return None
@@ -163,7 +169,11 @@ class RouterGuard:
         return reply
 
     def _choose_pool(self, client: Client, call: Call) -> Reply:
-        """Give the client the connections for its identity. Return None to go on."""
+        """Select the pool for the client's identity.
+
+        Return None if routing can continue. Otherwise return an error, or NO_REPLY if the request
+        was postponed.
+        """
         session = client.session
         is_peer = session.is_proxy and session.info.name == ROUTER_NAME
         if is_peer and call.command.name not in PEER_COMMANDS:

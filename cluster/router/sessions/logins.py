@@ -1,7 +1,8 @@
 """Users, protocols and databases of clients: AUTH, HELLO, SELECT and RESET.
 
-The nodes decide who may do what. So the router sends a client's requests over connections that have
-authenticated as this client, and has no users of its own. :mod:`.rights` checks the other requests.
+The router has no users of its own, so the nodes decide who may do what. The router sends a client's
+requests over connections that have authenticated as that client. :mod:`.rights` checks the requests
+that do not reach a node unchanged.
 """
 
 from __future__ import annotations
@@ -30,11 +31,11 @@ if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
 
 NO_LOGIN: Final = b"-NOAUTH Authentication required.\r\n"
-MAX_CREDENTIAL_BYTES: Final = 16 * 1024  # a node accepts no longer argument before a login
+MAX_CREDENTIAL_BYTES: Final = 16 * 1024  # the nodes' limit for an argument before login
 
 
 class Logins:
-    """Chooses the identity of each client."""
+    """Handles the commands that change a client's login, protocol or database."""
 
     def __init__(self, handlers: Handlers, dispatcher: Dispatcher, auth_gate: AuthGate) -> None:
         self._handlers = handlers
@@ -70,7 +71,8 @@ class Logins:
             client.is_admitted = True
             return None
         pool = self._dispatcher.find_pool(client.identity)
-        # The request would wait for the owner of its keys in any case.
+        # Ask the owner of the request's keys, since the request would have to wait for that node
+        # anyway.
         slot = call.slot
         probe = [b"AUTH", b"default", b""]
         let_in = partial(self._finish_admission, client.postpone(call))
@@ -153,7 +155,7 @@ class Logins:
         rest = _without_credentials(wait.argv)
         if wire[0] != ERROR and rest is not None and session.retry is not None:
             blocking.cancel(wait)
-            session.retry(rest)  # the other options of HELLO
+            session.retry(rest)  # let the engine apply HELLO's other options
         else:
             blocking.end(wait, Encoded(wire))
 
@@ -169,14 +171,14 @@ class Logins:
         return self._log_in(client, call, argv[at + 1], argv[at + 2])
 
     def select(self, client: Client, call: Call) -> Reply:
-        """Ask a node whether it has the database (SELECT)."""
+        """Switch the client to a database, once a node has confirmed that it exists (SELECT)."""
         session = client.session
         if client.count:
             return client.wait_for_replies(call)
         client.pool_is_current = False
         index = parse_integer(call.argv[1])
         if index is None or index < 0:
-            return client.forward(call, NO_SLOT)  # the node says what is wrong
+            return client.forward(call, NO_SLOT)  # a node reports the error
         if index == 0:
             session.db = session.engine.keyspace.databases[0]
             return OK
@@ -185,7 +187,7 @@ class Logins:
         return NO_REPLY
 
     def no_touch(self, client: Client, call: Call) -> Reply:
-        """Give the client connections of its own in this mode (CLIENT NO-TOUCH)."""
+        """Apply CLIENT NO-TOUCH to the client's private connections. The engine does the rest."""
         if client.count:
             return client.wait_for_replies(call)
         mode = call.argv[2].upper()
@@ -201,7 +203,7 @@ class Logins:
         return None
 
     def reset(self, client: Client, call: Call) -> Reply:
-        """Forget who the client is. The engine does the rest."""
+        """Clear the client's login and watches (RESET). The engine does the rest."""
         if client.count:
             return client.wait_for_replies(call)
         client.user = client.password = b""
@@ -212,7 +214,7 @@ class Logins:
 
 
 def _find_credentials(argv: list[bytes]) -> int:
-    """Return the position of the option AUTH of HELLO, or 0."""
+    """Return the position of HELLO's AUTH option, or 0 if there is none."""
     if argv[0].upper() == b"HELLO":
         args = ArgumentCursor(argv, 2)
         while args.remaining() >= 3:

@@ -1,16 +1,16 @@
-"""Enforces the ACL for the requests that no node sees as the client has sent them.
+"""Enforces the ACL for the requests that do not reach a node unchanged.
 
-A node checks every request that it gets, and the router sends most requests on as they are. The
+A node checks every request that it gets, and the router forwards most requests as they are. The
 exceptions are commands that the router executes itself (PING, SELECT, CLIENT), commands that it
-queues in MULTI, and requests that it splits among slots. For those, the router reads the user's
-rules from a node with ACL GETUSER, and applies them with the same code as a node.
+queues in MULTI, and requests that it splits among slots. For these, the router reads the user's
+rules from a node with ACL GETUSER, caches them, and applies them with the same code as a node.
 
-The copy of the rules is read again:
+The cached rules are refreshed:
 
 - before a denial, and before an administrative command, so that both follow the current rules,
-- after the client has logged in, and after this router has passed on a change of users,
-- otherwise when it is older than MAX_RULES_AGE_NS. A request waits for that only briefly, so that
-  PING and the transactions of healthy shards do not depend on a node that hangs.
+- after the client has logged in, and after this router has forwarded a change of users,
+- otherwise when they are older than MAX_RULES_AGE_NS. A request waits for such a refresh only
+  briefly, so that PING and the transactions of healthy shards do not depend on a node that hangs.
 """
 
 from __future__ import annotations
@@ -44,20 +44,22 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 MAX_RULES_AGE_NS: Final = 100_000_000
-MAX_WAIT_NS: Final = 100_000_000  # for rules that are merely old
+MAX_WAIT_NS: Final = 100_000_000  # how long a request waits for a refresh of stale rules
 USER_CHANGES: Final = (b"acl|setuser", b"acl|deluser", b"acl|load")
 NO_LOGIN: Final = Error(b"NOAUTH Authentication required.")
-# The errors of a node that does not show users to the router. All others are temporary.
+# The errors with which a node refuses ACL GETUSER to the router. All other errors are treated as
+# temporary.
 UNREADABLE: Final = (*DENIALS, b"-ERR unknown")
 
 
 class UserRules:
-    """The router's copy of one user. Times are monotonic nanoseconds.
+    """The router's cached copy of one user's ACL rules. Times are monotonic nanoseconds.
 
-    - ``wire``: the node's reply to ACL GETUSER; empty until there is one.
-    - ``user``: the result of parsing it; None if the user does not exist.
+    - ``wire``: the node's reply to ACL GETUSER; empty until one has arrived.
+    - ``user``: the parsed reply; None if the user does not exist.
     - ``serial``, ``asked_ns``: the number and the time of the request that ``wire`` answers.
-    - ``refresh_ns``: when the unanswered request for ``waits`` was sent, or None.
+    - ``refresh_ns``: when the refresh in flight was sent, or None if there is none.
+    - ``waits``: the postponed requests that wait for that refresh.
     """
 
     __slots__ = ("wire", "user", "serial", "asked_ns", "refresh_ns", "waits")
@@ -72,7 +74,7 @@ class UserRules:
 
 
 class Rights:
-    """Checks requests of the clients of `sentrio router`. ``log`` has the router's denials."""
+    """Checks the ACL for the router's clients. ``log`` records the router's own denials."""
 
     def __init__(self, server: Server, dispatcher: Dispatcher, broadcasting: Broadcasting) -> None:
         self.log = AclLog(server)
@@ -80,7 +82,7 @@ class Rights:
         self._engine = server.engine
         self._pool = self._dispatcher.open_pool(Identity(b"", b"", 2, 0))
         self._pool.is_recorded = False
-        self._rules: dict[bytes, UserRules] = {}  # by name
+        self._rules: dict[bytes, UserRules] = {}  # by user name
         self._serial = 0
         self._has_warned = False
         broadcasting.reply_filters |= dict.fromkeys(USER_CHANGES, self._forget_all)
@@ -103,7 +105,8 @@ class Rights:
         rules = self._find_rules(name)
         is_current, call.has_current_rules = call.has_current_rules, False
         if is_current and call.rules_error:
-            # After a refused MULTI, the commands behind it would run outside a transaction.
+            # Allow MULTI even without rules. If it were refused, the commands pipelined behind it
+            # would run outside a transaction.
             if command.name == b"multi":
                 return None
             if session.transaction is None:  # otherwise the error makes the transaction fail
@@ -136,7 +139,7 @@ class Rights:
             return False
         return not (client.is_admitted and self._dispatcher.was_open)
 
-    # Reading the rules.
+    # Fetching the rules from a node.
 
     def _wait_for_current(self, client: Client, call: Call, rules: UserRules) -> Reply:
         client.is_new_login = False
@@ -149,7 +152,10 @@ class Rights:
         return NO_REPLY
 
     def _must_wait(self, client: Client, rules: UserRules) -> bool:
-        """Return whether rules are too old to be used. Read them again before that happens."""
+        """Return whether a request must wait for fresh rules.
+
+        A background refresh starts when the rules reach half their maximum age.
+        """
         now_ns = self._engine.ended_ns
         age_ns = now_ns - rules.asked_ns
         if age_ns < MAX_RULES_AGE_NS // 2:
@@ -158,7 +164,7 @@ class Rights:
         if refresh_ns is None:
             refresh_ns = now_ns
             self._refresh(client.user or DEFAULT, client.home_slot)
-        is_pending = rules.refresh_ns is not None  # a request can fail at once
+        is_pending = rules.refresh_ns is not None  # the refresh may have failed at once
         return is_pending and age_ns >= MAX_RULES_AGE_NS and now_ns - refresh_ns < MAX_WAIT_NS
 
     def _ask(
@@ -168,7 +174,7 @@ class Rights:
         on_reply: Callable[[bytes], None],
         sender: Client | None = None,
     ) -> None:
-        """Read a user's rules from the owner of a slot, and pass on its reply afterwards."""
+        """Fetch a user's rules from a slot's owner, cache them, and then call ``on_reply``."""
         self._serial += 1
         rules, serial, asked_ns = self._find_rules(name), self._serial, self._engine.ended_ns
 
@@ -193,7 +199,7 @@ class Rights:
             )
 
     def _refresh(self, name: bytes, slot: int) -> None:
-        """Read a user's rules for all clients."""
+        """Start a background refresh of a user's rules, which all its clients share."""
         rules = self._find_rules(name)
         rules.refresh_ns = self._engine.ended_ns
         self._ask(name, slot, partial(_finish_refresh, rules))
@@ -207,7 +213,8 @@ class Rights:
     def tick(self, now_ns: int) -> None:
         """Let requests go on with old rules if the node that was asked does not answer."""
         if DEFAULT not in self._rules and self._dispatcher.owners[0] is not None:
-            # In an outage, the tools find the nodes by INFO router, perhaps without a login.
+            # Prefetch the default user's rules. In an outage, tools use INFO router to find the
+            # nodes, perhaps without a login.
             self._refresh(DEFAULT, 0)
         for rules in self._rules.values():
             if rules.refresh_ns is not None and now_ns - rules.refresh_ns >= MAX_WAIT_NS:
@@ -226,9 +233,10 @@ class Rights:
 
 
 def _check_transaction(user: User, session: Session) -> Denial | None:
-    """Return a right that the session's transaction needs, but its user has lost since MULTI.
+    """Return a denial if the user has lost a right that the queued transaction needs.
 
-    A node that denied MULTI would execute the queued commands one by one, and ignore WATCH.
+    MULTI is checked, too. A node that denied MULTI would execute the queued commands one by one,
+    and ignore WATCH.
     """
     transaction = session.transaction
     if transaction is None or transaction.has_failed:
@@ -250,7 +258,11 @@ def _finish_refresh(rules: UserRules, wire: bytes) -> None:
 
 
 def _finish_wait(postponed: PostponedCall, rules: UserRules, wire: bytes) -> None:
-    """Route a request again. After a temporary error, old rules do for most commands."""
+    """Resume a request that has waited for its user's rules.
+
+    If the fetch has failed with a temporary error, stale rules are used, except for administrative
+    commands.
+    """
     error = b""
     if wire.startswith(UNREADABLE):
         error = refusals.RULES_UNREADABLE % wire[1:-2]
@@ -272,9 +284,10 @@ def _resume(postponed: PostponedCall, error: bytes) -> None:
 
 
 def parse_user(wire: bytes, commands: Mapping[bytes, Command]) -> User | None:
-    """Return the rights in a reply to ACL GETUSER, without name and passwords. None: no such user.
+    """Parse a reply to ACL GETUSER. Return None if the user does not exist.
 
-    Rules about commands that are not among ``commands`` are left out.
+    The result has no name and no passwords. Rules about commands that are not among ``commands``
+    are left out.
     """
     if wire in NULLS:
         return None
@@ -285,7 +298,7 @@ def parse_user(wire: bytes, commands: Mapping[bytes, Command]) -> User | None:
     parsed.needs_no_password = b"nopass" in flags
     others = map(read_pairs, read_items(fields[b"selectors"]))
     parsed.selectors = [_parse_selector(each, commands) for each in (fields, *others)]
-    return parsed.copy()  # which derives the shortcuts from the selectors
+    return parsed.copy()  # copying recomputes `unlimited` from the selectors
 
 
 def _parse_selector(fields: dict[bytes, bytes], commands: Mapping[bytes, Command]) -> Selector:

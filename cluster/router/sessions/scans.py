@@ -20,14 +20,14 @@ DEFAULT_COUNT: Final = 10
 
 
 class Scans:
-    """Routes scans."""
+    """The routing handler for SCAN, HSCAN, SSCAN and ZSCAN."""
 
     def __init__(self, handlers: Handlers, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
         handlers |= dict.fromkeys(SCANS, self.scan)
 
     def scan(self, client: Client, call: Call) -> Reply:
-        """Send one step of a scan to the node whose turn it is."""
+        """Send one step of a scan to the node that its key or cursor selects."""
         is_global = call.command.name == b"scan"
         if is_global and not client.try_fence(call, call.argv[1] == b"0"):
             return NO_REPLY
@@ -43,7 +43,11 @@ class Scans:
         keys: list[bytes],
         reply: Callable[[bytes], None],
     ) -> None:
-        """``keys`` are the encoded ones that earlier masters have returned for this request."""
+        """Send a scan request to one node, and continue at the next master if needed.
+
+        ``keys`` are the encoded keys that earlier masters have returned for the same client
+        request.
+        """
         dispatcher = self._dispatcher
         step = ScanStep(dispatcher, command, argv)
 

@@ -1,11 +1,13 @@
 """Pub/sub for the router's clients.
 
-A client that subscribes gets connections to the nodes for its messages alone: one to any node for
-channels and patterns, one to the owner of each shard channel, and one to each master for keyspace
-events, which only the node of the key publishes. These connections use RESP3, where messages are
-marked as such.
+A client that subscribes gets dedicated connections to the nodes for its messages:
 
-The router confirms a subscription once the nodes have confirmed it.
+- one to any node (its *pub/sub node*) for channels and patterns,
+- one to the owner of each shard channel,
+- one to each master for keyspace events, since only a key's own node publishes them.
+
+These connections use RESP3, in which messages can be told apart from replies. The router confirms a
+subscription once the nodes have confirmed it.
 """
 
 from __future__ import annotations
@@ -62,7 +64,7 @@ class Subscriptions:
             handlers[name] = self.unsubscribe
 
     def subscribe(self, client: Client, call: Call) -> Reply:
-        """Subscribe at the nodes, and confirm it when they have."""
+        """Subscribe at the nodes, and reply to the client once they have confirmed."""
         if client.count:
             return client.wait_for_replies(call)
         pubsub_pool = client.pubsub_pool
@@ -100,7 +102,8 @@ class Subscriptions:
         blocking.cancel(wait)
         session.send(b"".join(replies))
         if errors:
-            self._resubscribe_kind(client, word)  # at the failed masters, too, when they are back
+            # Subscribe at the skipped masters, too, once they are back.
+            self._resubscribe_kind(client, word)
 
     def _subscribe_upstream(
         self,
@@ -110,9 +113,10 @@ class Subscriptions:
         on_end: Callable[[list[bytes]], None],
         skips_failed: bool = False,
     ) -> None:
-        """Subscribe the client to these names at the nodes. ``on_end`` gets all errors at the end.
+        """Subscribe the client to channels or patterns at the nodes.
 
-        ``skips_failed``: do not wait for the keyspace events of masters that have failed.
+        ``on_end`` is called with all errors once every node has replied. With ``skips_failed``,
+        failed masters are skipped when subscribing to keyspace events.
         """
         pubsub_pool = self._open(client)
         slots: dict[int, list[bytes]] = {}
@@ -156,7 +160,7 @@ class Subscriptions:
         return request
 
     def _set_pubsub_node(self, client: Client, pubsub_pool: Pool, slot: int) -> None:
-        """Make the owner of a slot the one node for the client's channels and patterns."""
+        """Make a slot's owner the only node that serves the client's channels and patterns."""
         previous = client.pubsub_node
         client.pubsub_node = self._dispatcher.owners[slot]
         client.home_slot = slot
@@ -190,7 +194,7 @@ class Subscriptions:
         return client.pubsub_pool
 
     def unsubscribe(self, client: Client, call: Call) -> Reply:
-        """Unsubscribe at the nodes, too, without waiting for them."""
+        """Unsubscribe the client, and tell the nodes without waiting for their replies."""
         session = client.session
         word = call.command.name
         names = _list_names(session, word)
@@ -216,7 +220,10 @@ class Subscriptions:
                 self._dispatcher.send(client.pubsub_pool, request)
 
     def _find_slots(self, word: bytes, name: bytes) -> list[int]:
-        """Return one slot of each node that publishes this name. NO_SLOT: any single node."""
+        """Return one slot for each node that must get the subscription to a channel or pattern.
+
+        NO_SLOT stands for any single node.
+        """
         if word in (b"ssubscribe", b"sunsubscribe"):
             return [key_slot(name)]
         if name.startswith(EVENT_PATTERNS if word.startswith(b"p") else EVENT_CHANNELS):
@@ -241,7 +248,7 @@ class Subscriptions:
             client.pubsub_pool = None
 
     def resubscribe(self, client: Client) -> None:
-        """Subscribe again, because a connection was lost or there are other masters."""
+        """Repeat all subscriptions, because a connection was lost or the masters have changed."""
         for word in (b"subscribe", b"psubscribe", b"ssubscribe"):
             self._resubscribe_kind(client, word)
 
@@ -280,20 +287,23 @@ class Subscriptions:
         session = client.session
         kind, name = map(read_text, read_items(wire)[:2])
         if kind == b"sunsubscribe":
-            if _wants_shard_channel(session, name):  # the slot has another owner now
+            if _wants_shard_channel(session, name):  # the node has unsubscribed us: the slot moved
                 on_end = partial(self._report_renewal, client, name)
                 self._subscribe_upstream(client, b"ssubscribe", [name], on_end)
         elif kind.endswith(b"message") and name in _list_names(session, kind):
-            is_event = name.startswith(EVENT_PATTERNS)  # which only one node delivers
+            is_event = name.startswith(EVENT_PATTERNS)  # only one node delivers each event
             if kind == b"pmessage" and not is_event and matches_events_and_more(name):
                 is_event = read_text(read_items(wire)[2]).startswith(EVENT_CHANNELS)
                 if not is_event and not self._is_from_pubsub_node(client):
-                    return  # every master has sent it
+                    return  # every master sends a copy, so keep only the pub/sub node's
             if is_event or duplicates.admit(wire, self._dispatcher.engine.ended_ns):
                 session.send(wire if session.protocol == 3 else b"*" + wire[1:])
 
     def _report_renewal(self, client: Client, name: bytes, errors: list[bytes]) -> None:
-        """Let the new owner of a shard channel publish again. It has waited for its subscribers."""
+        """Tell the new owner of a shard channel that this client has resubscribed.
+
+        The new owner holds publishing back while it waits for the channel's subscribers.
+        """
         if errors:
             self._retry_until_subscribed(client, b"ssubscribe", errors)
         elif client.pubsub_pool is not None:
@@ -318,7 +328,7 @@ def _list_names(session: Session, word: bytes) -> dict[bytes, None]:
 
 
 def _wants_shard_channel(session: Session, name: bytes) -> bool:
-    """Return whether a client is subscribed, or its SSUBSCRIBE is waiting for other nodes."""
+    """Return whether a client is subscribed to a shard channel, or is about to be."""
     wait = session.blocked
     if wait is not None and wait.command.name == b"ssubscribe" and name in wait.argv[1:]:
         return True

@@ -1,10 +1,11 @@
 """Transactions of the router's clients: MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
-The engine queues the commands. If one node has their keys and the watched ones, EXEC sends them
-there as they are. Otherwise they become one plan.
+The engine queues the commands. If one node owns all their keys and all watched keys, EXEC sends the
+commands there unchanged. Otherwise they become one plan, which runs as a distributed transaction.
 
 Nodes watch keys per connection, so a client uses private connections from WATCH until EXEC. A plan
-asks these whether a key has changed once it has locked all slots, the watched ones included.
+first locks all slots, including the watched ones. It then asks over these connections whether a
+watched key has changed.
 """
 
 from __future__ import annotations
@@ -59,12 +60,13 @@ from sentrio.node.protocol.slots import key_slot
 if TYPE_CHECKING:
     from sentrio.node.engine.transaction import QueuedCommand
 
-# Errors that EXEC passes on without saying that the transaction was discarded.
+# Errors that are passed on as the reply to EXEC without an added EXECABORT prefix.
 PASSTHROUGH_ERRORS: Final = (
     *(b"-EXECABORT", b"-CROSSSLOT", *NOT_EXECUTED),
     *(UNCONFIRMED, b"-" + refusals.NOREPLY),
 )
-# Commands that would change how the rest of the transaction is authorized, encoded or sent.
+# Commands that the router refuses in MULTI, because they would change how the rest of the
+# transaction is authorized, encoded or sent.
 NOT_QUEUED: Final = frozenset(
     (
         *(b"auth", b"hello", b"psubscribe", b"punsubscribe", b"ssubscribe", b"subscribe"),
@@ -78,11 +80,11 @@ STALE_FUNCTION: Final = (
 MULTI: Final = [b"MULTI"]
 EXEC: Final = [b"EXEC"]
 NO_TRANSACTION: Final = b"-ERR EXEC without MULTI\r\n"
-NO_CHANGE: Final = b"*0\r\n"  # an empty transaction's reply, unless a watched key has changed
+NO_CHANGE: Final = b"*0\r\n"  # an empty MULTI/EXEC's reply if no watched key has changed
 
 
 class TransactionRouter:
-    """Routes transactions."""
+    """The routing handlers for EXEC, DISCARD, WATCH and UNWATCH."""
 
     def __init__(
         self, handlers: Handlers, cross_slot: CrossSlotRequests, broadcasting: Broadcasting
@@ -99,7 +101,7 @@ class TransactionRouter:
             b"exec": self.execute,
         }
 
-    # Watching.
+    # Starting and ending watches.
 
     def watch(self, client: Client, call: Call) -> Reply:
         """Watch keys over the client's own connections (WATCH)."""
@@ -114,7 +116,8 @@ class TransactionRouter:
         batch, index = client.add()
 
         def finish(wire: bytes) -> None:
-            # A pipelined transaction must not run without the watches that an outage has failed.
+            # If an outage has failed the WATCH, a transaction pipelined behind it must not run
+            # unguarded.
             if client.watched and wire.startswith(CLUSTER_FAULTS):
                 client.watch_lost = True
             batch.fulfill(index, wire)
@@ -142,7 +145,7 @@ class TransactionRouter:
             self._dispatcher.ask(client.pool, [b"UNWATCH"], slot, _ignore)
         _reset_watch_state(client)
 
-    # Execution.
+    # Executing a transaction.
 
     def execute(self, client: Client, call: Call) -> Reply:
         """Execute the queued commands (EXEC)."""
@@ -154,7 +157,8 @@ class TransactionRouter:
         if transaction.has_failed or not (queue or client.watched):
             self.end_watches(client)
             return None
-        # The plan of such a transaction uses or changes the state of the client's connection.
+        # A transaction is "personal" if it uses or changes the state of the client's connection,
+        # such as its watches. It then cannot share a batch with other requests.
         is_personal = bool(client.watched)
         needs_all_masters = False
         for queued in queue:
@@ -199,11 +203,15 @@ class TransactionRouter:
                 return MULTI_SLOT
             if client.watched and command.flags & (NO_MANDATORY_KEYS | TOUCHES_ARBITRARY_KEYS):
                 if not dispatcher.has_one_shard:
-                    return MULTI_SLOT  # a rollback at the node would end the watches
+                    # The command may need another shard, and the node's rollback would then end the
+                    # watches.
+                    return MULTI_SLOT
             if slot != NO_SLOT:
                 slots.append(slot)
             elif client.watched and command.name == b"publish":
-                slots.append(client.home_slot)  # another node's refusal would end the watches
+                # PUBLISH must run at the client's home node. Another node would refuse it, which
+                # would end the watches.
+                slots.append(client.home_slot)
         for slot in slots:
             if dispatcher.owners[slot] is not dispatcher.owners[slots[0]]:
                 return MULTI_SLOT
@@ -220,7 +228,7 @@ class TransactionRouter:
     def _send(
         self, client: Client, queue: list[QueuedCommand], slot: int, is_personal: bool
     ) -> None:
-        """Send a transaction to a node, or with MULTI_SLOT have its plan executed."""
+        """Send a transaction to a node, or with MULTI_SLOT run it as a distributed transaction."""
         dispatcher = self._dispatcher
         request = dispatcher.make([], client.home_slot if slot < 0 else slot, False, client)
         request.is_distributed = slot == MULTI_SLOT
@@ -243,13 +251,17 @@ class TransactionRouter:
         requests.append(EXEC)
         request.group = RequestGroup(requests, False)
         if slot != MULTI_SLOT:
-            request.pinned = bool(client.watched)  # to the watching connection
+            request.pinned = bool(client.watched)  # valid only on the watching connection
             _reset_watch_state(client)
         client.send(request)
 
 
 class _ExecReceiver(Receiver):
-    """Gives a client the reply to EXEC. ``scans`` has the queued scans by their positions."""
+    """Passes the reply to EXEC on to the client.
+
+    ``scans`` maps positions in the transaction to the queued scans, whose cursors must be
+    translated.
+    """
 
     def __init__(self, router: TransactionRouter, client: Client, plan: _TransactionPlan) -> None:
         self.scans: dict[int, ScanStep] = {}
@@ -281,7 +293,7 @@ class _ExecReceiver(Receiver):
             self._batch.fulfill(self._index, _explain_failure(wire))
 
     def _rewrite(self, request: Request, wire: bytes) -> bytes:
-        """Return the client's reply for that of a node."""
+        """Translate a node's reply to EXEC into the reply for the client."""
         client = self._client
         if wire[0] == ERROR:
             if request.group is not None and NO_TRANSACTION in request.group.replies:
@@ -308,7 +320,7 @@ class _TransactionPlan:
         is_watched: bool,
     ) -> None:
         self.is_watched = is_watched
-        self.has_checked_watches = False  # which has ended them
+        self.has_checked_watches = False  # the check ends the watches at the nodes
         self._cross_slot = cross_slot
         self._client = client
         self.queue = queue
@@ -376,7 +388,7 @@ def _calls_changed_function(queue: list[QueuedCommand]) -> bool:
 
 
 def _is_shareable(command: Command) -> bool:
-    """Return whether a command without declared keys can be in a batch with other requests."""
+    """Return whether a command without declared keys can share a batch with other requests."""
     return is_script(command) or command.name in (b"publish", b"ping", b"echo", b"time")
 
 
@@ -394,7 +406,7 @@ def _reset_watch_state(client: Client) -> None:
 
 
 def _explain_failure(wire: bytes) -> bytes:
-    """Return the reply to EXEC, which says so if an error has discarded the transaction."""
+    """Return the reply to EXEC, turning an error that discarded the transaction into EXECABORT."""
     if wire[0] == ERROR and not wire.startswith(PASSTHROUGH_ERRORS):
         return ABORTED + wire[1:].removeprefix(b"ERR ").removeprefix(refusals.REFUSED)
     return wire

@@ -1,7 +1,7 @@
-"""The commands that a router refuses, also inside a transaction.
+"""The commands that a router refuses, both on their own and inside a transaction.
 
-Clients that detect a cluster by CLUSTER, ASKING, READONLY or READWRITE know the error of a server
-without cluster mode.
+CLUSTER, ASKING, READONLY and READWRITE get the error of a server without cluster mode, which
+clients that probe for a cluster recognize.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def _refuse_call(client: Client, call: Call) -> Reply:
 
 
 def find_refusal(command: Command, argv: list[bytes]) -> Error | None:
-    """Return the error for a request that no node may get, also inside a transaction."""
+    """Return the error for a request that must never reach a node, or None if it may."""
     if command.name == b"swapdb":
         return NO_SWAP
     if command.name in CLUSTER_COMMANDS:
@@ -59,12 +59,13 @@ def find_refusal(command: Command, argv: list[bytes]) -> Error | None:
 
 
 def refuse(ctx: Session, argv: list[bytes]) -> Reply:
-    """Reply with the error."""
+    """Refuse a cluster command, as a server without cluster mode does."""
     return NO_CLUSTER
 
 
-# The router's own requests are looked up in the same table. Without `may_replicate`, it would take
-# CLUSTER TRANSACTION for a read, and send a commit again instead of asking for its reply.
+# The router also looks up its own requests in this command table. CLUSTER needs `may_replicate`, or
+# the router would take CLUSTER TRANSACTION for a read. After a broken connection, it would then
+# resend a commit instead of recovering its reply.
 for name in CLUSTER_COMMANDS:
     CLUSTER_GROUP.command(
         name.decode(),

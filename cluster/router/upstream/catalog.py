@@ -1,4 +1,4 @@
-"""Waits until the nodes have a change that one of them has entered in the catalog."""
+"""Waits until all nodes have applied a change that one node has made to the shared catalog."""
 
 from __future__ import annotations
 
@@ -18,12 +18,13 @@ FOLLOW_TIMEOUT_SECONDS: Final = 3.0
 
 
 async def await_catalog(discovery: Discovery, nodes: list[UpstreamNode]) -> list[UpstreamNode]:
-    """Return when all nodes that answer have applied the same changes, or after a timeout.
+    """Wait until all reachable nodes have applied the same catalog changes, or a timeout.
 
-    The result has the nodes that still lack a change then, or have one that the catalog lacks.
+    Return the nodes that still lag behind the catalog, or still have a change that is not yet in
+    it.
     """
     began = trio.current_time()
-    target = 0  # the latest epoch at the first moment without pending changes
+    target = 0  # the catalog epoch to wait for; fixed once no node has pending changes
     while True:
         states = await _ask(discovery, nodes)
         latest = max((epoch for epoch, _ in states.values()), default=0)

@@ -1,10 +1,11 @@
 """A connection to a node, which carries the requests of many clients.
 
-Requests are queued, and sent together at the end of the hub's batch, or earlier if they are many.
-Replies come in the order of the requests, and are passed on as they are.
+Requests are queued, and sent together at the end of the hub's batch, or earlier if many are queued.
+Replies come in the order of the requests, and are passed on unchanged.
 
-After a refusal a connection is *stopped*: it sends nothing more until all that it has sent is
-answered. Then the dispatcher gets the refused and the queued requests at once, in their order.
+After the node has refused a request, the connection is *stopped*: it sends nothing more until all
+requests in flight are answered. Then the dispatcher gets the refused and the queued requests
+together, in their order.
 
 A node with synchronous replication records the replies to writes
 (`docs/internals/exactly-once.md`). The connection is then a *stream*, in which both sides count the
@@ -42,18 +43,20 @@ if TYPE_CHECKING:
 READ_BYTES: Final = 64 * 1024
 # Flush at this many queued requests, so that the node can start before the batch ends.
 FLUSH_THRESHOLD: Final = 128
-# How many answered requests are removed from a list at once.
+# Answered requests are removed from the list of sent requests in bulk, at the latest when there are
+# more than this many.
 MAX_ANSWERED: Final = 1024
 NOT_REPLICATED: Final = b"-" + refusals.NOT_REPLICATED
 ROLE_CHANGED: Final = encode_error(STREAM_ENDED.text)
-# A stream's replies are acknowledged after this many, or this many bytes, or this long a silence.
+# The router acknowledges replies, so that the node can free their completion records, after this
+# many replies, this many bytes, or this much idle time.
 ACK_INTERVAL_REPLIES: Final = 512
 ACK_INTERVAL_BYTES: Final = 256 * 1024
 ACK_IDLE_NS: Final = 1_000_000_000
 
 
 class Transport:
-    """What all connections share: the event loop, and the list of those with requests to send."""
+    """State that all connections share: the event loop, and the connections to be flushed."""
 
     __slots__ = ("engine", "hub", "to_flush", "before_flush", "origin")
 
@@ -61,7 +64,7 @@ class Transport:
         self.engine = engine
         self.hub = hub
         self.to_flush: list[PipelinedConnection] = []
-        self.before_flush: Callable[[], None] | None = None  # may queue further requests
+        self.before_flush: Callable[[], None] | None = None  # a callback that may queue requests
         self.origin = UNKNOWN  # the server whose replies are being passed on
         hub.barriers.add(BARRIER_ROUTER, self.flush)
 
@@ -119,27 +122,35 @@ class PipelinedConnection:
         self.process = UNKNOWN
         self.is_closed = False
         self.is_stopped = False
-        # While it is stopped: the refused requests with their errors, and those executed since.
+        # While the connection is stopped after a refusal: the refused requests with their errors,
+        # and the requests that the node has executed since the first refusal.
         self.refused: list[tuple[Request, bytes]] = []
         self.executed_while_stopped: list[Request] = []
-        self.queue: list[Request] = []  # not sent yet
-        # Sent, at least in part. The first `_answered` have their reply, and are soon removed.
+        self.queue: list[Request] = []  # the requests that have not been sent yet
+        # The requests that have been sent, at least in part. The first `_answered` of them have
+        # their replies, and are removed later in bulk.
         self._sent: list[Request] = []
         self._answered: i64 = 0
         self._removed = 0  # how many requests have left `_sent`
-        self.last_read_ns = 0  # when the node last sent anything, or had nothing to answer
-        self.release: Callable[[], None] | None = None  # closes what else belongs to the socket
+        self.last_read_ns = 0  # when data last arrived, or an idle connection last sent
+        self.release: Callable[[], None] | None = None  # a callback that closes the socket's stream
         self.splitter = ReplySplitter()
         self._wire: Wire | None = None
         self._fd = -1
         self._flush_scheduled = False  # the transport will call `flush`
         self._unsent: memoryview | None = None  # what the socket has not accepted yet
-        self.stream = b""  # the node's ID for it; empty if the node does not record replies
-        self.is_outdated = False  # the node refuses requests for data, and demands a new connection
-        self._extra_replies = 0  # those of the handshake and of groups, beyond one per request
+        self.stream = b""  # the stream ID; empty if the node keeps no completion records
+        # Set when the node refuses all further data requests on this connection, so that a new
+        # connection is needed.
+        self.is_outdated = False
+        # The number of replies beyond one per request. They come from the handshake and from
+        # request groups.
+        self._extra_replies = 0
         self._acknowledged = 0  # the number of replies that the node may forget
         self._unacknowledged_bytes = 0
-        self._reads_end = 0  # the count of requests up to the last one sent that may only read
+        # The request count up to the last request sent that may be a read. While fewer requests are
+        # answered, reads may be in flight.
+        self._reads_end = 0
 
     @property
     def is_busy(self) -> bool:
@@ -148,7 +159,7 @@ class PipelinedConnection:
 
     @property
     def memory(self) -> int:
-        """The bytes of encoded requests that are unsent, and of the reply that is incomplete."""
+        """The buffered bytes: unsent request data plus the partly received reply."""
         return (0 if self._unsent is None else len(self._unsent)) + self.splitter.size
 
     def list_unexecuted(self) -> list[Request]:
@@ -172,10 +183,10 @@ class PipelinedConnection:
         self._answered = 0
         return sent
 
-    # The stream.
+    # Completion records: counting and acknowledging the replies of a stream.
 
     def open_stream(self, stream: bytes, received: int) -> None:
-        """Note the node's ID for this connection, and how many replies have followed it."""
+        """Record the connection's stream ID, and how many replies have arrived since the ID."""
         self.stream = stream
         self._extra_replies = self._acknowledged = received
 
@@ -185,11 +196,11 @@ class PipelinedConnection:
         return self._removed + self._answered + self._extra_replies
 
     def acknowledge_if_idle(self, now_ns: int) -> None:
-        """Let the node forget the last replies, if no request has come to carry that message."""
+        """Acknowledge the last replies on an idle connection, so that the node can free them."""
         if self.stream and self.received > self._acknowledged and not self.is_busy:
             if now_ns - self.last_read_ns > ACK_IDLE_NS:
                 self.post(self._make_acknowledgement([]))
-                self._acknowledged += 1  # its own reply needs none
+                self._acknowledged += 1  # the reply to the ACK needs no acknowledgement
 
     def _make_acknowledgement(self, kept: list[int]) -> Request:
         self._acknowledged = self.received
@@ -205,7 +216,7 @@ class PipelinedConnection:
         """Put an acknowledgement before the queued requests, if one is due."""
         has_reads = has_pipelined_writes = False
         for request in self.queue:
-            request.is_kept = False  # it may have been, on another connection
+            request.is_kept = False  # it may have been set on another connection
             if request.is_retryable:
                 has_reads = True
                 continue
@@ -230,10 +241,10 @@ class PipelinedConnection:
         self.queue.insert(0, request)
 
     def _find_exposed_reads(self) -> list[int]:
-        """Return the indices of unanswered reads that a queued write of their client follows.
+        """Return the reply indices of in-flight reads that their client follows with a write.
 
-        They could not be repeated after that write. The indices allow for one more request before
-        the queue.
+        Such a read could not be repeated after the queued write, so the node must record its reply.
+        The indices assume that one more request, the acknowledgement, is inserted before the queue.
         """
         requests = self._sent[self._answered :] + self.queue
         first_queued = len(requests) - len(self.queue)
@@ -298,13 +309,13 @@ class PipelinedConnection:
         except (BlockingIOError, InterruptedError):
             sent = 0
         except OSError:
-            return  # the poller reports it
+            return  # the poller will report the broken connection
         if sent < len(data):
             self._unsent = memoryview(data)[sent:]
             self.transport.hub.poller.modify(self._fd, READABLE | WRITABLE)
 
     def handle_events(self, events: int) -> None:
-        """Handle what the poller reports."""
+        """Send and receive, according to the poller's ``events`` for the socket."""
         wire = self._wire
         if wire is None:
             return
@@ -366,7 +377,7 @@ class PipelinedConnection:
                     continue
                 kind = wire[0]
             if kind == ERROR and self.stream and wire.startswith(NOT_REPLICATED):
-                self.fail()  # the shard's records will tell
+                self.fail()  # recover the outcome from the shard's completion records
                 return
             if request.group is not None:
                 self._extra_replies += len(request.group.replies) - 1
@@ -383,7 +394,8 @@ class PipelinedConnection:
                     continue
             elif self.is_stopped:
                 self.executed_while_stopped.append(request)
-            # What a stream's node has acknowledged survives it, so WAIT need not know.
+            # Remember the write for WAIT. That is unnecessary on a stream, because with synchronous
+            # replication an acknowledged write survives the loss of its node.
             if not request.is_retryable and request.sender is not None and not self.stream:
                 request.sender.wrote[self.target] = self.last_read_ns
             if chunks is not None:
@@ -420,7 +432,7 @@ class PipelinedConnection:
     def end_requests(self) -> None:
         """Close the sending side. The node then ends a blocked command as if it had timed out."""
         if self.sock is not None:
-            with contextlib.suppress(OSError):  # the poller reports it
+            with contextlib.suppress(OSError):  # the poller will report the broken connection
                 self.sock.shutdown(socket.SHUT_WR)
 
     def close(self) -> None:
@@ -446,7 +458,10 @@ class PipelinedConnection:
         raise NotImplementedError
 
     def _take_ticket(self, request: Request, ticket: bytes, later: list[Request]) -> None:
-        """Take over a slow read. ``later`` are the requests behind it on this connection."""
+        """Fetch a slow read's reply with its ticket.
+
+        ``later`` are the requests behind the read on this connection.
+        """
         raise NotImplementedError
 
     def _after_replies(self) -> None:

@@ -45,7 +45,8 @@ class Connector:
         """Connect to a node, verify its identity, and pass the connection to the hub."""
         target = upstream.target
         try:
-            # Requests are waiting, so the TLS handshake does not get its usual time.
+            # Requests are waiting, so limit the time for the connection and its TLS handshake more
+            # tightly than usual.
             with trio.fail_after(2 * CONNECT_TIMEOUT_SECONDS):
                 stream = await self._network.connect(
                     target.host, target.port, "", CONNECT_TIMEOUT_SECONDS
@@ -104,7 +105,7 @@ class Connector:
 
 
 def _close(stream: Any) -> None:
-    """Close a stream's socket at once, below any encryption."""
+    """Close a stream's underlying socket at once, without a TLS shutdown."""
     stream.socket.close()
 
 
@@ -140,13 +141,14 @@ async def _handshake(dispatcher: Dispatcher, stream: trio.abc.Stream, upstream: 
     else:
         replies = await _exchange(stream, upstream, requests + setup)
     requests += setup
-    # With BCAST, messages may follow at once. The splitter keeps the beginning of the last one.
+    # With CLIENT TRACKING BCAST, push messages may follow the handshake at once. Pass the complete
+    # ones on. The splitter keeps a partly received one.
     for wire in replies[len(requests) :]:
         if pool.on_push is not None and not upstream.is_closed:
             pool.on_push(wire)
     refusal = next((reply for reply in replies if reply[0] == ERROR), b"")
     if is_plain and refusal.startswith(b"-NOAUTH"):
-        return b""  # each request gets the usual text for that
+        return b""  # keep the connection, so that each request gets the usual NOAUTH error
     if is_anonymous and not refusal:
         dispatcher.was_open = True
     return _explain(refusal)
@@ -155,7 +157,9 @@ async def _handshake(dispatcher: Dispatcher, stream: trio.abc.Stream, upstream: 
 def _explain(refusal: bytes) -> bytes:
     """Return the error for the clients of a connection that a node has refused."""
     if refusal.startswith(b"-ERR max number of clients"):
-        return encode_error(refusals.NODE_IS_FULL)  # the client's own connection stays open
+        # Reword the error, because it is the node that is full, and the client's own connection
+        # stays open.
+        return encode_error(refusals.NODE_IS_FULL)
     return refusal
 
 
@@ -182,7 +186,7 @@ def _is_urgent(request: Request) -> bool:
 async def _exchange(
     stream: trio.abc.Stream, upstream: Upstream, requests: list[list[bytes]]
 ) -> list[bytes]:
-    """Send requests, and return their replies with any messages that have arrived behind them."""
+    """Send requests, and return their replies, followed by any push messages that came along."""
     await stream.send_all(b"".join(map(encode_request, requests)))
     replies: list[bytes] = []
     while len(replies) < len(requests):

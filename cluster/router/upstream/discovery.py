@@ -35,10 +35,12 @@ if TYPE_CHECKING:
     from sentrio.node.system.log import Log
     from sentrio.node.system.network import Connector
 
-# The normal interval between slot map refreshes, and the minimum unless a request is waiting.
+# The normal interval between slot map refreshes, and the minimum interval. The minimum does not
+# apply while a request is waiting for a refresh.
 REFRESH_INTERVAL_SECONDS: Final = 5.0
 MIN_REFRESH_INTERVAL_SECONDS: Final = 0.05
-# After a quiet time, this many refreshes may follow at a shorter interval. They cover a failover.
+# After a quiet period, this many refreshes may follow at the shorter BURST_INTERVAL_SECONDS. That
+# is enough to last through a failover.
 BURST_REFRESHES: Final = 25
 BURST_INTERVAL_SECONDS: Final = 0.01
 # Each refresh parses a line per node, so a large cluster is refreshed less often.
@@ -56,19 +58,20 @@ LOGIN_REMEDY: Final = (
 
 
 class PasswordListener(Protocol):
-    """Learns of changes to the nodes' password."""
+    """Is notified when the nodes' password changes."""
 
     def set_password_required(self, requires_password: bool) -> None:
         """Note whether the nodes require a password of new clients."""
 
     def adopt_password(self, password: bytes) -> None:
-        """Use the `requirepass` that the nodes have got through another router."""
+        """Adopt the nodes' new `requirepass`, which was set through another router."""
 
 
 class Discovery:
-    """Keeps the dispatcher informed about the owners of all slots.
+    """Keeps the dispatcher's slot map up to date.
 
-    CLUSTER SLOTS names the nodes as redirections do, so both lead to the same connections.
+    The map comes from CLUSTER SLOTS, which gives the same addresses as MOVED and ASK do. So the map
+    and redirections lead to the same connections.
     """
 
     def __init__(
@@ -85,11 +88,12 @@ class Discovery:
         self._seeds = [dispatcher.find_target(*address) for address in seeds]
         self.credentials = Credentials()
         self._default_password: str | None = None
-        self._probes: dict[UpstreamNode, UpstreamProbe] = {}  # the node to ask next comes first
-        # The IDs of the masters with slots, and of them and their replicas.
+        # The probe connections, in the order in which their nodes are asked for the slot map.
+        self._probes: dict[UpstreamNode, UpstreamProbe] = {}
+        # The IDs of the masters with slots, and the IDs of these masters plus their replicas.
         self._masters: set[str] = set()
         self._members: set[str] = set()
-        self._lines: list[NodeLine] = []  # of the view that the slot map comes from
+        self._lines: list[NodeLine] = []  # the CLUSTER NODES lines that came with the slot map
         # The masters with slots and their replicas, without those that are flagged FAIL.
         self.live_nodes: list[UpstreamNode] = []
         self._refresh_requested = trio.Event()
@@ -105,9 +109,10 @@ class Discovery:
         self.successors.search()
 
     def log_in(self, credentials: Credentials, default_password: str | None) -> None:
-        """Use other credentials for all connections from now on.
+        """Use new credentials for all probe connections from now on.
 
-        ``default_password`` is that of the nodes' default user, or None if the router keeps none.
+        ``default_password`` is the password of the nodes' default user, or None if the router does
+        not keep one.
         """
         self._default_password = default_password
         self.credentials = credentials
@@ -125,7 +130,10 @@ class Discovery:
         return probe
 
     async def identify(self, target: UpstreamNode) -> ServerInstance:
-        """Return the server at an address. Raises Unreachable, also if it is not one of ours."""
+        """Return the server at an address.
+
+        Raises Unreachable if it does not answer, or does not belong to this router's cluster.
+        """
         try:
             return await self.find_probe(target).identify()
         except Unreachable as error:
@@ -135,7 +143,8 @@ class Discovery:
     def _is_ours(self, view: View) -> bool:
         """Return whether a node's CLUSTER NODES describes this router's cluster.
 
-        One replica in common is not enough: it may have been reset, and have joined another.
+        The view must list one of our masters, or at least half of our nodes. One replica in common
+        is not enough, because that replica may have been reset and have joined another cluster.
         """
         listed = view.lines.keys()
         return bool(listed & self._masters) or 2 * len(listed & self._members) >= len(self._members)
@@ -143,13 +152,14 @@ class Discovery:
     async def run(self) -> None:
         """Refresh the slot map periodically and on demand."""
         dispatcher = self._dispatcher
-        burst = 0  # the refreshes since the last quiet time
+        burst = 0  # the number of refreshes since the last quiet period
         try:
             while True:
                 self._refresh_requested = trio.Event()
                 waiting = len(dispatcher.refresh_waiters)
                 await self._refresh()
-                # The refreshes that follow a failover must not wait for the former master.
+                # Usually skip this during a burst of refreshes. After a failover, it would wait for
+                # the unreachable former master.
                 if waiting or not burst or dispatcher.list_importers():
                     await self._find_importers()
                 dispatcher.finish_refresh(waiting)
@@ -170,19 +180,22 @@ class Discovery:
                 probe.close()
 
     def _ask_another_first(self) -> None:
-        """Move on from a node whose view has not helped, since it may be cut off unknowingly."""
+        """Move the first node to the end of the order in which nodes are asked.
+
+        Its view has not ended a burst of refreshes, so it may be partitioned without knowing it.
+        """
         for target in list(self._probes)[:1]:
             self._probes[target] = self._probes.pop(target)
 
     async def _pause(self, deadline: float) -> None:
-        """Wait until the deadline, or until a request waits for the nodes' answer."""
+        """Wait until the deadline, or until a request is waiting for a refresh."""
         with trio.move_on_at(deadline):
             while not self._dispatcher.refresh_waiters:
                 await self._refresh_requested.wait()
                 self._refresh_requested = trio.Event()
 
     async def _refresh(self) -> None:
-        """Ask one node after the other until one answers that belongs to a healthy majority.
+        """Refresh the slot map from the first node that answers and is in a healthy majority.
 
         If there is no such node, use the view that knows the latest promotions and slot moves.
         """
@@ -211,7 +224,7 @@ class Discovery:
                     return
                 fallbacks.append((target, view, slots))
             if target in self._probes:
-                self._probes[target] = self._probes.pop(target)  # all others are asked before it
+                self._probes[target] = self._probes.pop(target)  # ask this node last next time
         if fallbacks:
             answering = {view.own.id for _, view, _ in fallbacks}
             self._apply_view(*max(fallbacks, key=lambda each: _sum_epochs(each[1])), answering)
@@ -220,16 +233,18 @@ class Discovery:
             self.refresh_soon()
 
     async def _find_importers(self) -> None:
-        """Ask the masters without slots whether they import keys. Only they know their open slots.
+        """Ask each master without slots whether it is importing keys.
 
-        The keys of others do not count: a master that has been replaced still has its shard's.
+        Only the importing node itself shows its open slots. Having keys is not enough to count as
+        an importer, because a master that has been replaced still has its shard's keys.
         """
         masters = self._dispatcher.slotless_masters
 
         async def ask(target: UpstreamNode) -> None:
             with contextlib.suppress(Unreachable):
                 own = (await self.find_probe(target).refresh())[0].own
-                # It is the first to know that the move has ended.
+                # The importer is the first to know that a move has ended. It then claims the slot
+                # with a higher epoch than the owner in the router's view.
                 former = [line.epoch for line in self._lines if line.slots & own.slots]
                 masters[target] = own.epoch > max(former) if former else bool(own.importing)
 
@@ -246,7 +261,7 @@ class Discovery:
             await self._follow_password(probe)
 
     async def _check_auth(self, probe: UpstreamProbe) -> None:
-        """Follow changes of the nodes' password, unless that was done a moment ago."""
+        """Check whether the nodes' password has changed, unless that was checked recently."""
         if trio.current_time() >= self._auth_check_due:
             await self._follow_password(probe)
 
@@ -263,7 +278,10 @@ class Discovery:
                     self._password_listener.adopt_password(password)
 
     async def _is_accepted(self, password: bytes) -> bool:
-        """Return whether no master refuses a password. One may have got it at its own port."""
+        """Return whether all reachable masters accept a password.
+
+        The password may have been set directly on only one of them.
+        """
         for _, master in self._dispatcher.masters():
             with contextlib.suppress(Unreachable):
                 if (
@@ -307,7 +325,7 @@ class Discovery:
         live = self._members - failed
         if not view.has_majority():
             failed |= {line.id for line in lines if line.is_failing and line.id not in answering}
-        found: dict[str, UpstreamNode] = {}  # by ID
+        found: dict[str, UpstreamNode] = {}  # by node ID
         ranges: list[tuple[int, int, UpstreamNode]] = []
         for first, last, nodes in parse_slot_map(reply, asked.host):
             for address in nodes:
@@ -347,9 +365,9 @@ class Discovery:
     def _find_unlisted(
         self, asked: UpstreamNode, view: View, found: dict[str, UpstreamNode], failed: set[str]
     ) -> dict[UpstreamNode, NodeLine]:
-        """Return the nodes that CLUSTER SLOTS leaves out. ``found`` has the others by ID.
+        """Return the nodes that CLUSTER SLOTS omits. ``found`` maps IDs to the listed nodes.
 
-        These are masters without slots, and replicas that have failed or have no data yet.
+        It omits masters without slots, and replicas that have failed or have no data yet.
         """
         lines = view.lines.values()
         by_name = any(line.hostname == found[line.id].host for line in lines if line.id in found)

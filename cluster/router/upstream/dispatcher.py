@@ -3,26 +3,28 @@
 Redirections never reach a client. A request is resent if it certainly was not executed: after
 MOVED, ASK and TRYAGAIN, or if the connection broke before it was sent. A request that may have been
 executed is resent only if it is read-only. For a write, the router asks the shard whether it was
-(:mod:`.recovery`). If the shard keeps no records, the client gets UNCONFIRMED.
+executed (:mod:`.recovery`). If the shard keeps no completion records, the client gets UNCONFIRMED.
 
 **Scripts** can return any error, including a fake redirection. So their errors are matched against
 the server's exact texts, and redirects are followed only to known addresses, because a new
 connection would send the client's password there.
 
 **Order.** A client's requests are executed in the order in which it sent them (:mod:`.sequence`).
-With ``router-order key``, simple requests are not linked, and these rules order those for one key:
+With ``router-order key``, simple requests are not linked to each other. These rules then keep the
+requests for each key in order:
 
 - One connection keeps the order by itself, until the node refuses a request. The node then refuses
-  the following ones, too (`node/engine/proxies.py`), and all are repeated together.
-- A request that a later one has nevertheless overtaken is not retried (:mod:`.overtaking`).
-- While a request waits, or is at another node than the slot's owner, later ones for its slot are
-  held.
+  the following requests, too (`node/engine/proxies.py`), and all are retried together.
+- A request is not retried if a later request has nevertheless overtaken it (:mod:`.overtaking`).
+- While a request waits for a retry, or is in flight to a node other than the slot's owner, later
+  requests for its slot are held back (a *hold*).
 
-**Slow reads** that a node has no child for are *parked*, with their client's later requests for the
-slot. Unlike a hold, that delays no other client.
+**Slow reads** for which a node has no free child process are *parked*, along with their client's
+later requests for the slot. Unlike a hold, parking delays no other client.
 
-**Clients that leave** may send their requests again on a new connection. So a request is dropped if
-its client's input ends while it waits for a shard without a master, and so are all behind it.
+**Clients that disconnect** may send their requests again on a new connection. So a request is
+dropped if its client disconnects while it waits for a shard without a master. The client's later
+requests are dropped, too.
 """
 
 from __future__ import annotations
@@ -72,7 +74,8 @@ if TYPE_CHECKING:
 
 # How long a request waits before it is sent again to a cluster that could not execute it.
 RETRY_DELAY_NS: Final = 10_000_000
-# The same for a parked request. Each attempt stops a shared connection for a round trip.
+# The retry delay for a slow read that is parked because its node has no free child process. It is
+# longer, since each refused attempt stops a shared connection for a round trip.
 PARKING_DELAY_NS: Final = 50_000_000
 # A failure this long after the previous one restarts the retry deadline.
 RETRY_RESET_NS: Final = 5_000_000_000
@@ -84,7 +87,8 @@ MAX_TOPOLOGY_AGE_NS: Final = 100_000_000
 CONNECTION_STOPPED: Final = encode_error(STOPPED.text)
 NEEDS_TRANSACTION: Final = encode_error(DISTRIBUTED.text)
 NO_CHILD: Final = encode_error(CROWDED.text)
-# A request that a node does not accept at all would break the connection again and again.
+# How many broken connections a request is retried after. Without a limit, a request that makes the
+# node close the connection would break one connection after another.
 MAX_CONNECTION_LOSSES: Final = 3
 ASKING: Final = [b"ASKING"]
 
@@ -143,37 +147,37 @@ class Dispatcher(PoolDriver):
         claim: Callable[[Upstream, Request, bytes, list[Request]], None],
     ) -> None:
         super().__init__(engine, hub)
-        self.timeout_ns = 0  # router-timeout
+        self.timeout_ns = 0  # the value of `router-timeout`
         self.owners: list[UpstreamNode | None] = [None] * SLOTS
         self.has_one_shard = False  # one node owns all slots
         self.slotless_nodes: list[UpstreamNode] = []  # replicas, and masters without slots
-        self.sharing = NOTHING  # what the nodes enter in their catalog
-        # The live masters among them, each with whether it was importing keys when last asked.
+        self.sharing = NOTHING  # which kinds of settings the nodes share through the catalog
+        # The live masters without slots, each with whether it was importing keys when last asked.
         self.slotless_masters: dict[UpstreamNode, bool] = {}
         self.targets: dict[tuple[str, int], UpstreamNode] = {}  # by host and port
-        self.pools: dict[Pool, None] = {}  # all of them
+        self.pools: dict[Pool, None] = {}  # all open pools, both shared and private
         # The pools that clients share, by identity.
         self.shared: dict[tuple[bytes, bytes, int, int], Pool] = {}
         self.logins = VerifiedLogins(engine)
         self.was_open = False  # a node has accepted a connection without a password
         self.refusal = b""  # the error for all requests while no slot map is available
-        # Executes a request by a transaction. The layer that does so sets it.
+        # A callback that runs a request as a distributed transaction. `Coordination` sets it.
         self.distribute: Callable[[Request], None] | None = None
-        self._released: deque[tuple[Pool, Request]] = deque()  # see `proceed`
+        self._released: deque[tuple[Pool, Request]] = deque()  # the work queue of `proceed`
         self._connect = connect  # begins to open a connection
-        self.refresh_soon = refresh_soon  # asks again who owns the slots
-        self._claim = claim  # see `Claims.begin`
-        self._recover = recover  # see `Recoveries.begin`
+        self.refresh_soon = refresh_soon  # schedules a refresh of the slot map
+        self._claim = claim  # fetches the reply to a slow read (`Claims.begin`)
+        self._recover = recover  # recovers a broken connection's replies (`Recoveries.begin`)
         self._on_delay = on_delay  # called when a hold with a retry time is added
         self._on_masters = on_masters  # called when new masters appear
-        self._serial = 0  # that of the last request
-        self._delayed: list[Hold] = []  # holds that end at a time
-        self._parked: list[Hold] = []  # each for one client, and not among its pool's holds
+        self._serial = 0  # the serial of the newest request
+        self._delayed: list[Hold] = []  # the holds that wait for a retry time
+        self._parked: list[Hold] = []  # one client's parked slow read each; not in `Pool.holds`
         self._refreshed_ns = -MAX_TOPOLOGY_AGE_NS  # when the slot map was last refreshed
         self.refresh_waiters: list[Callable[[], None]] = []  # called after the next refresh
-        self._layout = -1  # see `find_layout`; negative until it is needed
+        self._layout = -1  # the cached checksum for `find_layout`; negative until computed
 
-    # Connections.
+    # Managing pools and connections.
 
     def find_target(self, host: str, port: int) -> UpstreamNode:
         """Return the node at an address."""
@@ -219,7 +223,7 @@ class Dispatcher(PoolDriver):
     ) -> None:
         self._claim(upstream, request, ticket, later)
 
-    # Requests.
+    # Sending and delaying requests.
 
     def make(
         self, argv: list[bytes], slot: int, is_retryable: bool, sender: Sender | None = None
@@ -274,11 +278,14 @@ class Dispatcher(PoolDriver):
             request.release_later()
 
     def proceed(self, pool: Pool, request: Request) -> None:
-        """Send a request that has waited for the one before it, perhaps with those behind it."""
+        """Send a request that has waited for its client's previous request.
+
+        It may be run as one transaction with the requests that wait behind it.
+        """
         released = self._released
         released.append((pool, request))
         if len(released) > 1:
-            return  # each request releases the next, and recursion would overflow the stack
+            return  # the outer call sends it; recursion could overflow the stack
         while released:
             pool, request = released[0]
             try:
@@ -305,10 +312,10 @@ class Dispatcher(PoolDriver):
         any_node: bool = False,
         sender: Sender | None = None,
     ) -> Request:
-        """Send a request that changes nothing to the owner of a slot, and pass on the reply.
+        """Send a read-only request to the owner of a slot, and call ``on_reply`` with the reply.
 
-        ``any_node``: another node can execute it, too. ``sender``: the client whose own request
-        waits for the reply, and is dropped with this one.
+        With ``any_node``, any node may execute it. ``sender`` is the client whose own request waits
+        for the reply. If this request is dropped, the client's request is dropped with it.
         """
         request = self.make(argv, slot, True, sender)
         request.any_node = any_node
@@ -317,7 +324,7 @@ class Dispatcher(PoolDriver):
         return request
 
     def _choose_node(self, pool: Pool, request: Request) -> None:
-        """Give a request without keys a live node, unless it would overtake one in a recovery."""
+        """Point a keyless request at a live node, unless it would overtake a recovery."""
         hold = pool.holds.get(request.slot)
         if hold is None or not hold.recoveries:
             request.slot = self.find_live_slot(request.slot)
@@ -327,7 +334,7 @@ class Dispatcher(PoolDriver):
             self.send(pool, request)
 
     def find_live_slot(self, slot: int) -> int:
-        """Return a slot whose owner is alive: this one, or otherwise the next one after it."""
+        """Return the first slot, from ``slot`` on, whose owner is alive, or else ``slot``."""
         other = slot
         for _ in range(SLOTS):
             owner = self.owners[other]
@@ -341,7 +348,7 @@ class Dispatcher(PoolDriver):
     def delay(self, pool: Pool, request: Request, error: bytes, is_outage: bool = False) -> None:
         """Retry a request after a short delay, or reply with ``error`` if its deadline passed.
 
-        ``is_outage``: it waits because its shard has no master.
+        ``is_outage`` means that the request waits because its shard has no master.
         """
         request.connection = None
         owner = self.owners[request.slot]
@@ -352,7 +359,7 @@ class Dispatcher(PoolDriver):
             request.answer(error)
             return
         if request.any_node:
-            self._choose_node(pool, request)  # where later ones go, too
+            self._choose_node(pool, request)  # later keyless requests will choose the same node
         hold = pool.hold(request.slot)
         if not hold.due:
             hold.due = request.failed_ns + RETRY_DELAY_NS
@@ -365,7 +372,11 @@ class Dispatcher(PoolDriver):
         self.refresh_soon()
 
     def _drop(self, request: Request) -> bool:
-        """Drop an unsent request that is abandoned or a runaway. Return whether it was dropped."""
+        """Drop an unsent request that must not be sent. Return whether it was dropped.
+
+        That applies if its client disconnected during an outage, or if it is a script that has hung
+        a master.
+        """
         if request.is_runaway:
             request.answer(RUNAWAY)
             return True
@@ -381,7 +392,7 @@ class Dispatcher(PoolDriver):
         return True
 
     def drop_abandoned(self, upstream: Upstream) -> None:
-        """Drop requests that were given up while their connection was being opened."""
+        """Drop the requests whose clients left while the connection was being opened."""
         queue = upstream.take_queue()
         holds = upstream.take_holds()
         for request in queue:
@@ -403,7 +414,7 @@ class Dispatcher(PoolDriver):
         return now > request.deadline
 
     def release_due(self) -> bool:
-        """Send the requests of all holds whose time has come. Return whether others are left."""
+        """Resend the delayed and parked requests that are due. Return whether any are left."""
         now = self.engine.clock.monotonic_ns()
         due = [hold for hold in self._delayed if hold.due <= now]
         self._delayed = [hold for hold in self._delayed if hold.due > now]
@@ -418,7 +429,7 @@ class Dispatcher(PoolDriver):
         return bool(self._delayed or self._parked)
 
     def release(self, hold: Hold) -> None:
-        """Clear one of a hold's conditions. After the last, send its requests in order."""
+        """Clear one of the reasons for a hold. After the last, send its requests in order."""
         hold.reasons -= 1
         if hold.reasons or hold.pool.holds.get(hold.slot) is not hold:
             return
@@ -430,10 +441,10 @@ class Dispatcher(PoolDriver):
         for request in hold.requests:
             self._send_again(hold.pool, request)
 
-    # Answers that are not for the client.
+    # Handling refusals, redirections and broken connections.
 
     def resume(self, upstream: Upstream) -> None:
-        """Repeat the requests of a stopped connection, now that it has no others in flight."""
+        """Retry a connection's refused and queued requests, now that none are in flight."""
         pool = upstream.pool
         waiting = upstream.refused + [(request, b"") for request in upstream.take_queue()]
         overtaken = find_overtaken(
@@ -448,7 +459,7 @@ class Dispatcher(PoolDriver):
         if upstream.is_outdated:
             if pool.on_loss is not None:
                 pool.on_loss(upstream.target)
-            upstream.target.is_lost = not upstream.stream  # it may be unable to serve for long
+            upstream.target.is_lost = not upstream.stream  # without a stream, it may not serve soon
             upstream.close()
         else:
             self._post_internal(upstream, pool.identity.make_hello(), 0)
@@ -484,7 +495,10 @@ class Dispatcher(PoolDriver):
             self.release(hold)
 
     def _park(self, pool: Pool, request: Request, sender: Sender) -> Hold:
-        """Send a slow read again later. Return where its client's requests for the slot wait."""
+        """Schedule a slow read for a later retry, and return the hold that contains it.
+
+        The client's later requests for the same slot wait in that hold, too.
+        """
         parked = Hold(pool, request.slot)
         parked.due = request.failed_ns + PARKING_DELAY_NS
         parked.requests.append(request)
@@ -504,7 +518,7 @@ class Dispatcher(PoolDriver):
         upstream.post(request)
 
     def _repeat(self, upstream: Upstream, request: Request, wire: bytes) -> None:
-        """Send a request again that was refused with ``wire``, or not sent if that is empty."""
+        """Resend a request that was refused with the error ``wire``, or never sent (b"")."""
         pool = upstream.pool
         if wire.startswith(OUTAGES):
             self.delay(pool, request, wire, True)
@@ -514,7 +528,7 @@ class Dispatcher(PoolDriver):
             self.send(pool, request)
         elif wire == NEEDS_TRANSACTION:
             if request.batch is None and request.make_plan is None:
-                request.answer(wire)  # its receiver knows what to do instead
+                request.answer(wire)  # the receiver handles this refusal itself
             else:
                 request.is_distributed = True
                 self.send(pool, request)
@@ -531,7 +545,7 @@ class Dispatcher(PoolDriver):
         assert found is not None
         pool = upstream.pool
         hold = pool.holds.get(request.slot)
-        # Without a host, the node is on the same one.
+        # An empty host means the host of the node that sent the redirection.
         host = found[3].decode(errors="replace").strip("[]") or upstream.target.host
         port = int(found[4])
         if not port or (request.name in CUSTOM_ERROR_COMMANDS and (host, port) not in self.targets):
@@ -545,14 +559,16 @@ class Dispatcher(PoolDriver):
                 self.move(request.slot, self.find_target(host, port))
             self.refresh_soon()
             if request.failed_ns:
-                # Two nodes may refer to each other until both know of a change.
+                # This is not the first failure, so wait. Two nodes may redirect to each other until
+                # both know of a change.
                 self.delay(pool, request, UNBOUND)
             else:
                 self.record_failure(request)
                 self.send(pool, request)
         elif request.name == b"watch" or (request.argv and request.group is not None):
-            # EXEC goes to the owner, which would know nothing of a watch at the importing node. And
-            # ASKING and CLIENT CACHING both hold for just the next request.
+            # Do not follow ASK, but wait for the migration. EXEC would go to the slot's owner,
+            # which would not know of a WATCH at the importing node. And ASKING cannot be combined
+            # with CLIENT CACHING, since each applies only to the next request.
             self.delay(pool, request, UNBOUND)
         elif self.record_failure(request):
             request.answer(UNBOUND)
@@ -573,18 +589,21 @@ class Dispatcher(PoolDriver):
         if pool.on_loss is not None and upstream.sock is not None:
             pool.on_loss(target)
         self.refresh_soon()
-        # A node that is merely slow to answer may be running a script.
+        # A node that is merely slow to answer may be running a script, which is not an outage.
         is_outage = target.is_failed or (target.is_lost and not target.silent_since_ns)
         table = self.engine.table
-        # Only the shard knows whether a read has kept its master silent, and must not be repeated.
+        # After a long silence, even a read may be what hung the master, and must then not be
+        # retried. Only the shard knows, so it has to be asked.
         was_silent = self.engine.ended_ns - upstream.last_read_ns > DRAIN_TIMEOUT_NS
         is_suspect = was_silent and len(upstream.stream) > 0
-        # A transaction keeps its locks until its step is answered, which needs a successor.
+        # Ask about the steps of transactions only if the node has been replaced. A transaction
+        # keeps its locks until its step is answered, and that answer needs the successor.
         has_suspect_steps = is_suspect and target not in self.owners
         must_ask = False
         index = upstream.received - 1
         uncertain: list[Request] = []
-        sent: list[tuple[int, Request]] = []  # the others, each with the index of its last reply
+        # The requests that are not uncertain, each with the index of its last reply.
+        sent: list[tuple[int, Request]] = []
         for request in upstream.take_sent():
             index += request.reply_count
             if not (upstream.stream or upstream.is_outdated):
@@ -624,7 +643,7 @@ class Dispatcher(PoolDriver):
         for hold in upstream.take_holds():
             self.release(hold)
 
-    # Slots.
+    # Maintaining the slot map.
 
     def move(self, slot: int, target: UpstreamNode) -> None:
         """Note that a slot has another owner."""
@@ -681,7 +700,7 @@ class Dispatcher(PoolDriver):
         return self.engine.ended_ns - self._refreshed_ns < MAX_TOPOLOGY_AGE_NS
 
     def expire_topology(self) -> None:
-        """Have the next broadcast wait for a refresh, since ``sharing`` may have changed."""
+        """Make the next broadcast wait for a refresh, because ``sharing`` may have changed."""
         self._refreshed_ns = 0
 
     def refresh(self, callback: Callable[[], None]) -> None:
@@ -712,9 +731,9 @@ class Dispatcher(PoolDriver):
         return [node for node in nodes if not node.is_failed and not node.silent_since_ns]
 
     def list_importers(self) -> list[UpstreamNode]:
-        """Return the masters that have keys, but own no slot yet, in the same order at all routers.
+        """Return the masters that have keys but no slot yet, in the same order at all routers.
 
-        They are in their first move key by key.
+        These masters are importing their first slot by a key-by-key migration.
         """
         found = [node for node, is_importing in self.slotless_masters.items() if is_importing]
         return [node for node in found if node not in self.owners]
@@ -748,7 +767,7 @@ class Dispatcher(PoolDriver):
                 if not upstream.is_busy and pool.on_loss is None:
                     upstream.close()
                 elif not upstream.is_busy:
-                    upstream.fail()  # subscriptions, watches and tracking end with it
+                    upstream.fail()  # report the loss of subscriptions, watches and tracking
                 elif upstream.sock is not None and now - upstream.last_read_ns > DRAIN_TIMEOUT_NS:
                     upstream.fail()
         self.flush()

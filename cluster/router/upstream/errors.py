@@ -19,7 +19,7 @@ RUNAWAY: Final = encode_error(refusals.RUNAWAY_SCRIPT)
 RUNAWAY_REQUEST: Final = encode_error(refusals.RUNAWAY_REQUEST)
 TOO_MANY_SLOW_READS: Final = encode_error(refusals.TOO_MANY_SLOW_READS)
 CONNECTION_KEEPS_CLOSING: Final = encode_error(refusals.CONNECTION_KEEPS_CLOSING)
-# Stands for a reply that was not kept, because no client will get it.
+# A placeholder for a reply that was discarded, because no client will receive it.
 DISCARDED: Final = encode_error(refusals.REPLY_OVER_CLIENT_LIMIT)
 NO_ACCESS: Final = encode_error(refusals.ROUTER_LOGIN_DENIED)
 TIMED_OUT: Final = (
@@ -31,5 +31,5 @@ DISPUTED: Final = (
     b"-CLUSTERDOWN The masters disagree about the owner of a slot, so its keys would be counted "
     b"twice or not at all. See `sentrio cluster check`.\r\n"
 )
-# Unlike the others, this text is not encoded.
+# Unlike the other errors in this module, this text is not RESP-encoded.
 NO_NODE: Final = b"CLUSTERDOWN No node answers, and only a node can check the user's rights"

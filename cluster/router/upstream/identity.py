@@ -21,14 +21,15 @@ class Identity:
         return self.user, self.password, self.protocol, self.db
 
     def make_hello(self) -> list[bytes]:
-        """Return HELLO, which also lets a stopped connection continue."""
+        """Return the HELLO request, which also tells a node to resume after a refusal."""
         return [b"HELLO", b"%d" % self.protocol, b"SETNAME", ROUTER_NAME, b"PROXY"]
 
     def handshake_requests(self) -> list[list[bytes]]:
         """Return the requests that begin a connection."""
         requests: list[list[bytes]] = []
         if self.user or self.password:
-            # With the name, AUTH still succeeds after the nodes' password has been removed.
+            # Always send a user name, so that AUTH still succeeds after the nodes' password has
+            # been removed.
             requests.append([b"AUTH", self.user or b"default", self.password])
         requests.append(self.make_hello())
         if self.db:

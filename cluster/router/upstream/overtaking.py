@@ -1,8 +1,8 @@
 """Finds the requests that cannot be retried without breaking their client's order.
 
-A broken connection may have carried a write behind a read. A request that was overtaken in this way
-fails, because retrying it would reverse the order. A node that records replies keeps those of such
-reads (:mod:`.connection`).
+A broken connection may have carried a read followed by a write. If the write was executed, the read
+has been *overtaken*. It then fails, because retrying it would reverse the order. A node with
+completion records avoids this by also recording the replies to such reads (:mod:`.connection`).
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ def find_overtaken(
     A request is overtaken if it shares a key with a later request of the same client in
     ``executed``, and at least one of the two writes that key.
     """
-    # The serial of the last request by client and key: of any kind, and of those that write.
+    # By (client, key): the serial of the last request that used the key, and of the last that wrote
+    # it.
     used: dict[tuple[Sender | None, bytes], int] = {}
     written: dict[tuple[Sender | None, bytes], int] = {}
     for request in executed:
@@ -47,7 +48,8 @@ def find_overtaken(
 def may_write(table: CommandTable, request: Request) -> bool:
     """Return whether a request may change data or publish, so that a node would record it.
 
-    That includes blocking pops, which are retryable only for lack of records.
+    This includes blocking pops. They are marked as retryable only for nodes without completion
+    records.
     """
     for argv in [request.argv] if request.group is None else request.group.requests:
         command = table.find(argv)
@@ -68,7 +70,7 @@ def is_step(request: Request) -> bool:
 
 
 def is_administrative(table: CommandTable, request: Request) -> bool:
-    """Return whether a request may change a node in a way that is not recorded (CONFIG SET)."""
+    """Return whether a request may change a node without a completion record (CONFIG SET)."""
     if request.is_retryable:
         return False
     for argv in [request.argv] if request.group is None else request.group.requests:

@@ -13,7 +13,10 @@ from sentrio.node.system.wire import Wire
 
 
 class PoolDriver(Transport):
-    """What pools need of the dispatcher. Calls through a Protocol would be slow once compiled."""
+    """The interface between pools and the dispatcher.
+
+    It is a base class, because calls through a Protocol are slow in compiled code.
+    """
 
     __slots__ = ()
 
@@ -22,15 +25,15 @@ class PoolDriver(Transport):
         raise NotImplementedError
 
     def drop_abandoned(self, upstream: Upstream) -> None:
-        """Drop requests that were given up while their connection was being opened."""
+        """Drop the requests whose clients left while the connection was being opened."""
         raise NotImplementedError
 
     def release(self, hold: Hold) -> None:
-        """Clear one of a hold's conditions. After the last, send its requests in order."""
+        """Clear one of the reasons for a hold. After the last, send its requests in order."""
         raise NotImplementedError
 
     def resume(self, upstream: Upstream) -> None:
-        """Repeat the requests of a stopped connection, now that it has no others in flight."""
+        """Retry a connection's refused and queued requests, now that none are in flight."""
         raise NotImplementedError
 
     def reroute(self, upstream: Upstream) -> None:
@@ -40,17 +43,19 @@ class PoolDriver(Transport):
     def claim(
         self, upstream: Upstream, request: Request, ticket: bytes, later: list[Request]
     ) -> None:
-        """Fetch the reply to a slow read. ``later`` follow it on the connection."""
+        """Fetch a slow read's reply. ``later`` are the requests behind it on the connection."""
         raise NotImplementedError
 
 
 class Hold:
     """The held requests of a slot. Later requests queue behind them to preserve the order.
 
-    - ``reasons``: pending conditions: a retry time, and connections with earlier requests.
+    - ``reasons``: how many conditions must still clear before the requests are sent. A retry time
+      counts as one, and so does each connection that has earlier requests in flight.
     - ``due``: the retry time in monotonic nanoseconds, or 0.
     - ``is_outage``: the slot's shard has no master.
-    - ``recoveries``: how many of the reasons are broken streams (:mod:`.recovery`).
+    - ``recoveries``: how many of the reasons are recoveries of broken connections
+      (:mod:`.recovery`).
     """
 
     __slots__ = ("pool", "slot", "requests", "reasons", "due", "is_outage", "recoveries")
@@ -68,7 +73,8 @@ class Hold:
 class Pool:
     """The connections for one identity, at most one per node.
 
-    - ``is_recorded``: its connections ask to be streams. Not for those that get messages in RESP2.
+    - ``is_recorded``: its connections ask the nodes to keep completion records. By default, this is
+      off for pools that receive push messages.
     - ``setup_requests``: sent on each new connection, after the login.
     - ``prepare``: returns one more setup request, which depends on the node.
     - ``on_push``: called with each push message.
@@ -115,7 +121,7 @@ class Pool:
         self.close_requested = False
 
     def open(self, target: UpstreamNode) -> Upstream:
-        """Return the connection to a node. It may yet have to be opened."""
+        """Return the connection to a node, and start connecting if there is none yet."""
         upstream = self.upstreams.get(target)
         if upstream is None:
             upstream = self.upstreams[target] = Upstream(self, target)
@@ -123,7 +129,7 @@ class Pool:
         return upstream
 
     def hold(self, slot: int) -> Hold:
-        """Return the hold of a slot. If it is new, the caller must give it a reason."""
+        """Return a slot's hold, creating it if needed. The caller must increment ``reasons``."""
         hold = self.holds.get(slot)
         if hold is None:
             hold = self.holds[slot] = Hold(self, slot)
@@ -141,7 +147,7 @@ class Pool:
         for upstream in list(self.upstreams.values()):
             upstream.close()
             for request in upstream.list_unexecuted():
-                request.connection = None  # it would form a reference cycle
+                request.connection = None  # break the reference cycle
         self.holds = {}
         # The callbacks belong to the pool's client, and would form a reference cycle with it.
         self.prepare = None
@@ -200,7 +206,7 @@ class Upstream(PipelinedConnection):
                 self.pool.driver.release(hold)
 
     def refuse(self, error: bytes) -> None:
-        """Close the connection, because the node does not accept it, and answer all requests."""
+        """Close a connection that the node refused, and answer its requests with ``error``."""
         self.close()
         for request in self.take_queue():
             request.answer(error)

@@ -27,7 +27,7 @@ GREETING: Final = ("HELLO", "2", "SETNAME", ROUTER_NAME.decode())
 
 
 class LoginDenied(Unreachable):
-    """The node does not accept the router's credentials, or these lack a right."""
+    """The node rejects the router's credentials, or the router's user lacks a permission."""
 
 
 class ForeignNode(Unreachable):
@@ -63,9 +63,9 @@ class UpstreamProbe:
         self._lock = trio.Lock()
         self.is_script_busy = False  # the node's last reply was BUSY
         self.is_open = False
-        self._process = UNKNOWN  # at the other end of the open connection, once it is checked
+        self._process = UNKNOWN  # the identified server behind the open connection
         self._checks = 0  # identity checks started so far
-        self._outcome: ServerInstance | Unreachable = UNKNOWN  # of the last one
+        self._outcome: ServerInstance | Unreachable = UNKNOWN  # the last check's result
 
     @property
     def is_busy(self) -> bool:
@@ -95,21 +95,22 @@ class UpstreamProbe:
             return (await self._ask([request]))[0]
 
     async def call_and_close(self, request: Sequence[str]) -> None:
-        """Send a request as the last one of the current connection. Raises Unreachable."""
+        """Send a request, and then close the connection. Raises Unreachable."""
         async with self._lock:
             await self._ask([request])
             self.close()
 
     async def try_password(self, password: str | bytes) -> tuple[bool, bool]:
-        """Return whether a new client needs a password, and whether this one is refused.
+        """Return whether a new client needs a password, and whether ``password`` is refused.
 
-        An empty one is not sent. Raises Unreachable.
+        An empty password is not sent, and counts as refused if one is needed. Raises Unreachable.
         """
         connection = AsyncConnection(
             self._network, self._address, Credentials(), REPLY_TIMEOUT_SECONDS
         )
         try:
-            # Every user may send these. RESET ends a login by the router's certificate.
+            # Every user may send RESET and HELLO. RESET undoes an automatic login by the router's
+            # TLS certificate.
             _, reply = await connection.pipeline([["RESET"], ["HELLO"]])
             is_required = isinstance(reply, ErrorReply) and reply.code == "NOAUTH"
             if is_required and password:
@@ -119,21 +120,20 @@ class UpstreamProbe:
         return is_required, is_required and isinstance(reply, ErrorReply)
 
     async def fetch_password(self) -> bytes:
-        """Return the node's `requirepass`, or nothing if that is denied. Raises Unreachable.
+        """Return the node's `requirepass`, or b"" if CONFIG GET is denied. Raises Unreachable.
 
-        An open connection stays logged in when the password changes.
+        This works after a change of the password, because an open connection stays logged in.
         """
         setting = await self.call(["CONFIG", "GET", "requirepass"])
         return b"" if isinstance(setting, ErrorReply) or not setting else bytes(setting[1])
 
     async def identify(self) -> ServerInstance:
-        """Return the server that is at the address now. Raises like :meth:`refresh`.
-
-        Also raises NotSentrio. Returns UNKNOWN if the node is busy with a script and cannot be
-        identified.
+        """Return the server that is at the address now, or UNKNOWN if a script keeps it busy.
 
         A connection that was opened before this call, and is still open, leads to that server.
         Concurrent callers share one query.
+
+        Raises Unreachable, or its subclasses LoginDenied, ForeignNode and NotSentrio.
         """
         wanted = self._checks + 1
         async with self._lock:
@@ -149,11 +149,11 @@ class UpstreamProbe:
 
     async def _identify(self) -> ServerInstance:
         if self._process is not UNKNOWN:
-            await self._ask([["PING"]])  # any reply over the same connection is proof enough
+            await self._ask([["PING"]])  # if the connection survives, the server is the same
         if self._process is UNKNOWN:
             nodes, about = await self._ask([["CLUSTER", "NODES"], ["INFO", "server"]])
             if any(isinstance(each, ErrorReply) and each.code == "BUSY" for each in (nodes, about)):
-                return UNKNOWN  # it answers nothing before SCRIPT KILL, which has to get through
+                return UNKNOWN  # not an error, because SCRIPT KILL must still get through
             own = self._read_nodes(nodes).own
             fields = parse_info(about)  # empty if the router's user may not send INFO
             if fields and "sentrio_version" not in fields:
@@ -166,7 +166,7 @@ class UpstreamProbe:
         return self._process
 
     async def _ask(self, requests: Sequence[Sequence[str]]) -> list[Reply]:
-        """Return the replies. If the connection has broken since its last use, open another."""
+        """Send requests and return the replies. Reconnect if the old connection has broken."""
         while True:
             was_open = self.is_open
             began_ns = self._clock.monotonic_ns()

@@ -2,8 +2,9 @@
 
 The shard that the connection led to has recorded the replies to its writes. The router asks that
 shard's master, which may be a new one, and holds the requests' slots until it has the answer. A
-request with a record gets that reply. One without was not executed, and is sent again. If the shard
-has forgotten, or has no master within ``router-timeout``, the reply is UNCONFIRMED.
+request with a completion record gets the recorded reply. A request without a record was not
+executed, and is sent again. If the shard has discarded the records, or has no master within
+``router-timeout``, the reply is UNCONFIRMED.
 """
 
 from __future__ import annotations
@@ -34,25 +35,33 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-# Replies to FETCH that asking again would not change.
+# Errors from CLUSTER COMPLETIONS FETCH that a retry would not change.
 FINAL_ERRORS: Final = (b"-ERR ", b"-REFUSED", b"-NOREPLY", *DENIALS)
-FAILURE_INTERVAL_NS: Final = 1_000_000_000  # less than the dispatcher's RETRY_RESET_NS
+# How often the waiting requests record a failed attempt. It must be less than the dispatcher's
+# RETRY_RESET_NS, or their deadlines would restart.
+FAILURE_INTERVAL_NS: Final = 1_000_000_000
 
 
 class Recoveries:
-    """The recoveries in progress. After ``wake``, :meth:`poll` must be called until it is False."""
+    """The recoveries of broken connections that are in progress.
+
+    After ``wake`` has been called, the owner must call :meth:`poll` until it returns False.
+    """
 
     def __init__(self, dispatcher: Dispatcher, wake: Callable[[], None]) -> None:
         self.running: dict[Recovery, None] = {}
-        self.count = 0  # all that have begun
+        self.count = 0  # the total number of recoveries started
         self._dispatcher = dispatcher
         self._wake = wake
-        # Connections for the questions, by login. On others, they could wait behind a request
-        # that in turn waits for the recovery.
+        # Dedicated connections for the FETCH requests, by login. On a shared connection, a FETCH
+        # could wait behind a request that in turn waits for the recovery.
         self._pools: dict[tuple[bytes, bytes], Pool] = {}
 
     def begin(self, upstream: Upstream, sent: list[tuple[int, Request]]) -> None:
-        """Take over a stream's unanswered requests, each with the index of its last reply."""
+        """Start recovering a broken connection's in-flight requests.
+
+        ``sent`` pairs each request with the index of its last reply in the connection's stream.
+        """
         identity = upstream.pool.identity
         login = identity.user, identity.password
         pool = self._pools.get(login)
@@ -77,7 +86,10 @@ class Recoveries:
 
 
 class Recovery:
-    """The unanswered requests of one stream. The nodes are asked over ``pool``."""
+    """Recovers the replies to the in-flight requests of one broken connection.
+
+    It fetches the shard's completion records over ``pool``.
+    """
 
     def __init__(
         self,
@@ -131,7 +143,11 @@ class Recovery:
                 self._pool.open(node).post(request)
 
     def _find_nodes(self) -> list[UpstreamNode]:
-        """Return the slot's owner, or all other nodes if the slot is not the shard's."""
+        """Return the nodes to ask for the completion records.
+
+        That is the owner of the first request's slot. If the slot has no owner or has moved to
+        another shard, it is every node that has not been ruled out.
+        """
         dispatcher = self._dispatcher
         owner = dispatcher.owners[self._sent[0][1].slot]
         if owner is not None and owner not in self._foreign:
@@ -164,7 +180,7 @@ class Recovery:
             self._foreign.add(node)
 
     def _note_outage(self) -> None:
-        """Have the waiting requests dropped if their clients leave, as in any other outage."""
+        """Mark the waiting requests as stalled, so they are dropped if their clients disconnect."""
         for hold in self._holds.values():
             if not hold.is_outage:
                 hold.is_outage = True
@@ -174,7 +190,11 @@ class Recovery:
             request.is_stalled = True
 
     def _end(self, floor: int | None, records: dict[int, bytes], is_same_server: bool) -> None:
-        """Answer or resend each request. ``floor`` is None if nothing is known."""
+        """Answer or resend each request, according to the completion records.
+
+        Records with an index below ``floor`` may have been discarded. ``floor`` is None if no
+        records could be fetched.
+        """
         self.has_ended = True
         dispatcher = self._dispatcher
         replies: dict[Request, bytes] = {}
@@ -211,7 +231,8 @@ class Recovery:
         first = last - request.reply_count + 1
         wire = records.get(last)
         if is_step(request):
-            # Its attempt has ended with the master. What matters is whether another may begin.
+            # The step's transaction attempt has ended with the master. The reply only has to tell
+            # whether the transaction may be retried.
             return wire if wire == RUNAWAY_REQUEST else UNCERTAIN
         if wire and request.group is not None:
             request.group.replies = []
@@ -221,7 +242,8 @@ class Recovery:
             is_refusal = wire.startswith(NOT_EXECUTED) and (
                 request.pinned or request.is_repeatable(wire)
             )
-            # A slow read's child has ended with the connection, and has changed nothing.
+            # Resend a slow read that only got a ticket. Its child process has ended with the
+            # connection, and has changed nothing.
             return None if is_refusal or request.is_ticket(wire) else wire
         if not may_write(self._dispatcher.engine.table, request):
             return None

@@ -17,8 +17,8 @@ from sentrio.node.protocol.retries import NOT_EXECUTED, REDIRECTS, has_node_word
 from sentrio.node.server.connection import Connection
 
 SCRIPT_ERROR: Final = b"-" + EXECUTED
-DEFERRED: Final = b"-" + TICKET  # the reply to a slow read must be claimed (:mod:`.slow_reads`)
-# How the node's errors for EXEC begin, if it has refused nothing but EXEC itself.
+DEFERRED: Final = b"-" + TICKET  # prefix of a ticket for a slow read's reply (:mod:`.slow_reads`)
+# The prefix of a node's error when it has refused EXEC itself, and none of the queued commands.
 ABORTED: Final = b"-EXECABORT Transaction discarded because of: "
 REDIRECTION: Final = re.compile(rb"-(MOVED|ASK) (\d{1,5}) (\S*):(\d{1,5})\r\n")
 SCRIPTS: Final = (b"eval", b"eval_ro", b"evalsha", b"evalsha_ro", b"fcall", b"fcall_ro")
@@ -29,9 +29,9 @@ CUSTOM_ERROR_COMMANDS: Final = frozenset((*SCRIPTS, b"debug"))
 class Sender(Promises):
     """The part of a client's state that the dispatcher and the connections need.
 
-    - ``dropped``: its requests are dropped from this serial on; 0 if none are.
-    - ``wrote``: when each node last acknowledged a write of it, in monotonic nanoseconds.
-    - ``last``: the last of its unanswered requests that keep their order (:mod:`.sequence`).
+    - ``dropped``: the serial from which the client's requests are dropped; 0 if none are.
+    - ``wrote``: when each node last acknowledged a write of the client, in monotonic nanoseconds.
+    - ``last``: the newest unanswered request in the client's ordered sequence (:mod:`.sequence`).
     """
 
     __slots__ = ("connection", "dropped", "wrote", "last")
@@ -44,7 +44,7 @@ class Sender(Promises):
         self.last: Request | None = None
 
     def proceed(self, request: Request) -> None:
-        """Send a request that has waited for the one before it."""
+        """Send a request that has waited for the client's previous request."""
         raise NotImplementedError
 
     def drop_from(self, request: Request) -> None:
@@ -56,7 +56,10 @@ class Sender(Promises):
         """Route no further request of the client until all earlier ones are answered."""
 
     def admit(self, size: int) -> bool:
-        """Return whether a reply of ``size`` bytes may be buffered, or disconnect the client."""
+        """Return whether a reply of ``size`` bytes may be buffered for the client.
+
+        If the reply exceeds the client's output limit, disconnect the client.
+        """
         if size <= LARGE_REPLY:
             return True
         session = self.session
@@ -70,13 +73,13 @@ class Sender(Promises):
 
 
 class Receiver:
-    """Takes the reply to a request that is not passed on to a client as it is."""
+    """Handles the reply to a request, instead of passing it straight to a client."""
 
     def take(self, request: Request, wire: bytes) -> None:
         """Take the encoded reply. The base class ignores it."""
 
     def take_chunks(self, request: Request, chunks: list[bytes]) -> None:
-        """Take a long reply, which is no error. The first chunk has its first line."""
+        """Take a long reply in chunks. It is never an error, and its header is in chunk 0."""
         self.take(request, b"".join(chunks))
 
     def admit(self, size: int) -> bool:
@@ -97,7 +100,7 @@ class Callback(Receiver):
 class RequestCallback(Receiver):
     """Calls a function with the request and its encoded reply.
 
-    A function that held on to the request itself would form a reference cycle with it.
+    Passing the request avoids the reference cycle that a closure over the request would form.
     """
 
     def __init__(self, call: Callable[[Request, bytes], None]) -> None:
@@ -108,7 +111,7 @@ class RequestCallback(Receiver):
 
 
 class ChunkCallback(Callback):
-    """Calls another function with the chunks of a long reply."""
+    """A Callback with a second function, which gets long replies as a list of chunks."""
 
     def __init__(
         self, call: Callable[[bytes], None], call_with_chunks: Callable[[list[bytes]], None]
@@ -124,8 +127,8 @@ class RequestGroup:
     """Requests that are sent together and yield one reply, such as a transaction.
 
     With ``has_terminator``, requests may be answered by push messages instead of replies. The last
-    request is then one that never fails, and its reply ends the group. With ``is_lenient``, the
-    group's reply is that to the last request, even if others have failed, too.
+    request must then be one that never fails, and its reply ends the group. With ``is_lenient``,
+    the group's reply is always the last request's reply, even if earlier requests have failed.
     """
 
     __slots__ = ("requests", "has_terminator", "is_lenient", "replies")
@@ -139,14 +142,15 @@ class RequestGroup:
         self.replies: list[bytes] = []
 
     def encode(self) -> bytes:
-        """Return all requests, and forget the replies of an earlier attempt."""
+        """Return all requests in encoded form, and clear the replies of an earlier attempt."""
         self.replies = []
         return b"".join([encode_request(argv) for argv in self.requests])
 
     def add(self, wire: bytes) -> bytes:
-        """Note a reply. If it is the last one, return the group's reply, otherwise nothing.
+        """Add a reply. Return the group's reply if it is complete, and otherwise b"".
 
-        If any request was redirected, that is the group's reply. Otherwise it is the first error.
+        If the group has failed, its reply is the first redirection or similar refusal
+        (NOT_EXECUTED), or else the first error.
         """
         replies = self.replies
         replies.append(wire)
@@ -176,23 +180,23 @@ class Request:
     - ``is_optional``: it is answered with SKIPPED instead of waiting for a failed owner.
     - ``is_retryable``: it changes nothing, so it may be resent even if it was executed.
     - ``pinned``: it is valid only on one connection, and fails instead of being retried.
-    - ``group``: if not None, sent instead of ``argv``.
+    - ``group``: if not None, the requests to send instead of ``argv``.
     - ``serial``: increases with every request of the router.
-    - ``sender``: the client whose order it belongs to; None for internal requests.
+    - ``sender``: the client that it is sent for; None for internal requests.
     - ``is_stalled``: it has waited for a shard without a master.
-    - ``is_runaway``: it is a script for which its node has replied BUSY to others. Sentinels
-      replace such a master, so it is not sent to the next one.
-    - ``is_kept``: the node has been asked to record its reply, although it may only read.
+    - ``is_runaway``: it is a script that has made its node reply BUSY to other requests. Sentinels
+      replace such a master, and the script is not resent to the successor.
+    - ``is_kept``: the node has been asked to record its reply, although it may be a read.
     - ``failed_ns``: the time of the last failed attempt, in monotonic nanoseconds.
     - ``connection_losses``: connections that broke while carrying it, since the first failure.
     - ``deadline``: when retries stop, in monotonic nanoseconds; 0 before the first failure.
-    - ``is_distributed``: it is not sent to a node, but executed by a transaction.
-    - ``may_share``: a transaction may execute it together with other requests.
-    - ``make_plan``: for such a transaction, if the plan does not follow from ``argv``.
-    - ``script_state``: exists once a transaction has been given the request.
+    - ``is_distributed``: it is not sent to a node, but runs as a distributed transaction.
+    - ``may_share``: it may run in one transaction together with other requests.
+    - ``make_plan``: makes its plan for a transaction, if the plan does not follow from ``argv``.
+    - ``script_state``: what its scripts keep between attempts; None until it joins a transaction.
     - ``earlier``: a request of its client that must take effect first, or None.
-    - ``later``: the request that waits for it, or None.
-    - ``connection``: the one on which it is posted and has not been refused, or None.
+    - ``later``: the request that waits for this request, or None.
+    - ``connection``: the connection on which it is queued or in flight, or None.
     """
 
     __slots__ = (
@@ -249,38 +253,41 @@ class Request:
         self.later: Request | None = None
         self.connection: object = None
         self.is_answered = False
-        # Who gets the reply: the receiver, or the client to whom it is promised.
+        # The reply goes to `receiver`, or to the client's reserved place (`batch`, `index`).
         self.receiver: Receiver | None = None
         self.on_success: Callable[[], None] | None = (
-            None  # called before a short reply is passed on
+            None  # called before a successful reply is passed on, unless that arrives in chunks
         )
         self.batch: ReplyBatch | None = None
         self.index = 0
 
     @property
     def name(self) -> bytes:
-        """The name of its command in lower case; empty for a transaction."""
+        """The request's command name in lower case; empty for a transaction."""
         return self.argv[0].lower() if self.argv else b""
 
     @property
     def reply_count(self) -> int:
-        """The number of replies that the node sends for it."""
+        """The number of replies that the node sends for this request."""
         return 1 if self.group is None else len(self.group.requests)
 
     @property
     def takes_chunks(self) -> bool:
-        """True if the next reply, unless it is an error, is passed on as it is."""
+        """True if the next reply may be passed on in chunks, provided it is not an error."""
         group = self.group
         if group is None:
             return True
         return not group.has_terminator and len(group.replies) + 1 == len(group.requests)
 
     def encode(self) -> bytes:
-        """Return what is sent."""
+        """Return the RESP encoding of the request, or of its group."""
         return encode_request(self.argv) if self.group is None else self.group.encode()
 
     def is_repeatable(self, wire: bytes) -> bool:
-        """Return whether it can be sent again after an error of NOT_EXECUTED."""
+        """Return whether the request can be resent after ``wire``, an error in NOT_EXECUTED.
+
+        A script can fake such an error, so for a script the error must look like the node's own.
+        """
         if self.pinned:
             return False
         is_script = self.name in CUSTOM_ERROR_COMMANDS
@@ -292,7 +299,7 @@ class Request:
         return not is_script or (not self.any_node and int(found[2]) == self.slot)
 
     def is_ticket(self, wire: bytes) -> bool:
-        """Return whether a reply says that the node's child executes it."""
+        """Return whether a reply is a ticket for a slow read that runs in the node's child."""
         return wire.startswith(DEFERRED) and self.name not in CUSTOM_ERROR_COMMANDS
 
     def find_earlier(self) -> Request | None:
@@ -335,10 +342,11 @@ class Request:
             sender.last = self.earlier
 
     def release_later(self) -> None:
-        """Let the request go on that has waited for this one."""
+        """Resume the later request that has been waiting for this request, if there is one."""
         later, self.later = self.later, None
         if later is not None and self.sender is not None:
             if self.failed_ns > later.failed_ns and self.is_answered:
-                # It has waited just as long, so a pipeline takes one `router-timeout` in all.
+                # The later request inherits the retry deadline, since it has waited just as long. A
+                # whole pipeline thus times out after one `router-timeout`.
                 later.failed_ns, later.deadline = self.failed_ns, self.deadline
             self.sender.proceed(later)

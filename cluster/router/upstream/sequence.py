@@ -1,12 +1,13 @@
 """Makes a client's pipelined requests take effect in the order in which it sent them.
 
-Each request is linked to the client's previous one. It may be posted behind that one on the same
-connection, because a node executes a connection's requests in order, and after a refusal executes
-none until the router has acknowledged it. In every other case it waits for that request's reply.
-The dispatcher applies this rule whenever it sends a request, so the rule also holds for retries.
+Each request is linked to the client's previous request. It may be posted behind the previous
+request on the same connection, because a node executes a connection's requests in order, and after
+a refusal executes no more until the router has acknowledged the refusal. In every other case, it
+waits for the previous request's reply. The dispatcher applies this rule whenever it sends a
+request, so the rule also holds for retries.
 
 A pipeline that keeps changing shards would then take a round trip per request. Instead, its waiting
-requests are executed as one transaction, which takes three.
+requests are executed as one transaction, which takes three round trips.
 """
 
 from __future__ import annotations
@@ -22,9 +23,11 @@ LOOKAHEAD: Final = 32
 
 
 def must_wait(request: Request, connection: object) -> bool:
-    """Return whether a request may not be posted on a connection yet (None: on none).
+    """Return whether a request has to wait for its client's previous request.
 
-    If so, it is passed to ``Sender.proceed`` when the earlier one has been posted or answered.
+    It need not wait if it would follow that request on the same ``connection``. Pass None if there
+    is no connection. A waiting request is passed to ``Sender.proceed`` once the previous request
+    has been posted or answered.
     """
     earlier = request.earlier = request.find_earlier()
     if earlier is None or (connection is not None and earlier.connection is connection):
@@ -35,7 +38,7 @@ def must_wait(request: Request, connection: object) -> bool:
 
 
 def is_worth_a_transaction(request: Request, owners: list[UpstreamNode | None]) -> bool:
-    """Return whether a request should be executed together with those that wait behind it."""
+    """Return whether a request and the requests waiting behind it should be one transaction."""
     changes = 0
     for _ in range(LOOKAHEAD):
         later = request.later

@@ -1,10 +1,11 @@
 """Fetches the replies to slow reads, each over a connection of its own.
 
-A node executes a slow read in its turn, but in a forked child, and replies with a ticket
-(`node/engine/proxies.py`). So the shared connection goes on at once, and requests keep their order.
+A node starts a slow read in its normal order, but runs it in a forked child, and replies with a
+*ticket* (`node/engine/proxies.py`). So the shared connection is free again at once, and requests
+keep their order. The router then uses the ticket to *claim* the real reply.
 
 The router collects the whole reply before it passes any of it on. If the node fails meanwhile, the
-read is repeated, unless its client has sent a write for the same key behind it.
+read is retried, unless its client has pipelined a write to the same key behind it.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from sentrio.node.engine.proxies import CANCELLED
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.retries import BUSY, NOT_EXECUTED
 
-# Replies to a claim that mean that the read's result is lost.
+# Replies to CLUSTER COMPLETIONS CLAIM that mean that the slow read's result is lost.
 LOST: Final = (*NOT_EXECUTED, UNCERTAIN, BUSY)
 
 
@@ -34,24 +35,27 @@ class Claims:
     def begin(
         self, upstream: Upstream, request: Request, ticket: bytes, later: list[Request]
     ) -> None:
-        """Take over a request that has got a ticket. ``later`` follow it on the connection."""
+        """Start fetching the reply to a slow read for which the node has sent a ticket.
+
+        ``later`` are the requests behind the read on the connection.
+        """
         hold = upstream.pool.holds.get(request.slot)
         if hold is not None:
             later = later + hold.requests
         later = [each for each in later if each.sender is request.sender]
         is_overtaken = bool(find_overtaken(self.dispatcher.engine.table, [request], later))
         if request.sender is not None:
-            request.sender.fence()  # so that nothing else overtakes it
+            request.sender.fence()  # so that no further request overtakes the read
         self.running[Claim(self, upstream, request, ticket, is_overtaken)] = None
 
     def tick(self) -> None:
-        """End the reads of clients that have left."""
+        """Cancel the reads of clients that have disconnected."""
         for claim in list(self.running):
             claim.check_client()
 
 
 class Claim:
-    """One of them. Closing its connection ends the node's child."""
+    """Fetches one slow read's reply. Closing the connection ends the node's child process."""
 
     def __init__(
         self,
@@ -71,12 +75,12 @@ class Claim:
         argv = [b"CLUSTER", b"COMPLETIONS", b"CLAIM", ticket]
         claim = dispatcher.make(argv, request.slot, True, request.sender)
         claim.pinned = True
-        claim.index = request.index  # a reply that the client has turned off is not kept
+        claim.index = request.index  # so that a reply suppressed by CLIENT REPLY is not buffered
         claim.receiver = ChunkCallback(self._take, self._take_chunks)
         self._pool.open(upstream.target).post(claim)
 
     def check_client(self) -> None:
-        """End the read if its client has left."""
+        """Cancel the read if its client has disconnected."""
         sender = self._request.sender
         if sender is not None and sender.connection.is_abandoned and self._close():
             self._request.answer(encode_error(CANCELLED.text))

@@ -21,18 +21,18 @@ from sentrio.node.client.topology import NodeLine
 
 MIN_POLL_SECONDS: Final = 0.01
 MAX_POLL_SECONDS: Final = 0.5
-POLL_BACKOFF: Final = 0.1  # the interval between two polls, as a share of the time so far
+POLL_BACKOFF: Final = 0.1  # the poll interval, as a fraction of the time spent polling so far
 
 
 class Successors:
-    """The promotions that the router's last view of the cluster lacks."""
+    """Tracks replica promotions that the router's last view of the cluster does not show yet."""
 
     def __init__(
         self, dispatcher: Dispatcher, find_probe: Callable[[UpstreamNode], UpstreamProbe]
     ) -> None:
         self._dispatcher = dispatcher
         self._find_probe = find_probe
-        # By master, as of that view: its line, and its replicas.
+        # For each master in the last view: its CLUSTER NODES line, and its replicas.
         self._shards: dict[UpstreamNode, tuple[NodeLine, list[UpstreamNode]]] = {}
         # By former master: its successor, and the config epoch of the successor.
         self._found: dict[UpstreamNode, tuple[UpstreamNode, int]] = {}
@@ -48,7 +48,10 @@ class Successors:
                 self._nursery = None
 
     def note_view(self, lines: Sequence[NodeLine], nodes: Mapping[str, UpstreamNode]) -> None:
-        """Record a new view, and drop the promotions it includes. ``nodes`` are by node ID."""
+        """Record a new view, and forget the promotions that it shows.
+
+        ``nodes`` maps node IDs to nodes.
+        """
         self._shards = {
             nodes[line.id]: (line, []) for line in lines if line.slots and line.id in nodes
         }
@@ -64,7 +67,7 @@ class Successors:
         }
 
     def resolve(self, master: UpstreamNode) -> UpstreamNode:
-        """Return the successor of a master in the last view, or else that master."""
+        """Return the replica that is known to have replaced a master, or else the master."""
         return self._found[master][0] if master in self._found else master
 
     def search(self) -> None:
@@ -89,7 +92,8 @@ class Successors:
 
     async def _ask(self, master: UpstreamNode, replica: UpstreamNode) -> None:
         probe = self._find_probe(replica)
-        hello = await probe.call(["HELLO"])  # it needs no right, and is far shorter than a view
+        # HELLO shows the role, needs no permission, and has a far shorter reply than CLUSTER NODES.
+        hello = await probe.call(["HELLO"])
         if isinstance(hello, ErrorReply) or parse_pairs(hello)["role"] != "master":
             return
         own = (await probe.refresh())[0].own

@@ -29,7 +29,7 @@ class VerifiedLogins:
         self._logins[user, password] = is_operator
 
     def keep_only(self, used: Collection[tuple[bytes, bytes]]) -> None:
-        """Forget all logins but these."""
+        """Forget all logins except the (user, password) pairs in ``used``."""
         self._logins = {login: role for login, role in self._logins.items() if login in used}
 
     def is_operator(self, user: bytes, password: bytes) -> bool:
@@ -37,7 +37,7 @@ class VerifiedLogins:
         return self._logins.get((user, password), False)
 
     def find_token(self, user: bytes, password: bytes) -> bytes:
-        """Return the token for a verified login. Without one, or without a key, it is empty."""
+        """Return the token for a login, or b"" if it is unverified or there is no signing key."""
         config = self._engine.config
         is_default = config.raw_bytes("masteruser") in (b"", DEFAULT)
         key = (

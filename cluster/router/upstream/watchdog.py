@@ -18,14 +18,16 @@ from sentrio.cluster.router.upstream.node import ServerInstance, UpstreamNode
 from sentrio.cluster.router.upstream.request import SCRIPTS
 from sentrio.node.client.errors import Unreachable
 
-# A node is asked if a connection has waited this long for a reply, and no more often than that.
+# A node is probed once a connection has waited this long for a reply. This is also the interval
+# between these checks.
 PROBE_INTERVAL_NS: Final = 1_000_000_000
-# A node that runs a script is silent until `busy-reply-threshold`, which is 5 s by default.
+# The minimum silence before the router disconnects from a node that is not flagged as failed. A
+# node that runs a script is silent until `busy-reply-threshold`, which is 5 s by default.
 MIN_SILENCE_NS: Final = 7_000_000_000
 
 
 class Watchdog:
-    """Probes quiet nodes, and gives up the requests of dead ones. ``start`` begins a task."""
+    """Probes quiet nodes, and disconnects from dead ones. ``start`` spawns a task."""
 
     def __init__(
         self,
@@ -58,7 +60,7 @@ class Watchdog:
             self._start(partial(self._probe, target))
 
     def _disconnect_former(self, target: UpstreamNode, process: ServerInstance) -> None:
-        """End the connections to an earlier run of a node. After a power cut, they stay open."""
+        """Close the connections to a node's previous process, which a power cut leaves open."""
         for pool in list(self._dispatcher.pools):
             upstream = pool.upstreams.get(target)
             if upstream is not None and upstream.sock is not None:
@@ -67,7 +69,11 @@ class Watchdog:
         self._dispatcher.flush()
 
     def _mark_runaways(self, target: UpstreamNode) -> None:
-        """Find the script that keeps a node busy. All others have got BUSY by now."""
+        """Flag the script that keeps a node busy, so that it is not resent.
+
+        Every other script has been answered with BUSY by now, so a script still in flight is the
+        culprit.
+        """
         for pool in self._dispatcher.pools:
             upstream = pool.upstreams.get(target)
             request = None if upstream is None else upstream.get_running()

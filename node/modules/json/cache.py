@@ -1,7 +1,8 @@
-"""Keeps the trees of large documents that are in use, so that a small access takes little time.
+"""Caches the parsed trees of large documents that are in use, so that small accesses are fast.
 
-A document becomes hot at its second use within MAX_IDLE_SECONDS, so one pass over all keys costs no
-memory. It becomes cold after that long without a use, or when others need its place.
+A document is *hot* while its tree is cached. It becomes hot at its second use within
+MAX_IDLE_SECONDS, so a single pass over all keys costs no memory. It becomes *cold* again after
+MAX_IDLE_SECONDS without a use, or when its tree is evicted to make room for other trees.
 """
 
 from __future__ import annotations
@@ -18,12 +19,17 @@ from sentrio.node.modules.json.tree import Json, measure_memory
 MAX_IDLE_SECONDS: Final = 10.0
 SWEEP_INTERVAL_SECONDS: Final = 1.0
 MAX_CACHE_BYTES: Final = 64 * 1024 * 1024
-MIN_CACHED_TREES: Final = 16  # whatever their size, since the largest cost the most to parse again
+# This many trees are kept even if they exceed MAX_CACHE_BYTES, since the largest trees cost the
+# most to parse again.
+MIN_CACHED_TREES: Final = 16
 PARSE_NS_PER_BYTE: Final = 20
 
 
 def load_tree(ctx: Context, document: Document) -> Json:
-    """Return a document's tree, and note the use. A slow read of a cold one is offloaded."""
+    """Return a document's tree, and record the use for the cache.
+
+    If parsing an uncached document would be slow, a read is offloaded to a forked child.
+    """
     if isinstance(document, LargeDocument):
         ctx.server.state(TreeCache).touch(document)
         if not document.is_hot:
@@ -32,18 +38,18 @@ def load_tree(ctx: Context, document: Document) -> Json:
 
 
 class TreeCache:
-    """The hot documents of one server."""
+    """An LRU cache of the parsed trees of large documents. A cached document is called hot."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
-        # The bytes of each tree, least recently used first. The references are weak, so a document
-        # leaves when its key does, by whatever means.
+        # The size of each tree in bytes, least recently used first. The references are weak, so an
+        # entry disappears with its document, however the key is removed.
         self._sizes: OrderedDict[ref[LargeDocument], int] = OrderedDict()
         self._memory = 0
         server.every(SWEEP_INTERVAL_SECONDS, self._start_sweep)
 
     def touch(self, document: LargeDocument) -> None:
-        """Note a use of a document, which may make it hot and others cold."""
+        """Record a use of a document, which may cache its tree and evict other trees."""
         if document.is_hot:
             self._sizes.move_to_end(ref(document))
         elif not self._is_idle(document):
@@ -53,13 +59,13 @@ class TreeCache:
             self.discard(self._get_oldest())
 
     def add(self, document: LargeDocument, tree: Json) -> None:
-        """Make a cold document hot, with this tree."""
+        """Cache the tree of a document that is not cached yet."""
         document.tree, document.is_hot = tree, True
         self._sizes[ref(document, self._remove)] = 0
         self.resize(document, measure_memory(tree))
 
     def discard(self, document: LargeDocument) -> None:
-        """Make a document cold."""
+        """Evict a document's tree from the cache, if it is cached."""
         if document.is_hot:
             document.drop_tree()
             self._remove(ref(document))

@@ -15,13 +15,13 @@ from sentrio.node.modules.json.tree import MAX_DEPTH, Json
 
 # The major types, in the high three bits of an item's first byte.
 UNSIGNED, NEGATIVE, BYTES, TEXT, ARRAY, MAP, TAG, SIMPLE = range(8)
-# What the low five bits stand for, with formats of `struct`.
+# The meanings of the low five bits of an item's first byte. The strings are `struct` formats.
 MAX_IMMEDIATE: Final = 23
 ARGUMENTS: Final = {24: ">B", 25: ">H", 26: ">I", 27: ">Q"}
 FLOATS: Final = {25: ">e", 26: ">f", 27: ">d"}
 CONSTANTS: Final = {20: False, 21: True, 22: None}
 
-# The elements of typed arrays, by tag.
+# The `struct` format of the elements of a typed array, by the array's tag.
 ELEMENTS: Final = {
     64: "<B",
     69: "<H",
@@ -35,7 +35,7 @@ ELEMENTS: Final = {
     85: "<f",
     86: "<d",
 }
-BF16_TAG: Final = 0x10000  # RedisJSON's own
+BF16_TAG: Final = 0x10000  # a nonstandard tag that RedisJSON uses
 PRECISIONS: Final = {84: FP16, 85: FP32, BF16_TAG: BF16}
 
 
@@ -93,7 +93,7 @@ def _read_value(source: BytesIO, depth: int) -> Json:
 
 
 def _unpack_array(tag: int, data: bytes) -> list[Json]:
-    if tag == BF16_TAG:  # the upper half of a 32-bit float
+    if tag == BF16_TAG:  # a BF16 is the upper half of a 32-bit float
         data = b"".join(b"\0\0" + half for (half,) in struct.iter_unpack("2s", data))
     form = "<f" if tag == BF16_TAG else ELEMENTS[tag]
     numbers = [number for (number,) in struct.iter_unpack(form, data)]

@@ -56,7 +56,7 @@ read: Final = partial(module.command, complexity=COMPLEXITY)
 write: Final = partial(module.command, complexity=COMPLEXITY, write=True, deterministic=True)
 
 
-# Values of any type.
+# Commands for values of any type.
 
 
 @write(
@@ -132,7 +132,7 @@ def get_help(ctx: Context) -> Reply:
     return ["MEMORY <key> [path] - reports memory usage", "HELP                - this message"]
 
 
-# Numbers, booleans and strings.
+# Commands for numbers, booleans and strings.
 
 
 @write("json.numincrby", allow_oom=True)
@@ -172,7 +172,7 @@ def get_string_length(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     return inspection.get_string_length(ctx, key, path)
 
 
-# Arrays and objects.
+# Commands for arrays and objects.
 
 
 @write("json.arrappend", syntax="key path value [value ...]")

@@ -1,7 +1,7 @@
-"""What a key stores: canonical text, which takes a fraction of the memory of a tree.
+"""The stored form of a document: canonical text, which needs far less memory than a tree.
 
-A small document is plain `bytes`, and is parsed whenever a path leads into it. A large one can also
-have a tree, for as long as the :mod:`.cache` considers it hot.
+A small document is plain `bytes`, and is parsed whenever a command accesses a path inside it. A
+large document also has a parsed tree for as long as the :mod:`.cache` considers it hot.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ MIN_LARGE_BYTES: Final = 1024
 
 @mypyc_attr(native_class=False)  # a native class cannot have weak references
 class LargeDocument:
-    """A document that has its text, its tree, or both.
+    """A large document, stored as text, as a cached tree, or as both.
 
     text      None if the tree has been changed since it was parsed
     tree      valid only if ``is_hot``
-    size      the length of the text, even while there is none
-    used_at   when a path last led into it, in monotonic seconds
+    size      the length of the serialized document in bytes, even while ``text`` is None
+    used_at   when a command last accessed a path inside the document, in monotonic seconds
     """
 
     __slots__ = ("text", "tree", "is_hot", "size", "used_at", "__weakref__")
@@ -40,7 +40,7 @@ class LargeDocument:
         return self.size
 
     def drop_tree(self) -> None:
-        """Keep only the text."""
+        """Discard the tree, after serializing it if the document has no current text."""
         self.text = self.text or pack(self.tree)
         self.tree, self.is_hot = None, False
 
@@ -54,7 +54,7 @@ def make_document(text: bytes) -> Document:
 
 
 def from_text(text: bytes) -> Document:
-    """Return the document for any text. Raises ReplyError."""
+    """Validate JSON text in any formatting, and return its document. Raises ReplyError."""
     return make_document(canonicalize(text))
 
 

@@ -1,6 +1,7 @@
-"""Changes a document's tree in place, and tracks its size without measuring all of it.
+"""Changes a document's tree in place, and tracks its size incrementally.
 
-An error undoes nothing, so a command checks all of its matches before it changes the first one.
+Changes are not undone after an error, so a command checks all of its matches before it changes the
+first match.
 """
 
 from __future__ import annotations
@@ -19,26 +20,28 @@ from sentrio.node.modules.json.tree import MAX_DEPTH, Json, measure_depth, measu
 
 MAX_COPIED_BYTES: Final = 16 * 1024 * 1024
 TOO_MANY_COPIES: Final = "REFUSED The copies of this value would exceed 16 MB. Use a narrower path."
-MAX_SEPARATE_DELETIONS: Final = 64  # each one moves the rest of its array
+# Up to this many elements are deleted one by one. Each deletion shifts the rest of the array, so
+# the array is rebuilt if there are more.
+MAX_SEPARATE_DELETIONS: Final = 64
 
 
 def check_insertion(value: Json, places: Sequence[Match]) -> None:
-    """Raise ReplyError if a copy of a value in each place would be too deep or too large."""
+    """Raise ReplyError if storing a value at all ``places`` exceeds the depth or size limit."""
     if max((place.depth for place in places), default=0) + measure_depth(value) > MAX_DEPTH:
         raise ReplyError(TOO_DEEP)
     check_copies(value, len(places))
 
 
 def check_copies(value: Json, count: int) -> None:
-    """Raise ReplyError if a request would multiply a value into too much data."""
+    """Raise ReplyError if ``count`` copies of a value would add more than MAX_COPIED_BYTES."""
     if count > 1 and (count - 1) * len(serialize(value)) > MAX_COPIED_BYTES:
         raise ReplyError(TOO_MANY_COPIES)
 
 
 class Editor:
-    """One command's changes to one document. :meth:`commit` must follow them.
+    """One command's changes to one document. Call :meth:`commit` after the last change.
 
-    Values are copied on their way in. Containers that are passed must still be in the tree.
+    Inserted values are copied. Containers that are passed to the methods must still be in the tree.
     """
 
     def __init__(
@@ -51,8 +54,10 @@ class Editor:
         self._large = document if isinstance(document, LargeDocument) else None
         self._is_hot = self._large is not None and self._large.is_hot
         self._is_changed = False
-        self._reversal: Reversal | None = None  # set if changes of a hot tree may be rolled back
-        # In bytes. They are known only if the document is hot.
+        # The undo record, which exists only if the tree is cached and the changes may be rolled
+        # back.
+        self._reversal: Reversal | None = None
+        # The growth of the text and of the tree in bytes, which is tracked only for a cached tree.
         self._text_growth = self._tree_growth = 0
 
     def put(self, place: Match, value: Json) -> None:
@@ -81,7 +86,10 @@ class Editor:
         array[index:index] = _copy(values)
 
     def remove(self, container: Json, keys: Collection[str | int]) -> None:
-        """Remove children by their distinct names or indexes. Even none count as a change."""
+        """Remove children by their distinct names or indexes.
+
+        The document counts as changed even if ``keys`` is empty.
+        """
         self._begin()
         if self._reversal is not None:
             self._reversal.keep_children(container, keys)
@@ -128,7 +136,10 @@ class Editor:
             self._tree_growth += measure_memory(new) - measure_memory(old)
 
     def _count_children(self, children: Json, siblings: Json, sign: int) -> None:
-        """Count a list or dict of children that join (1) or leave (-1) their siblings."""
+        """Account for children that are added to (``sign`` 1) or removed from (-1) a container.
+
+        ``children`` is a list or dict. ``siblings`` is the container without these children.
+        """
         if self._is_hot and children:
             comma = 1 if siblings else 0
             self._text_growth += sign * (len(serialize(children)) - len("[]") + comma)

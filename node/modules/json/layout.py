@@ -14,7 +14,7 @@ TOO_LONG: Final = "REFUSED The formatted reply exceeds 512 MB. Shorten INDENT, N
 
 
 class Layout(NamedTuple):
-    """What to write for each level of nesting, at the end of a line, and after a colon."""
+    """The strings that JSON.GET writes per level of nesting, at line ends, and after colons."""
 
     indent: bytes = b""
     newline: bytes = b""

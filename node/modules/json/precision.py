@@ -12,11 +12,14 @@ from typing import Final, NamedTuple
 from sentrio.node.module_api import ReplyError
 from sentrio.node.modules.json.tree import Json, is_number
 
-MAX_DIGITS: Final = 9  # identify any float of 32 bits
+MAX_DIGITS: Final = 9  # this many decimal digits identify any 32-bit float
 
 
 class FloatType(NamedTuple):
-    """A binary format, with the bits of its significand. Its numbers are below 2**max_exponent."""
+    """A binary floating-point format.
+
+    ``bits`` is the width of its significand. All of its numbers are below ``2**max_exponent``.
+    """
 
     name: str
     bits: int

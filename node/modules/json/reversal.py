@@ -1,4 +1,4 @@
-"""Takes back one command's changes to a large document, when its transaction is rolled back."""
+"""Undoes one command's changes to a large document when its transaction is rolled back."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ from sentrio.node.modules.json.tree import Json
 
 
 class Reversal:
-    """The old state of a document. The `keep_` methods must precede each change of a hot tree.
+    """The undo record for one command's changes to a large document.
 
-    A cold document is changed by replacing its text, so the old text is all that it needs.
+    Call a `keep_` method before each change to a cached tree. A document without a cached tree is
+    changed by replacing its text, so saving the old text is enough.
     """
 
     def __init__(self, cache: TreeCache, document: LargeDocument) -> None:
@@ -56,7 +57,7 @@ class Reversal:
         self._tree_growth = tree_growth
 
     def run(self) -> None:
-        """Restore the document. Later commands' changes have been taken back."""
+        """Restore the document. The changes of later commands must have been undone already."""
         document = self._document
         for step in reversed(self._steps):
             step()

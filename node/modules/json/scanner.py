@@ -1,13 +1,14 @@
-"""Validates common JSON without creating objects, which is most of what parsing costs.
+"""Validates common JSON without creating objects, which account for most of the cost of parsing.
 
-In the same pass, the scanner makes the text canonical (:mod:`.text`) where the usual encoders
-differ from that: it drops a space after commas and colons, and decodes needless escapes. It leaves
-the rest to the parser, whether valid or not: other whitespace, exponents, long numbers, and names
-that may occur twice.
+In the same pass, the scanner makes the output of the usual encoders canonical (:mod:`.text`): it
+drops a space after commas and colons, and decodes needless escapes. It leaves all other cases to
+the parser, whether they are valid or not: other whitespace, exponents, long numbers, and names that
+may occur twice.
 
-Each ``_skip`` function takes the position at which something starts, and returns the position after
-it, or UNSURE. The text is padded with NULs, which are valid nowhere. UNSURE is the index of one, so
-neither the end nor a failure needs a test of its own.
+Each ``_skip`` function takes the position at which a token or value starts, and returns the
+position after it, or UNSURE. The text is padded with NUL bytes, which are never valid in JSON.
+UNSURE (-1) is the index of the last NUL, so neither the end of the text nor a failure needs a
+separate check.
 """
 
 from __future__ import annotations
@@ -24,9 +25,11 @@ ONES: Final[i64] = 0x0101_0101_0101_0101
 PADDING: Final = bytes(WORD_BYTES)
 MAX_SCANNED_DEPTH: Final = 16
 MAX_MEMBERS: Final = 64  # beyond this, the search for a repeated name would take quadratic time
-MAX_INTEGER_DIGITS: Final = 18  # always fit in 64 bits
-MAX_FLOAT_DIGITS: Final = 15  # always survive a round trip through a double
-MAX_LEADING_ZEROS: Final = 4  # after the point; a smaller number is written with an exponent
+MAX_INTEGER_DIGITS: Final = 18  # integers with this many digits always fit in 64 bits
+MAX_FLOAT_DIGITS: Final = 15  # this many digits always survive a round trip through a double
+# The limit for zeros after the decimal point. The canonical form of a smaller number has an
+# exponent.
+MAX_LEADING_ZEROS: Final = 4
 GOLDEN_RATIO: Final = 0x9E3779B1  # the factor of Fibonacci hashing
 HIGH_SURROGATES: Final = 0xD800
 LOW_SURROGATES: Final = 0xDC00
@@ -35,7 +38,7 @@ HEX_VALUES: Final = bytes(int(chr(n), 16) if chr(n) in hexdigits else 0xFF for n
 
 
 def compact(text: bytes) -> bytes | None:
-    """Return the canonical form of a JSON text, or None if that takes the parser.
+    """Return the canonical form of a JSON text, or None if the full parser is needed.
 
     >>> compact(b'{"a b": [1.5, null]}'), compact(b"1.50"), compact(b"[1,]")
     (b'{"a b":[1.5,null]}', None, None)
@@ -59,7 +62,10 @@ def compact(text: bytes) -> bytes | None:
 @final
 @mypyc_attr(acyclic=True, free_list_len=1)
 class _Output:
-    """The canonical form of the first ``consumed`` bytes. Nothing is copied until they differ."""
+    """The canonical form of the first ``consumed`` bytes of the input.
+
+    Nothing is copied until the canonical form first differs from the input.
+    """
 
     def __init__(self) -> None:
         self.writer = BytesWriter()
@@ -68,7 +74,7 @@ class _Output:
     def omit(self, text: bytes, start: i64, end: i64) -> None:
         """Copy the text up to ``start``, and continue at ``end``."""
         writer, at = self.writer, self.consumed
-        while at < start:  # a slice would allocate
+        while at < start:  # copy 8 bytes at a time, because a slice would allocate
             write_i64_le(writer, read_i64_le(text, at))
             at += WORD_BYTES
         writer.truncate(i64(len(writer)) - (at - start))
@@ -117,14 +123,15 @@ def _skip_string(text: bytes, at: i64, out: _Output) -> i64:
 
 
 def _skip_unescaped(text: bytes, at: i64) -> i64:
-    """Go to the next quote, backslash or control character, testing a word of bytes at a time.
+    """Return the position of the next quote, backslash or control character.
 
-    Subtracting N from an ASCII byte sets its top bit if it was below N. The borrow can spoil only
-    later bytes. Flipping bit 1 turns the quote into 0x20, next to the control characters.
+    Eight bytes are tested at a time. Subtracting N from an ASCII byte sets its top bit if the byte
+    was below N. The borrow can corrupt only later bytes. Flipping bit 1 turns the quote into 0x20,
+    next to the control characters.
     """
     while True:
         word = read_i64_le(text, at)
-        # Without i64(), mypyc would fold that product into a constant on the heap.
+        # Without i64(), mypyc would fold `0x5C * ONES` into a constant on the heap.
         below = (word ^ 0x02 * ONES) - 0x21 * ONES | (word ^ i64(0x5C) * ONES) - ONES
         found = (below & ~word) >> 7 & ONES
         if found:

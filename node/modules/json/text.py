@@ -18,7 +18,7 @@ from sentrio.node.modules.json.scanner import compact
 from sentrio.node.modules.json.tree import Json, apply_limits
 
 TOO_DEEP: Final = "ERR recursion limit exceeded"
-# What msgspec says about an error, and what RedisJSON says.
+# Maps a part of each msgspec error message to RedisJSON's message for the same error.
 ERROR_TEXTS: Final = {
     "truncated": "EOF while parsing a value",
     "keys must be strings": "key must be a string",
@@ -37,7 +37,8 @@ ERROR_TEXTS: Final = {
 ERROR_OFFSET: Final = re.compile(r"\(byte (\d+)\)")
 MINUS_ZERO: Final = re.compile(rb"-0(?![^\s,\]}])")
 STRING_OR_NUMBER: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"|[-+.\deE]++')
-IS_SCANNER_COMPILED: Final = not isfunction(compact)  # otherwise the parser is faster
+# The scanner is used only in the compiled build. Interpreted, it is slower than the parser.
+IS_SCANNER_COMPILED: Final = not isfunction(compact)
 
 serialize: Final[Callable[[Json], bytes]] = msgspec.json.Encoder().encode
 """Return a tree's canonical text."""
@@ -53,7 +54,7 @@ def parse(text: bytes) -> Json:
     """
     try:
         tree = deserialize(text)
-        if MINUS_ZERO.search(text):  # msgspec makes it an integer, which has no sign
+        if MINUS_ZERO.search(text):  # msgspec parses -0 as the integer 0, which loses the sign
             tree = deserialize(STRING_OR_NUMBER.sub(_keep_sign, text))
         return apply_limits(tree)
     except RecursionError:

@@ -30,9 +30,10 @@ def is_number(value: Json) -> bool:
 
 
 def apply_limits(value: Json, depth: int = 0) -> Json:
-    """Return a new value after turning its integers of more than 64 bits into floats, in place.
+    """Convert the integers beyond 64 bits in a freshly parsed value to floats, and return it.
 
-    Raises OverflowError if one is too large even for that, and RecursionError beyond MAX_DEPTH.
+    Containers are changed in place. Raises OverflowError if an integer is too large even for a
+    float, and RecursionError if the value is nested deeper than MAX_DEPTH.
     """
     kind = type(value)
     if kind is int:
@@ -75,7 +76,10 @@ def count_values(value: Json, limit: int) -> int:
 
 
 def measure_memory(value: Json) -> int:
-    """Estimate the bytes that a value takes. Each child adds a fixed amount to its container."""
+    """Estimate the bytes that a value takes.
+
+    A container's estimate is the sum of a constant and of an independent amount for each child.
+    """
     if isinstance(value, str):
         return STRING_BYTES + len(value) * (1 if value.isascii() else 2)
     if isinstance(value, list):

@@ -1,4 +1,4 @@
-"""The commands that change definitions. They check the change, and write it to the metadata."""
+"""The commands that change index definitions, which they validate and store in the metadata."""
 
 from __future__ import annotations
 
@@ -57,12 +57,17 @@ async def _define(ctx: Context, name: bytes, statements: list[list[bytes]]) -> R
 
 
 async def drop(ctx: Context, name: bytes, option: bytes) -> Reply:
-    """Execute FT.DROPINDEX. The index goes last, so that a client can repeat it after a failure."""
+    """Execute FT.DROPINDEX.
+
+    The index is deleted after its documents, so that a client can retry the command after a
+    failure.
+    """
     name = find_index(ctx, name).name
     if option.lower() == b"dd":
         if ctx.db != 0:
             raise ReplyError("REFUSED The documents of an index are in database 0: select it")
-        await ctx.update_metadata({})  # a drop that is going to be refused must delete nothing
+        # Check that the metadata can be changed, so that a refused drop deletes no documents.
+        await ctx.update_metadata({})
         while _UNFINISHED in await ctx.gather(declaration.delete_documents, name):
             await ctx.checkpoint()
     elif option:  # older clients send an empty string
@@ -76,7 +81,7 @@ async def drop(ctx: Context, name: bytes, option: bytes) -> Reply:
 
 
 def delete_documents(ctx: Context, name: bytes) -> bytes:
-    """Delete a batch of an index's keys on this shard, and say whether any remain."""
+    """Delete a batch of an index's keys on this shard. Return _UNFINISHED if keys may remain."""
     indexer = find_indexer(ctx, name)
     indexer.advance(keeps_pace=True)
     ctx.server.state(Catalog).follow_up(indexer)

@@ -18,7 +18,10 @@ class TooSlow(Exception):
 
 
 class Budget:
-    """The estimated time that one query has spent on one shard. A timeout of 0 is none."""
+    """Tracks the estimated work and the timeout of one query on one shard.
+
+    A ``timeout_ms`` of 0 disables the timeout.
+    """
 
     def __init__(self, ctx: Context, timeout_ms: int, is_inline: bool = False) -> None:
         self._ctx = ctx
@@ -28,7 +31,11 @@ class Budget:
         self._next_check_ns = CHECK_INTERVAL_NS
 
     def charge(self, cost_ns: int) -> None:
-        """Announce work. This may move the query to a child, or raise TooSlow or ReplyError."""
+        """Account for the estimated cost of work that is about to be done.
+
+        This may offload the query to a forked child, or raise TooSlow for an inline query. Raises
+        ReplyError if the query has timed out.
+        """
         self._spent_ns += cost_ns
         if self._spent_ns < self._next_check_ns:
             return
@@ -40,6 +47,9 @@ class Budget:
         self.check_timeout()
 
     def check_timeout(self) -> None:
-        """Raise ReplyError if the time is up. Long work that has been announced calls this."""
+        """Raise ReplyError if the query has timed out.
+
+        Call this periodically during long work whose cost has already been charged.
+        """
         if self._ctx.server.monotonic() > self._deadline:
             raise ReplyError(TIMED_OUT)

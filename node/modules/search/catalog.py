@@ -1,7 +1,7 @@
-"""The indexes of a server, which follow the definitions in the module's metadata.
+"""The indexes of a server, which are kept in sync with the definitions in the module's metadata.
 
-``index:NAME`` holds the statements of :func:`parse_schema` in MessagePack, and ``alias:NAME`` the
-name of an index.
+The entry ``index:NAME`` holds the statements for :func:`parse_schema` in MessagePack. The entry
+``alias:NAME`` holds the name of an index.
 """
 
 from __future__ import annotations
@@ -24,18 +24,19 @@ from sentrio.node.modules.search.index import Index
 from sentrio.node.modules.search.indexer import Indexer
 from sentrio.node.modules.search.schema import Schema, parse_schema
 
-# With more pending keys, indexing keeps pace with the writes, and so slows them down.
+# If more keys than this wait to be indexed, each background step also indexes as many keys as were
+# written since the last step. This applies backpressure to the writers.
 MAX_BACKLOG_KEYS: Final = 1000
 NO_PERMISSION: Final = "NOPERM User does not have the required permissions to query the index"
 
 
 def decode_statements(definition: bytes) -> list[list[bytes]]:
-    """Return the statements in an entry of the metadata."""
+    """Decode an index definition into the arguments of its FT.CREATE and of each FT.ALTER."""
     return msgpack.decode(definition, type=list[list[bytes]])
 
 
 class Catalog(Observer):
-    """Tells the indexers about changes, and runs them in the background."""
+    """The indexes of a server. It passes key changes to their indexers, and runs the indexers."""
 
     def __init__(self, server: Server) -> None:
         self.indexers: dict[bytes, Indexer] = {}
@@ -46,7 +47,7 @@ class Catalog(Observer):
         self._is_working = False
 
     def apply_definitions(self) -> None:
-        """Create, extend and drop indexes, so that they are those of the metadata."""
+        """Create, extend and drop indexes to match the definitions in the metadata."""
         previous, self.indexers = self.indexers, {}
         for entry, definition in sorted(self._server.metadata.items()):
             if entry.startswith(INDEX_PREFIX):
@@ -87,7 +88,8 @@ class Catalog(Observer):
         for indexer in self.indexers.values():
             if key.startswith(indexer.index.schema.prefixes):
                 if indexer.is_deleted(key):
-                    # Eviction must see the memory that it frees, or it would evict too many keys.
+                    # Remove a deleted key from the index at once. Eviction must see the freed
+                    # memory, or it would evict too many keys.
                     indexer.remove(key)
                     self.follow_up(indexer)
                 indexer.note_change(key)
@@ -112,7 +114,7 @@ class Catalog(Observer):
         self._start_working()
 
     def set_cursor_memory(self, memory: int) -> None:
-        """Report the bytes that open cursors hold, together with those of the indexes."""
+        """Set the bytes that open cursors hold, and report the module's new total memory."""
         self._cursor_memory = memory
         self._server.set_memory(self.memory + memory)
 
@@ -139,12 +141,15 @@ class Catalog(Observer):
 
 
 def find_indexer(ctx: Context, name: bytes) -> Indexer:
-    """Look up a name or an alias. Raises ReplyError, also if the user may not read all its keys."""
+    """Return the indexer for the name or alias of an index.
+
+    Raises ReplyError if there is no such index, or if the user may not read all of its keys.
+    """
     server = ctx.server
     indexers = server.state(Catalog).indexers
     indexer = indexers.get(name) or indexers.get(server.metadata.get(ALIAS_PREFIX + name, name))
     if indexer is None:
-        # Redis has used both wordings, and clients look for either.
+        # Redis has used both "Unknown index name" and "no such index", and clients look for either.
         raise ReplyError(b"Unknown index name %b: no such index" % name)
     check_rights(ctx, indexer.index.schema)
     return indexer
@@ -157,23 +162,24 @@ def check_rights(ctx: Context, schema: Schema) -> None:
 
 
 def find_index(ctx: Context, name: bytes) -> Index:
-    """Return an index for its schema. Its content may be out of date."""
+    """Return an index, for access to its schema only. Its content may be stale."""
     return find_indexer(ctx, name).index
 
 
 async def open_index(
     ctx: Context, name: bytes, list_fields: Callable[[Index], set[bytes]]
 ) -> Index:
-    """Return an index that agrees with the data until the caller's next ``await``.
+    """Return an index that is up to date until the caller's next ``await``.
 
-    After FT.ALTER, that is true only of the fields that ``list_fields`` names. Raises ReplyError if
-    the scan of the existing keys takes too long.
+    During the backfill after FT.ALTER, only the fields that ``list_fields`` names are sure to be up
+    to date. Raises ReplyError if the scan of the existing keys takes too long.
     """
     indexer = find_indexer(ctx, name)
     indexer.uses += 1
     if not indexer.is_current():
         fields = list_fields(indexer.index) if indexer.added else None
-        # A transaction or a script holds up all other clients while it waits.
+        # A transaction or a script blocks all other clients while it waits, so it gets the query
+        # timeout instead of the build timeout.
         timeout_ms = ctx.server.get(BUILD_TIMEOUT if ctx.can_wait else TIMEOUT)
         indexer = await catch_up(ctx, name, timeout_ms, fields)
         if not indexer.is_scanned(fields):
@@ -187,11 +193,15 @@ async def open_index(
 async def catch_up(
     ctx: Context, name: bytes, timeout_ms: int, fields: set[bytes] | None = None
 ) -> Indexer:
-    """Return an indexer once it is current, or is still scanning after a timeout (0 is none)."""
+    """Bring an index up to date, and return its indexer.
+
+    Return early if the scan of the existing keys has not finished after ``timeout_ms`` (0: no
+    limit).
+    """
     server = ctx.server
     deadline = server.monotonic() + timeout_ms / 1000
     keeps_pace = False
-    # The index may be dropped or replaced during each pause.
+    # Look up the indexer each time, because the index may be dropped or replaced during an await.
     while not (indexer := find_indexer(ctx, name)).is_current(fields):
         indexer.advance(keeps_pace)
         server.state(Catalog).follow_up(indexer)

@@ -1,4 +1,4 @@
-"""The times at which documents change without a write, because they or their fields expire."""
+"""The times at which documents must be reindexed, because their keys or hash fields expire."""
 
 from __future__ import annotations
 
@@ -12,14 +12,21 @@ MIN_COMPACTED_ENTRIES: Final = 64
 
 
 class Deadlines:
-    """A priority queue of keys by Unix milliseconds. A key may come up early, but never late."""
+    """A priority queue of keys by deadline, in Unix milliseconds.
+
+    A key may become due before its actual deadline, but never after it.
+    """
 
     def __init__(self) -> None:
         self._entries: dict[bytes, tuple[int, bytes]] = {}
-        self._heap: list[tuple[int, bytes]] = []  # those, and obsolete ones
+        self._heap: list[tuple[int, bytes]] = []  # the current entries, plus obsolete entries
 
     def schedule(self, key: bytes, deadline: int | None) -> None:
-        """Set or clear a key's deadline. Extending a TTL, the usual change, costs nothing."""
+        """Set or clear a key's deadline.
+
+        Extending a TTL, the usual change, costs nothing: the key keeps its earlier place in the
+        queue.
+        """
         if deadline is None:
             self._entries.pop(key, None)
         elif key not in self._entries or deadline < self._entries[key][0]:
@@ -30,11 +37,11 @@ class Deadlines:
             heapify(self._heap)
 
     def is_due(self, now: int) -> bool:
-        """Return whether the first key should be examined."""
+        """Return whether the earliest deadline in the queue has been reached."""
         return bool(self._heap) and self._heap[0][0] <= now
 
     def pop(self) -> bytes:
-        """Remove and return the first key. The caller must schedule it again."""
+        """Remove and return the key with the earliest deadline. The caller must reschedule it."""
         _, key = heappop(self._heap)
         self._entries.pop(key, None)
         return key

@@ -1,4 +1,4 @@
-"""The commands and directives of search. Every server imports this file, and nothing else here."""
+"""The commands and directives of search. The rest of the package is imported on first use."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ module = Module("search", version=80800)
 
 INDEXED_DB: Final = 0  # indexes cover this database, whichever one a client has selected
 
-# The entries of the metadata.
+# The name prefixes of the module's metadata entries.
 INDEX_PREFIX: Final = b"index:"
 ALIAS_PREFIX: Final = b"alias:"
 
@@ -56,7 +56,10 @@ MAX_RESULTS: Final = module.directive(
 
 
 class _Usage:
-    """Whether a server has had an index. Until then, it does not import the implementation."""
+    """Records whether a server has ever had an index.
+
+    Until it has, the server does not import the implementation of search.
+    """
 
     def __init__(self, _server: Server) -> None:
         self.has_catalog = False
@@ -84,7 +87,7 @@ def report_indexes(server: Server) -> dict[str, object]:
     return {"number_of_indexes": len(_list_names(server)), "used_memory_indexes": memory}
 
 
-# Definitions.
+# Commands that define indexes and aliases.
 
 
 @module.command(
@@ -150,7 +153,7 @@ async def delete_alias(ctx: Context, alias: bytes) -> Reply:
     return await administration.delete_alias(ctx, alias)
 
 
-# Inspection.
+# Commands that inspect indexes, queries and settings.
 
 
 @module.command("ft._list", complexity="O(N) for N indexes", since="2.0.0")

@@ -26,7 +26,9 @@ from sentrio.node.modules.search.schema import Field, Schema
 from sentrio.node.modules.search.source import Source, read_source
 from sentrio.node.modules.search.words import LANGUAGES
 
-DOCUMENT_BYTES: Final = 120  # its entries in `ids` and `keys`, its ID, and the header of its key
+# The overhead of a document: its entries in `ids` and `keys`, its ID, and the object header of its
+# key.
+DOCUMENT_BYTES: Final = 120
 READ_NS: Final = 10_000
 VALUE_NS: Final = 300
 
@@ -63,7 +65,10 @@ class Index:
             self._add_field(field)
 
     def extend(self, schema: Schema) -> list[Field]:
-        """Adopt a schema with further fields, and return those. All documents must be put again."""
+        """Adopt a schema with additional fields, and return the new fields.
+
+        The caller must then call :meth:`put` again for every document.
+        """
         added = [field for name, field in schema.fields.items() if name not in self.schema.fields]
         self.schema, self._queries = schema, QueryCache(schema)
         for field in added:
@@ -71,7 +76,7 @@ class Index:
         return added
 
     def _add_field(self, field: Field) -> None:
-        is_numeric = field.type == "NUMERIC"  # its index also serves for sorting
+        is_numeric = field.type == "NUMERIC"  # a numeric index also serves for sorting
         if b"NOINDEX" not in field.flags or (is_numeric and field.is_sortable):
             self._parts.append((field, self._add_field_index(field)))
         if field.is_sortable and not is_numeric:
@@ -168,11 +173,11 @@ class Index:
         return values
 
     def list_containers(self) -> list[Container]:
-        """Return what to empty in steps once the index is no longer used."""
+        """Return the large containers, to be emptied in steps when the index is dropped."""
         parts = [each for _, part in self._parts for each in part.list_containers()]
         return [self.keys, self.ids, *parts]
 
     @property
     def memory(self) -> int:
-        """An estimate in bytes."""
+        """The estimated memory of the index in bytes."""
         return self.key_memory + self.scores.memory + sum([part.memory for _, part in self._parts])

@@ -1,7 +1,8 @@
-"""Keeps an index in agreement with the data.
+"""Keeps an index up to date with the data.
 
-A write only notes its key. The key is read again in the background, or by the next query if that
-comes first. An index is current when its scan has ended, no key is noted and no deadline is due.
+A write only marks its key as pending. The key is reindexed in the background, or by the next query
+if that comes first. An index is *current* when its scan of the existing keys has ended, no key is
+pending, and no expiry deadline is due.
 """
 
 from __future__ import annotations
@@ -19,18 +20,20 @@ from sentrio.node.modules.search.source import Source, read_source
 
 SCAN_COUNT: Final = 32
 MAX_PACING_KEYS: Final = 10_000
-MAX_FREED_OBJECTS: Final = 1000  # in one step
+MAX_FREED_OBJECTS: Final = 1000  # the number of objects that one step of `Indexer.free` releases
 STEP_SECONDS: Final = 0.0005
-MAX_UPDATES_PER_STEP: Final = 64  # also ends a step if the clock is simulated
+MAX_UPDATES_PER_STEP: Final = 64  # ends a step even if a simulated clock stands still
 
 
 class Indexer:
-    """An index, and the work that it lacks.
+    """An index and its pending background work.
 
-    definition   the entry of the metadata that it was made from
-    added        the names of the fields that alone lack the scan, if the others are complete
-    pending      keys to read again, in the order of their first change
-    last_error   the reason and the key of the last of the ``failures`` to index a document
+    definition   the metadata entry from which the index was built
+    added        the fields that FT.ALTER has added and that are still being backfilled. It is
+                 empty unless all other fields can already be queried
+    pending      the keys to reindex, in the order of their first change
+    failures     the number of times that a document could not be indexed
+    last_error   the reason and the key of the last failure
     """
 
     def __init__(self, server: Server, name: bytes, definition: bytes, schema: Schema) -> None:
@@ -38,7 +41,8 @@ class Indexer:
         self._db = server.database(0)
         self._cursor = 0
         self._scanned = 0
-        self._found: list[bytes] = []  # by the scan, and not read yet; the next is the last
+        # Keys that the scan has found and that are not indexed yet, in reverse order.
+        self._found: list[bytes] = []
         self._backlog = 0  # the number of pending keys after the last step
         self._deadlines = Deadlines()
         self.definition = definition
@@ -51,7 +55,7 @@ class Indexer:
         self.uses = 0
 
     def extend(self, definition: bytes, schema: Schema) -> None:
-        """Adopt a definition with further fields, and scan all keys again."""
+        """Adopt a definition with additional fields, and scan all keys again to backfill them."""
         is_complete = bool(self.added) or not self.is_scanning
         has_skipped = b"SKIPINITIALSCAN" in self.index.schema.flags
         fields = self.index.extend(schema)
@@ -65,7 +69,7 @@ class Indexer:
         self._cursor = self._scanned = self.failures = 0
 
     def note_change(self, key: bytes) -> None:
-        """Note a key with one of the index's prefixes."""
+        """Queue a changed key for reindexing. The key must have one of the index's prefixes."""
         self.pending[key] = None
 
     def is_deleted(self, key: bytes) -> bool:
@@ -73,13 +77,13 @@ class Indexer:
         return key in self.index.ids and key not in self._db
 
     def is_scanned(self, fields: set[bytes] | None = None) -> bool:
-        """Return whether some fields, or else all, have the keys that are older than they are."""
+        """Return whether the backfill is complete for ``fields``, or for all fields if None."""
         if not self.is_scanning:
             return True
         return fields is not None and bool(self.added) and self.added.isdisjoint(fields)
 
     def is_current(self, fields: set[bytes] | None = None) -> bool:
-        """Return whether some fields, or else all, agree with the data."""
+        """Return whether ``fields``, or all fields if None, are up to date with the data."""
         has_changes = bool(self.pending) or self._deadlines.is_due(self._server.now)
         return not has_changes and self.is_scanned(fields)
 
@@ -89,10 +93,10 @@ class Indexer:
         return not self.is_current() or any(field.index.needs_work for field in vectors)
 
     def advance(self, keeps_pace: bool) -> None:
-        """Read keys for about STEP_SECONDS.
+        """Index keys for about STEP_SECONDS.
 
-        With ``keeps_pace``, first read as many keys as were noted since the last step, so that the
-        backlog shrinks while clients keep writing.
+        With ``keeps_pace``, first index as many keys as have been queued since the last step, so
+        that the backlog shrinks while clients keep writing.
         """
         now = self._server.now
         if keeps_pace:
@@ -102,7 +106,10 @@ class Indexer:
         self._backlog = len(self.pending)
 
     def improve_vectors(self) -> None:
-        """Take a step of building or compacting each vector index. Queries do not wait for that."""
+        """Do one step of building or compacting each vector index.
+
+        Queries do not wait for this work.
+        """
         for field in self.index.vectors.values():
             if field.index.needs_work:
                 field.index.work()
@@ -123,7 +130,7 @@ class Indexer:
                 break
 
     def _scan(self, now: int) -> None:
-        """Read one of the keys that the scan has found, or find more."""
+        """Index one key that the scan has found, or fetch the next batch of keys."""
         if self._found:
             self._update(self._found.pop(), now)
         else:
@@ -157,12 +164,12 @@ class Indexer:
             self.last_error = reason, key
 
     def remove(self, key: bytes) -> None:
-        """Forget a key."""
+        """Remove a key from the index and from the queue of deadlines."""
         self.index.remove(key)
         self._deadlines.schedule(key, None)
 
     def free(self) -> Iterator[None]:
-        """Empty an index that is no longer used, in steps."""
+        """Free a dropped index incrementally, and yield after each step."""
         containers = self.index.list_containers() + self._deadlines.list_containers()
         for container in [self.pending, *containers]:
             while len(container) > MAX_FREED_OBJECTS:
@@ -182,7 +189,11 @@ class Indexer:
 
 
 def _is_separate(schema: Schema, field: Field) -> bool:
-    """Return whether a field affects only the queries that name it. TEXT changes all scores."""
+    """Return whether adding a field affects only the queries that name it.
+
+    That is not true of a TEXT field, which changes all scores, or of a field that the index uses
+    for its language, score or filter.
+    """
     special = [schema.language_field, schema.score_field]
     if schema.filter is not None:
         special += schema.filter.properties
@@ -201,4 +212,4 @@ def _passes_filter(schema: Schema, key: bytes, source: Source) -> bool:
     try:
         return is_true(schema.filter.evaluate(row))
     except ReplyError:
-        return False  # a field is missing, or has the wrong type
+        return False  # a field that the filter reads is missing or has the wrong type

@@ -19,12 +19,13 @@ from sentrio.node.modules.search.schema import FLAGS, Field, Schema
 from sentrio.node.modules.search.searching.request import parse_request
 from sentrio.node.modules.search.words import DEFAULT_STOPWORDS
 
-MAX_SCAN_WAIT_MS: Final = 10  # FT.INFO reports on a longer scan instead of waiting for it
+# How long FT.INFO waits for a scan of the existing keys. After that it reports the progress.
+MAX_SCAN_WAIT_MS: Final = 10
 MEGABYTE: Final = 1 << 20
 
 
 class _Report(Struct):
-    """The state of an index on one shard. ``counts`` and ``sizes`` (bytes) add up over shards."""
+    """The state of an index on one shard. ``counts`` and ``sizes`` (bytes) are summed later."""
 
     counts: dict[str, int]
     sizes: dict[str, int]

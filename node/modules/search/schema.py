@@ -27,13 +27,13 @@ _UNSUPPORTED: Final = (b"temporary", b"nooffsets", b"nofields", b"nofreqs", b"as
 
 @dataclass(slots=True, eq=False)
 class Field:
-    """One attribute of the documents."""
+    """One field in the schema of an index."""
 
     identifier: bytes  # a field of a hash, or a JSONPath
-    name: bytes  # in queries
+    name: bytes  # the name that queries use
     type: str  # a key of FLAGS
     path: Path | None  # None for hashes
-    separator: bytes  # between tags; empty if a string is one tag
+    separator: bytes  # the separator between tags; empty if a whole string is one tag
     flags: set[bytes] = field(default_factory=set)
     weight: float = 1.0
     vector: VectorOptions | None = None
@@ -62,7 +62,11 @@ class Schema:
 
 
 def parse_schema(statements: list[list[bytes]]) -> Schema:
-    """Parse FT.CREATE's words after the name, then each FT.ALTER's fields. Raises ReplyError."""
+    """Build a schema from the arguments of FT.CREATE and of each later FT.ALTER.
+
+    The first statement holds FT.CREATE's arguments after the index name. Each further statement
+    holds the field definitions of one FT.ALTER. Raises ReplyError.
+    """
     schema = Schema()
     args = Arguments(statements[0], 0)
     while not args.accept(b"schema"):

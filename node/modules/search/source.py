@@ -15,7 +15,7 @@ ROOT: Final = b"$"
 
 
 class HashSource:
-    """A hash, as an index sees it."""
+    """A hash, read through the schema of an index."""
 
     __slots__ = ("_schema", "_values")
 
@@ -29,7 +29,7 @@ class HashSource:
         return None if value is None else [value]
 
     def load(self, name: bytes) -> bytes | None:
-        """Return the value of a field of the schema or of the hash, or None."""
+        """Return the value of a schema field or a hash field, or None if it is missing."""
         field = self._schema.fields.get(name)
         return self._values.get(name if field is None else field.identifier)
 
@@ -69,7 +69,10 @@ class JsonSource:
         return [value for value in values if value is not None]
 
     def load(self, name: bytes) -> bytes | None:
-        """Return the first value of a field or a JSONPath: a string as it is, others as JSON."""
+        """Return the first value of a field or a JSONPath, or None.
+
+        Strings are returned without quotes, booleans as 1 or 0, and other values as JSON.
+        """
         if name == ROOT:
             return to_text(self._document)
         values = self._find(name)
@@ -95,7 +98,7 @@ class JsonSource:
         try:
             path = compile_path(name)
         except ReplyError:
-            return []  # to Redis, an invalid path is a missing field
+            return []  # Redis treats an invalid path as a missing field
         return path.find_values(self._parse())
 
     def load_all(self) -> dict[bytes, bytes]:
@@ -107,7 +110,10 @@ Source: TypeAlias = HashSource | JsonSource
 
 
 def read_source(db: DatabaseView, schema: Schema, key: bytes) -> Source | None:
-    """Return a key's content, or None unless it has the schema's type. It may have expired."""
+    """Return a key's content, or None if the key is missing or not of the schema's type.
+
+    The caller must check whether the key has expired.
+    """
     if schema.is_json:
         document = db.get(key, DOCUMENT)
         return None if document is None else JsonSource(schema, document)

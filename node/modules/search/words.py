@@ -18,7 +18,7 @@ LANGUAGES: Final = frozenset(
     b"serbian spanish swedish tamil turkish yiddish".split()
 )
 MIN_STEMMED_BYTES: Final = 4  # Redis's MINSTEMLEN
-MAX_STEMMED_BYTES: Final = 128  # bounds the memory of the cache
+MAX_STEMMED_BYTES: Final = 128  # longer words are not stemmed, to bound the cache's memory
 
 _SEPARATORS: Final = b" \t!\"#$%&'()*+,-./:;<=>?@[]^`{|}~"
 # Redis drops control characters, so that a line break alone does not separate words.
@@ -30,7 +30,7 @@ _ANY_ESCAPE: Final = re.compile(rb"\\(.)")
 
 
 def decode(text: bytes) -> str:
-    """Return the characters of UTF-8 text, which may be invalid."""
+    """Decode UTF-8 text, and preserve invalid bytes as surrogates."""
     return text.decode("utf-8", "surrogateescape")
 
 
@@ -74,6 +74,7 @@ def _find_stem(word: bytes, language: bytes) -> bytes:
         text = word.decode()
     except UnicodeDecodeError:
         return word
-    # A stemmer is cheap to make, and the threads of embedded servers could not share one.
+    # Create a stemmer for each call. That is cheap, and the threads of embedded servers could not
+    # share a stemmer.
     stem = Stemmer.Stemmer(language.decode(), 0).stemWord(text)
     return stem.encode() or word

@@ -1,11 +1,12 @@
-"""Which requests for data may run, while a node could not confirm them.
+"""Decides which requests for data may run while a node cannot confirm them.
 
-A master that is not, or no longer, its shard's master postpones them at first: within moments it is
-usually promoted, or learns where to send the client. After ``MAX_POSTPONEMENT_MS`` it refuses them.
+A node that has the role of a master, but is not its shard's recorded master, postpones such
+requests at first. Within moments, the node is usually promoted or learns where to send the client.
+After ``MAX_POSTPONEMENT_MS``, it refuses the requests.
 
-A former master must not look like a master to the clients that it had. Outside a cluster it closes
-their connections, and refuses requests for data until it has the new master's. On connections that
-were opened before then, it refuses them for good, even as a writable replica.
+A former master must not look like a master to its old clients. Outside a cluster, it closes their
+connections, and refuses requests for data until it has the new master's data. On connections that
+were opened before that resync, it refuses requests for data for good, even as a writable replica.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
     from sentrio.node.replication.role import Role
 
-MAX_POSTPONEMENT_MS: Final = 3_000  # less than the timeout after which redis-py sends again
+MAX_POSTPONEMENT_MS: Final = 3_000  # shorter than the timeout after which redis-py retries
 DEMOTED: Final = "it has become a replica. Ask the sentinels for the master."
 DAMAGED: Final = Error(
     b"LOADING This replica's files were damaged, and it waits for its master's data."
@@ -38,29 +39,38 @@ class SyncState(Enum):
     OFF = "off"  # sync-replication no, or a cluster's master that has never had slots
     LOADING = "loading"
     STARTING = "starting"  # a master that the sentinels have not recorded yet
-    DEPOSED = "deposed"  # a master that is not the record's, or has restarted uncleanly
+    # The node has the role of a master, but the sentinels have recorded another master, or the node
+    # has restarted uncleanly.
+    DEPOSED = "deposed"
     SERVING = "serving"
-    HANDING_OVER = "handing-over"  # for a planned failover or a faulty disk. The lease will end.
+    # A planned failover or a faulty disk is moving the role to a replica. The lease will end.
+    HANDING_OVER = "handing-over"
     READ_ONLY = "read-only"  # a write would not have enough copies
-    STALLED = "stalled"  # a silent member cannot be removed, or the only member's disk fails
+    # A silent replica cannot be removed from the in-sync set, or the disk of the only member is
+    # failing.
+    STALLED = "stalled"
     REPLICA = "replica"
 
 
 class Availability:
-    """The guard of a node with synchronous replication. It is installed unless all may run."""
+    """Postpones or refuses requests according to a node's state in synchronous replication.
+
+    :meth:`guard` is installed in the engine except in states in which all requests may run.
+    """
 
     def __init__(self, engine: Engine, role: Role) -> None:
         self.state = SyncState.OFF
-        self.reason = ""  # why a master refuses requests, with the remedy
+        self.reason = ""  # why this master refuses requests, and how to fix the cause
         self.is_postponing = False  # requests wait, instead of being refused
-        self.is_outdated = False  # a former master, whose last writes may be rolled back
-        self.is_damaged = False  # the data are what was left of damaged files
+        self.is_outdated = False  # the node is a former master whose last writes may be rolled back
+        self.is_damaged = False  # the data were loaded from damaged files
         self._engine = engine
         self._role = role
-        self._former_clients: set[int] = set()  # session IDs
+        # The IDs of the sessions that were opened before this former master had resynced.
+        self._former_clients: set[int] = set()
 
     def update(self, state: SyncState, reason: str, is_postponing: bool) -> None:
-        """Apply the node's current state, and execute the requests that it no longer postpones."""
+        """Apply the node's current state, and resume the postponed requests if it has changed."""
         self.reason = reason
         if (state, is_postponing) == (self.state, self.is_postponing):
             return
@@ -73,16 +83,17 @@ class Availability:
         engine.guards.remove(self.guard)
         if state not in (SyncState.OFF, SyncState.LOADING, SyncState.SERVING):
             engine.guards.add(STAGE_SYNC, self.guard)
-        # Its log must stay as it is: it may be compared with those of the other members.
+        # An unconfirmed master must not expire keys. Its append-only file must stay unchanged,
+        # because it may be compared with the files of the other members of the in-sync set.
         is_unconfirmed = state in (SyncState.STARTING, SyncState.DEPOSED)
         engine.keyspace.inhibit_expiry(UNCONFIRMED_MASTER, is_unconfirmed)
         engine.blocking.resume_postponed()
 
     def dismiss_clients(self) -> None:
-        """Disconnect the clients that take this node for a master, which it has ceased to be.
+        """Disconnect the clients that have used this node as a master, after its demotion.
 
-        One that is owed a reply stays until its next request, so that it does not send a write
-        twice.
+        A client that is waiting for a reply stays connected until its next request, so that it does
+        not send a write twice.
         """
         self.is_outdated = True
         for session in self._engine.sessions.values():
@@ -97,9 +108,10 @@ class Availability:
                 session.wake()
 
     def note_resynced(self) -> None:
-        """Serve reads to new connections, since the node has its master's data.
+        """Serve reads on new connections, because the node now has its master's data.
 
-        The existing ones may have been opened to a master, even if they have not been used yet.
+        Existing connections stay refused. Their clients may expect a master, even if they have not
+        sent anything yet.
         """
         if self.is_outdated:
             self.is_outdated = False
@@ -109,7 +121,7 @@ class Availability:
         """Postpone or refuse a request for data, as the state demands."""
         state = self.state
         if state == SyncState.DEPOSED and command.name == b"ping" and not self.is_postponing:
-            # Any sentinel then considers this master down, even one of Redis.
+            # This error makes any sentinel consider this master down, even a Redis Sentinel.
             return Error(b"BEHIND This server cannot act as the master: %b" % self.reason.encode())
         commands = [command]
         if command.name == b"exec" and session.transaction is not None:
@@ -119,7 +131,8 @@ class Availability:
             return None
         if state == SyncState.REPLICA:
             return self._guard_replica(session, command, argv, commands)
-        # A script is checked again while it runs, and can then neither wait nor be stopped halfway.
+        # The guard also checks each command of a running script, which can neither wait nor be
+        # stopped halfway.
         is_in_script = session.caller is not None or session.running is not None
         if state == SyncState.READ_ONLY:
             if self.is_postponing and not is_in_script and not _only_read(commands):
@@ -140,7 +153,7 @@ class Availability:
 
     def _postpone(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         if session.transaction is not None and command.name != b"exec":
-            return None  # it is only queued
+            return None  # the command is only being queued in MULTI
         self._engine.blocking.postpone(session, command, argv).is_paused = True
         return NO_REPLY
 
@@ -156,16 +169,17 @@ class Availability:
         is_former = self.is_outdated or client.id in self._former_clients
         if client.modes.follows_redirects:
             if client.modes.read_only or client.running is not None:
-                return None  # it accepts past data, or its script has been admitted
+                return None  # the client accepts stale reads, or its script is already running
             if self.is_postponing:
-                # A planned failover redirects nothing until the successor, which serves, replies.
+                # During a planned failover, redirect no request until the new master has replied
+                # and is serving.
                 return self._postpone(session, command, argv)
             if writes or any(each.flags & READONLY for each in commands):
-                return None  # the replica's own guard redirects it, but not most scripts
+                return None  # ReplicaRestrictions redirects such commands, but not most scripts
         elif writes and self._engine.config.boolean("replica-read-only"):
             client.closing = True
             if not self._engine.guards.has_stage(STAGE_DISK):
-                return None  # the replica's own guard replies READONLY, unless MISCONF comes first
+                return None  # ReplicaRestrictions replies READONLY if MISCONF does not come first
         return refuse(client, False, DEMOTED) if is_former else None
 
 

@@ -1,4 +1,4 @@
-"""The component that runs synchronous replication on a server. It is the machine's driver."""
+"""The component that runs synchronous replication on a server, by driving the state machine."""
 
 from __future__ import annotations
 
@@ -77,8 +77,9 @@ DIRECTIVES: Final = (
 class SyncReplication(Component):
     """Connects the :class:`~.machine.machine.SyncMachine` with the server.
 
-    ``machine`` is None until the data have been loaded, and on a node that has never taken part.
-    Other code calls it within :meth:`event`, which then applies the consequences.
+    ``machine`` is None until the data have been loaded, and on a node that has never used
+    synchronous replication. Other code must call the machine inside :meth:`event`, which then
+    applies the machine's new state to the server.
 
     Cluster mode calls :meth:`join_shard`, and listens to ``on_promotion``.
     """
@@ -97,15 +98,18 @@ class SyncReplication(Component):
         super().__init__(server.engine)
         self.machine: SyncMachine | None = None
         self.is_enabled = server.config.boolean("sync-replication")
-        self.in_sync: InSyncSet | None = None  # the machine's, once the node has taken over
+        # The machine's in-sync set, once this node has taken over as the master.
+        self.in_sync: InSyncSet | None = None
         self.replies = ReplyQueue(self.engine, role, feed, aof.writer)
         self.availability = Availability(self.engine, role)
         self.handover = DiskHandover(self.engine, feed, aof.writer)
         self.stalls = StallReports(server, CONNECTION_DIRECTIVES)
-        # Called when a replica's promotion has been recorded. One of them makes it a master.
+        # Called when the sentinels have recorded this replica's promotion. One of the callbacks
+        # makes the node a master.
         self.on_promotion: list[Callable[[], None]] = []
         self.on_take_over: list[Callable[[], None]] = []  # called before a new master serves
-        # In a cluster: each returns whether the shard needs this member, which must not leave it.
+        # Callbacks of cluster mode. If any returns True, the shard needs this member, which then
+        # must not follow a master of another shard.
         self.bindings: list[Callable[[], bool]] = []
         self.on_event: list[Callable[[], None]] = []  # called after each event of the machine
         self._server = server
@@ -119,21 +123,26 @@ class SyncReplication(Component):
         self._control = control
         self.file = StateFile(server)
         self._sentinels = SentinelConnections(server, "SYNC-VOTE", VoteResponse, self._receive)
-        self._timer = trio.CancelScope()  # its deadline is the machine's
-        self._depth = 0  # of nested events
-        self._is_unsettled = False  # there has been an event since the consequences were applied
+        self._timer = trio.CancelScope()  # expires at the machine's next deadline
+        self._depth = 0  # how deeply calls of `event` are nested
+        self._is_unsettled = False  # whether an event has occurred since `_settle` last ran
         self._is_loaded = False
         self._has_stopped = False
         self._was_writable = False
-        self._stalled_at = 0  # when replies timed out; 0: the commit point has advanced since
-        self._stalled_offset = 0  # the offset at that time. Messages and expiry go on adding to it.
+        # When held replies timed out; 0 if none did, or if the commit point has caught up since.
+        self._stalled_at = 0
+        # The offset of the last write at `_stalled_at`. The stall ends when this offset is
+        # committed, because published messages and expiry keep advancing the current offset.
+        self._stalled_offset = 0
         self._state_since = 0
         self._logged_reason = ""  # why this master refuses requests, as last logged
         self._taken_over_at = 0
-        # The time spent in commands, and the offset of the last write, at the last event.
+        # The total time spent in commands, and the offset of the last write, both as of the last
+        # event.
         self._spent_ns = 0
         self._written = 0
-        # Requests that are executed again once a promotion has succeeded, with their arguments.
+        # The clients that are blocked until a promotion ends, each with the request to execute if
+        # the promotion succeeds.
         self._awaiting_promotion: dict[Wait, list[bytes]] = {}
         # In a cluster: the shard's ID, this node's address, and whether it has or imports slots.
         self._shard = ""
@@ -154,10 +163,11 @@ class SyncReplication(Component):
         if self.is_enabled:
             self.availability.update(SyncState.LOADING, "", False)
 
-    # Start, configuration and end.
+    # Startup, configuration and shutdown.
 
     async def _load(self) -> None:
-        # This must not wait: the data are loaded, and clients would get them unguarded.
+        # This function must not await: the data are already loaded, and no guard would keep clients
+        # from reading them.
         try:
             self._start_machine()
         except ConfigError as error:
@@ -165,7 +175,7 @@ class SyncReplication(Component):
             raise LoadFailed from None
 
     def note_damage(self, damage: str) -> bool:
-        """Record that the data being loaded are incomplete. Return False if that has failed."""
+        """Persist that the loaded data are incomplete. Return False if saving has failed."""
         try:
             state = self.file.load() or SavedState(generate_id(self.engine.keyspace.random))
         except ConfigError as error:
@@ -176,7 +186,11 @@ class SyncReplication(Component):
         return not self.file.is_stale
 
     def _start_machine(self) -> None:
-        """Make the machine, if the node takes part or has a record to empty. Raises ConfigError."""
+        """Create the state machine if the node needs one. Raises ConfigError.
+
+        A node with synchronous replication turned off still needs the machine if it has a state
+        file, because the shard's record may have to be emptied.
+        """
         if self.machine is not None or not self._config.values("sync-sentinels"):
             return
         random = self.engine.keyspace.random
@@ -186,10 +200,11 @@ class SyncReplication(Component):
         history = self._history
         loaded = ("", 0)
         if self._is_loaded:
-            loaded = ("", history.offset)  # it has run without taking part
+            # The node has been running without synchronous replication.
+            loaded = ("", history.offset)
         elif history.loaded is not None:
             loaded = (history.loaded.id.decode(), history.loaded.offset)
-            # Only with a backlog do the files go on recording the position.
+            # Open a backlog, because only then do the files keep recording the replication offset.
             history.open_backlog(self._config.integer("repl-backlog-size"))
             self._feed.follow_log()
         state = state or SavedState(generate_id(random))
@@ -240,7 +255,7 @@ class SyncReplication(Component):
         if self.machine is not None:
             with self.event():
                 if is_switched:
-                    self._control.drop_master()  # it must introduce itself again
+                    self._control.drop_master()  # the replica must repeat its handshake
                 self._apply_settings(self.machine)
 
     def _apply_settings(self, machine: SyncMachine) -> None:
@@ -263,10 +278,10 @@ class SyncReplication(Component):
     # Cluster mode.
 
     def join_shard(self, shard: str, name: str, has_slots: bool, may_be_replaced: bool) -> None:
-        """Set the ID of the node's shard, its address, and whether it has or imports slots.
+        """Set the ID of the node's shard, the node's address, and whether it has or imports slots.
 
-        ``may_be_replaced``: one of its replicas has neither answered nor timed out since the node
-        started, and so may have become the master meanwhile.
+        ``may_be_replaced`` means that one of the node's replicas has neither answered nor timed out
+        since the node started, and so may have become the master meanwhile.
         """
         found = (shard, name, has_slots, may_be_replaced)
         if found != (self._shard, self._name, self._has_slots, self._may_be_replaced):
@@ -292,7 +307,7 @@ class SyncReplication(Component):
 
     @property
     def active_machine(self) -> SyncMachine | None:
-        """The machine, if the node takes part and has loaded its data."""
+        """The state machine, if synchronous replication is enabled and the data are loaded."""
         return self.machine if self.is_enabled and self._is_loaded else None
 
     @property
@@ -323,16 +338,17 @@ class SyncReplication(Component):
             raise ReplyError(refusals.CANNOT_PROMOTE % reason.encode())
 
     def check_handover(self) -> None:
-        """Raise ReplyError if this master would step down, and no successor could be recorded."""
+        """Raise ReplyError if the sentinels have no quorum to record a successor."""
         machine = self.active_machine
         if machine is not None and not machine.has_quorum(self.now()):
             reason = machine.explain_failure(self.now())
             raise ReplyError(refusals.CANNOT_HAND_OVER % reason.encode())
 
     def request_promotion(self, *, is_planned: bool = False) -> bool:
-        """Return whether the node may become a master now. If not, try to have that recorded.
+        """Return whether the node may become a master now. If not, propose its promotion.
 
-        ``on_promotion`` is called if that succeeds. ``is_planned``: the master hands its role over.
+        ``on_promotion`` is called if the sentinels record the promotion. ``is_planned`` means that
+        the current master is handing its role over.
         """
         machine = self.active_machine
         if machine is None or machine.in_sync is not None:
@@ -343,7 +359,7 @@ class SyncReplication(Component):
         return False
 
     def accept_loss(self, session: Session, argv: list[bytes]) -> Reply:
-        """Make the node its shard's master whatever it lacks, and reply when that is recorded."""
+        """Promote the node even if it lacks writes, and reply once the sentinels record it."""
         machine = self.active_machine
         if machine is None or self._server.loading:
             raise ReplyError(refusals.CANNOT_ACCEPT_LOSS)
@@ -383,7 +399,7 @@ class SyncReplication(Component):
                 blocking.finish(wait, OK)
 
     def step_down(self) -> None:
-        """Stop acting as the shard's master, because the node is about to follow another one."""
+        """Stop acting as the shard's master, because the node is about to become a replica."""
         machine = self.active_machine
         if machine is not None:
             with self.event():
@@ -391,15 +407,18 @@ class SyncReplication(Component):
             if not self._role.is_replica and not self._role.clustered:
                 self.availability.dismiss_clients()
 
-    # Events.
+    # Passing events to the state machine, and applying its state.
 
     def now(self) -> int:
-        """Return the machine's time."""
+        """Return the current time on the state machine's clock, in milliseconds."""
         return self.replies.now()
 
     @contextlib.contextmanager
     def event(self) -> Iterator[None]:
-        """Enclose calls of the machine. The outermost event applies their consequences."""
+        """Wrap calls of the state machine, and then apply its new state to the server.
+
+        Events may be nested. Only the outermost event applies the state.
+        """
         self._depth += 1
         try:
             yield
@@ -432,13 +451,13 @@ class SyncReplication(Component):
         self._spent_ns, self._written = spent_ns, written
 
     def poll_soon(self) -> None:
-        """Ask the sentinels for the record, because another node may have been promoted."""
+        """Poll the sentinels for the shard's record, since another node may have been promoted."""
         if self.machine is not None:
             self.machine.request_poll()
             self._timer.cancel()
 
     def _note_guard(self, stage: int) -> None:
-        """Begin a handover as soon as the disk has failed, before any write is refused for that."""
+        """Begin a handover as soon as the disk fails, before any write is refused with MISCONF."""
         if stage == STAGE_DISK and self.machine is not None and self.in_sync is not None:
             self.handover.begin_if_needed(self.in_sync, self.now())
             self._update_availability(self.machine, self.now())
@@ -504,7 +523,8 @@ class SyncReplication(Component):
         self.in_sync = self.replies.commit = None
         self.handover.reset()
         self.stalls.stop()
-        # The rest of a running transaction or script may still write, and publish.
+        # Keep marking replies until the running transaction or script ends, because it may still
+        # write or publish.
         self.engine.propagation.call_after_unit(self._end_marking)
         self._aof.set_group_commit(False)
 
@@ -521,7 +541,8 @@ class SyncReplication(Component):
         if replies.held or self._stalled_at:
             replies.probe()
         replies.release()
-        # After a stall of this process, the acknowledgements may not have been read yet.
+        # Do not time out replies right after a stall of this process, because the acknowledgements
+        # may not have been read yet.
         is_running = now - machine.resumed_at > machine.settings.replica_timeout
         if is_running and now - in_sync.replaying_until > machine.settings.replica_timeout:
             timeout = machine.settings.replica_timeout + REMOVAL_TIMEOUT_MS
@@ -578,7 +599,7 @@ class SyncReplication(Component):
             return SyncState.READ_ONLY
         return SyncState.HANDING_OVER if self._pause.holds(BY_FAILOVER) else SyncState.SERVING
 
-    # Time.
+    # Ticks and the timer task.
 
     def tick(self, now_ns: int) -> None:
         self.poke()
@@ -602,7 +623,7 @@ class SyncReplication(Component):
                 self.engine.refresh()
                 self.poke()
 
-    # The machine's driver.
+    # The driver interface, which the state machine calls.
 
     def send(self, sentinel: str, request: VoteRequest) -> None:
         self._sentinels.send(sentinel, request)

@@ -1,7 +1,8 @@
-"""Frames: what a master tells an in-sync replica between the requests of the stream.
+"""Frames: the messages that a master sends to an in-sync replica within the replication stream.
 
-A frame is no part of the history, so the offset does not change, even while it must stay the same
-for a failover. Only replicas that take part in synchronous replication are sent any::
+A frame does not count towards the replication offset, so it can be sent even while the offset must
+stay the same for a failover. Only replicas that take part in synchronous replication get these
+frames::
 
     SYNCFRAME LEASE <number>      the master asks for a lease
     SYNCFRAME RECORD <record>     the in-sync set has changed
@@ -28,7 +29,7 @@ RECORD: Final = b"RECORD"
 TAKEOVER: Final = b"TAKEOVER"
 SCRUB: Final = b"SCRUB"
 DISK_FAULT: Final = b"DISK-FAULT"
-NO_LEASE: Final = -1  # in place of the number, if there is no LEASE
+NO_LEASE: Final = -1  # stands for the lease number of an ACK that has no LEASE
 
 
 def encode_frame(kind: bytes, value: bytes) -> bytes:

@@ -1,11 +1,11 @@
-"""A master whose disk is full, failing or stalled hands its role over to a member.
+"""A master whose disk is full, failing or stalled hands its role over to an in-sync replica.
 
-The master postpones new requests, waits for the replies that it still owes, and then sends the
-member a TAKEOVER frame. The member proposes itself, as it does at a sentinel's request. The
+The master postpones new requests, waits for its pending replies, and then sends the replica a
+TAKEOVER frame. The replica proposes itself as the master, as it does at a sentinel's request. The
 postponed requests are then redirected, so clients of a router see no error.
 
-Members report their own disk faults in their acknowledgements. If no member has a working disk, the
-master keeps its role, and refuses writes with MISCONF.
+Replicas report their own disk faults in their acknowledgements. If no in-sync replica has a working
+disk, the master keeps its role, and refuses writes with MISCONF.
 """
 
 from __future__ import annotations
@@ -28,22 +28,26 @@ MIN_STALL_MS: Final = 1_500
 # For this long after a slow fsync, a replica reports a fault. Nodes that share one slow disk would
 # otherwise pass the role back and forth.
 STALL_MEMORY_MS: Final = 10_000
-DRAIN_TIMEOUT_MS: Final = 500  # for the replies that the master owes
-HANDOVER_TIMEOUT_MS: Final = 2_500  # less than requests can be postponed
-RETRY_MS: Final = 10_000  # from the start of a handover that has failed to the next
+DRAIN_TIMEOUT_MS: Final = 500  # how long the master waits for its pending replies
+HANDOVER_TIMEOUT_MS: Final = 2_500  # shorter than the time for which requests can be postponed
+RETRY_MS: Final = 10_000  # the time from the start of a failed handover to the next attempt
 
 
 class DiskHandover:
-    """Judges the node's disk, and leads a master's handover. Times are the machine's."""
+    """Detects faults of the node's disk, and runs a master's handover to an in-sync replica.
+
+    Times are milliseconds on the state machine's clock.
+    """
 
     def __init__(self, engine: Engine, feed: Feed, writer: AofWriter) -> None:
         self.is_active = False  # new requests for data must wait
-        self.successor: Replica | None = None  # to which the frame has been sent
+        self.successor: Replica | None = None  # the replica that was sent the TAKEOVER frame
         self._engine = engine
         self._feed = feed
         self._writer = writer
         self._began_at = -RETRY_MS
-        self._attempts = 0  # of this master. Each asks another member.
+        # Takeover requests that this master has sent. Each attempt asks the next replica.
+        self._attempts = 0
         self._slow_at = -STALL_MEMORY_MS  # when an fsync was last found to be slow
 
     @property
@@ -61,7 +65,7 @@ class DiskHandover:
         return max(MIN_STALL_MS, self._engine.config.integer("sync-replica-timeout"))
 
     def begin_if_needed(self, in_sync: InSyncSet, now: int) -> None:
-        """Begin a handover if the master's disk has a fault, and a member's has none."""
+        """Begin a handover if the master's disk is faulty and an in-sync replica's disk is not."""
         has_failed = self._engine.guards.has_stage(STAGE_DISK)
         if now - self._began_at < RETRY_MS or not (has_failed or self.is_stalled):
             return

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def describe(machine: SyncMachine, state: SyncState, now: int) -> Fields:
-    """Return the fields that the machine knows."""
+    """Return the INFO fields that describe the state machine."""
     record = machine.record
     members = () if record is None else record.members
     fields: Fields = [

@@ -22,9 +22,10 @@ STILL_MEMBER: Final = b"LOADING The replica must leave the in-sync set before a 
 
 @dataclass(frozen=True, slots=True)
 class Introduction:
-    """A replica, and the newest record that it knows.
+    """A replica's identity, and the newest record of its shard that it knows.
 
-    ``is_handover``: it has been the master, and asks the server to take over (FAILOVER).
+    ``is_handover`` is set if the replica was the master, and asks the server to take over
+    (FAILOVER).
     """
 
     shard: str

@@ -1,4 +1,4 @@
-"""The master's dealings with the replicas that take part in synchronous replication."""
+"""The master's side of synchronous replication: the replicas' handshakes and acknowledgements."""
 
 from __future__ import annotations
 
@@ -15,19 +15,21 @@ if TYPE_CHECKING:
     from sentrio.node.replication.sync.component import SyncReplication
     from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
 
-MIN_REVIEW_INTERVAL_MS: Final = 20  # between two reviews that acknowledgements cause
+# The minimum interval between reviews of the in-sync set that acknowledgements trigger.
+MIN_REVIEW_INTERVAL_MS: Final = 20
 
 
 class SyncMasterSide:
-    """Ties connections of replicas to their progress in the current in-sync set."""
+    """Maps the replicas' connections to their progress in the current in-sync set."""
 
     def __init__(self, sync: SyncReplication, role: Role) -> None:
         self._sync = sync
         self._role = role
-        self._in_sync: InSyncSet | None = None  # to which the progress of `_epochs` belongs
-        # The replicas that have a progress, with the epoch of the last record that they were sent.
+        self._in_sync: InSyncSet | None = None  # the set that the replicas in `_epochs` belong to
+        # The replicas whose progress is tracked, each with the epoch of the last record sent to it.
         self._epochs: dict[Replica, int] = {}
-        # Replicas that would take part, but were told ASYNC, since this node was no master yet.
+        # Replicas that wanted to take part, but were told ASYNC because this node was not yet the
+        # shard's master.
         self._early: set[Replica] = set()
         self._reviewed_at = 0
         sync.on_event.append(self._update)
@@ -46,7 +48,8 @@ class SyncMasterSide:
         if machine is None:
             raise ReplyError(NOT_MASTER)
         is_same_shard = introduction.shard == machine.shard
-        # In a cluster a replica takes its master's shard. Elsewhere both are configured with it.
+        # In a cluster, a replica adopts its master's shard. Outside a cluster, both must be
+        # configured with the same shard name.
         if not is_same_shard and not self._role.clustered:
             sync.log(
                 "warning",
@@ -91,7 +94,8 @@ class SyncMasterSide:
             if machine is not None and machine.state.damage:
                 raise ReplyError(NOT_MASTER)
         elif replica in self._early:
-            raise ReplyError(NOT_MASTER)  # it must introduce itself again, or would never join
+            # The replica must introduce itself again, or it would never join the in-sync set.
+            raise ReplyError(NOT_MASTER)
         elif is_full and replica.progress is not None:
             is_admitted = sync.in_sync.admit_full_resync(replica.progress)
             sync.poke()
@@ -99,10 +103,10 @@ class SyncMasterSide:
                 raise ReplyError(STILL_MEMBER)
 
     def acknowledge(self, replica: Replica, argv: list[bytes]) -> None:
-        """Process REPLCONF ACK of a replica that has a progress."""
+        """Process REPLCONF ACK from a replica whose progress is tracked."""
         sync = self._sync
         if replica is sync.handover.successor and argv[-2] != LEASE:
-            return  # it has become a candidate, and its removal would defeat the promotion
+            return  # the replica is being promoted, and removing it would make the promotion fail
         if not sync.replies.acknowledge(replica, argv):
             now = sync.now()
             if now - self._reviewed_at >= MIN_REVIEW_INTERVAL_MS:
@@ -118,7 +122,7 @@ class SyncMasterSide:
 
     @property
     def is_holding_replies(self) -> bool:
-        """Whether any reply is waiting for its confirmation."""
+        """Whether any reply to a client is waiting to be committed."""
         return bool(self._sync.replies.held)
 
     def remove(self, replica: Replica) -> None:

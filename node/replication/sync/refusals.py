@@ -1,7 +1,7 @@
 """The errors of a node that cannot confirm a request.
 
-Client libraries look only at the first word. `docs/reference/sync-replication.md` says what they do
-with it.
+Client libraries look only at an error's first word. `docs/reference/sync-replication.md` describes
+how they react to each.
 """
 
 from __future__ import annotations
@@ -24,9 +24,10 @@ NO_SECOND_COPY: Final = Error(
 
 
 def refuse(session: Session, is_clustered: bool, reason: str) -> Error:
-    """Return the error for a request without effect, on which clients look for another master.
+    """Return an error that makes the client look for another master.
 
-    Outside a cluster the connection is closed after it, because most clients ignore the error.
+    It is for requests that have had no effect. Outside a cluster, the connection is closed after
+    the error, because most clients ignore the error itself.
     """
     if is_clustered:
         return Error(b"CLUSTERDOWN This master cannot serve its slots: %b" % reason.encode())

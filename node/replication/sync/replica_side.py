@@ -1,4 +1,4 @@
-"""A replica's dealings with its master under synchronous replication."""
+"""The replica's side of synchronous replication."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ if TYPE_CHECKING:
 
 
 class SyncReplicaSide:
-    """Tells the machine what happens to the link, and the link what it may acknowledge.
+    """Reports events on the master link to the state machine, and decides what to acknowledge.
 
-    ``lease`` is the number for acknowledgements (:mod:`.frames`), or NO_LEASE. They also report
-    ``has_disk_fault``.
+    ``lease`` is the lease number to send in acknowledgements (:mod:`.frames`), or NO_LEASE.
+    Acknowledgements also report ``has_disk_fault``.
     """
 
     def __init__(
@@ -43,7 +43,7 @@ class SyncReplicaSide:
         self._history = history
         self._aof = aof
         self._control = control
-        self._granted = 0  # the last lease on the current connection
+        self._granted = 0  # the last lease granted on the current connection
         sync.on_event.append(self._update)
         aof.writer.on_progress.append(self._on_aof_progress)
 
@@ -64,19 +64,22 @@ class SyncReplicaSide:
         )
 
     def admit(self, record: Record | None) -> bool:
-        """Return whether to go on with a master that has answered with this record, or without."""
+        """Return whether to sync with a master that has answered with ``record``.
+
+        ``record`` is None if the master does not take part in synchronous replication.
+        """
         sync = self.sync
         machine = sync.active_machine
         if machine is None:
             return record is None
         is_foreign = record is None or record.shard != machine.shard
         if is_foreign and any(is_bound() for is_bound in sync.bindings):
-            return False  # its master has gone to another shard, or gossip is wrong
+            return False  # this node's master has moved to another shard, or gossip is wrong
         with sync.event():
             if record is not None and record.shard != machine.shard:
                 if self._role.clustered:
                     machine.adopt_shard(record, sync.now())
-                return False  # the next attempt introduces the node as it is now
+                return False  # the next attempt will introduce the node with its current shard
             return machine.admit_master(record, sync.now())
 
     def discard_data(self) -> None:
@@ -86,27 +89,27 @@ class SyncReplicaSide:
                 machine.discard_data(self.sync.now())
 
     def link_up(self) -> None:
-        """Note that the stream begins."""
+        """Note that the master's replication stream begins."""
         self._granted = 0
         if machine := self.sync.active_machine:
             with self.sync.event():
                 machine.link_up(self.sync.now())
 
     def link_down(self) -> None:
-        """Note that the connection has closed, whatever its state."""
+        """Note that the connection to the master has closed, whatever its state."""
         if machine := self.sync.machine:
             with self.sync.event():
                 machine.link_down(self.sync.now())
 
     def diverge(self) -> None:
-        """Note that a command of the master has failed."""
+        """Note that a command from the master has failed here, so the data have diverged."""
         machine = self.sync.active_machine
         if machine is not None and machine.is_linked:
             with self.sync.event():
                 machine.diverge(self.sync.now())
 
     def receive(self, frame: list[bytes]) -> None:
-        """Process a frame. Raises StreamError."""
+        """Process a SYNCFRAME from the master. Raises StreamError."""
         machine = self.sync.active_machine
         if machine is None or not machine.is_linked or len(frame) != 3:
             return
@@ -143,7 +146,7 @@ class SyncReplicaSide:
         config = self._config
         if machine is None or not machine.is_linked or self._history.failures:
             return False
-        # After a full resync, the file on disk has other data until it has been rewritten.
+        # After a full resync, the append-only file still has the old data until it is rewritten.
         if config.boolean("appendonly") and self._aof.state != ON and not machine.is_member:
             return False
         return self.sync.is_eligible

@@ -40,13 +40,16 @@ if TYPE_CHECKING:
 
     from sentrio.node.replication.role import Role
 
-# Replies to blocked commands that say nothing about the data, but send the client elsewhere.
+# Replies to blocked commands that reveal nothing about the data, and only redirect the client.
 REDIRECTIONS: Final = (retries.MOVED, b"-REDIRECT ", retries.CLUSTER_DOWN, retries.UNBLOCKED)
 NOT_CONFIRMED: Final = "its in-sync replicas have not confirmed the request."
 
 
 class HeldReplies:
-    """One client's replies of one batch. They wait for ``offset``, and for a lease at ``time``."""
+    """One client's replies from one batch, which are held until they are committed.
+
+    They wait for ``offset`` to be committed, and for a lease that is valid at ``time``.
+    """
 
     __slots__ = ("batch", "runs", "access", "offset", "time")
 
@@ -62,7 +65,10 @@ class HeldReplies:
 
 
 class ReplyQueue(Confirmer):
-    """The replies that wait, oldest first. Times are milliseconds of ``Clock.boottime``."""
+    """The replies that wait to be committed, oldest first.
+
+    Times are milliseconds of ``Clock.boottime``.
+    """
 
     __slots__ = (
         "commit",
@@ -80,11 +86,13 @@ class ReplyQueue(Confirmer):
 
     def __init__(self, engine: Engine, role: Role, feed: Feed, writer: AofWriter) -> None:
         self.commit: CommitPoint | None = None  # None unless this node is its shard's master
-        self.is_enabled = False  # sync-replication. If not, all replies count as confirmed.
-        self.unconfirmed = 0  # replies that have been replaced by UNCONFIRMED
+        self.is_enabled = False  # `sync-replication`; when off, all replies count as confirmed
+        self.unconfirmed = 0  # the number of replies that have been replaced by UNCONFIRMED
         self.held: deque[HeldReplies] = deque()
-        self.waiters: list[trio.Event] = []  # set and removed when the commit point may have moved
-        # Messages of a suspended script. Their offset is known once it has ended, and is logged.
+        # These events are set and removed when the commit point may have moved.
+        self.waiters: list[trio.Event] = []
+        # Messages from a suspended script. The offset that they must wait for is known only when
+        # the script has ended and its changes are logged.
         self._behind_script: list[HeldReplies] = []
         self._engine = engine
         self._boottime = engine.clock.boottime
@@ -93,7 +101,7 @@ class ReplyQueue(Confirmer):
         self._writer = writer
 
     def now(self) -> int:
-        """Return the time, which is greater than 0."""
+        """Return the current time in milliseconds, which is always greater than 0."""
         seconds: float = self._boottime()
         return int(seconds * 1000) + 1
 
@@ -108,13 +116,15 @@ class ReplyQueue(Confirmer):
             self._fail_all([HeldReplies(session, 0, 0)])
             return
         if marks.combined & ACCESS_MESSAGE and self._engine.suspension.is_active:
-            # MONITOR shows requests, not their effects, and is how an endless script is found.
+            # MONITOR output is not held. It shows requests rather than their effects, and operators
+            # need it to find an endless script.
             if not session.monitor:
                 self._hold_behind_script(session)
                 return
         now = self.now()
         offset = self._feed.written
-        # A message needs no lease: it says what has happened, not what is current.
+        # A pushed message needs no lease, because it reports a past event rather than the current
+        # state.
         needs_lease = marks.combined != ACCESS_MESSAGE
         if needs_lease and commit.renew(now):
             self._request_leases(commit)
@@ -142,7 +152,7 @@ class ReplyQueue(Confirmer):
         self.release()
 
     def probe(self) -> None:
-        """Have the replicas and the disk confirm the data, although no reply waits for that."""
+        """Ask the replicas and the disk to confirm the data, even if no reply is waiting."""
         commit = self.commit
         if commit is not None:
             if commit.renew(self.now()):
@@ -162,7 +172,8 @@ class ReplyQueue(Confirmer):
         progress = replica.progress
         if progress is None or progress.asked == commit.asked or not progress.is_required:
             return
-        # A replica that catches up gets chunks, which may end within a request.
+        # A replica that is catching up gets the stream in chunks that may end within a request, so
+        # no frame can be inserted.
         if replica.state == ONLINE:
             progress.asked = commit.asked
             replica.push(encode_frame(LEASE, b"%d" % commit.asked))
@@ -192,7 +203,7 @@ class ReplyQueue(Confirmer):
         if commit is None or not self.held:
             return
         for replica in self._feed.online:
-            self._request_lease(commit, replica)  # it may have joined since the lease was requested
+            self._request_lease(commit, replica)  # the replica may have joined after the request
         while self.held:
             first = self.held[0]
             if not commit.covers(
@@ -208,10 +219,10 @@ class ReplyQueue(Confirmer):
         while self.held:
             self.held.popleft().batch.fulfill(SUPPRESSED, b"")
 
-    # Failures.
+    # Replacing replies that cannot be confirmed with errors.
 
     def fail_older(self, time: int) -> bool:
-        """Replace the replies that have waited since before ``time``. Return whether any had."""
+        """Replace the replies held since before ``time`` with errors. Return whether any were."""
         expired: list[HeldReplies] = []
         while self.held and self.held[0].time < time:
             expired.append(self.held.popleft())
@@ -219,7 +230,7 @@ class ReplyQueue(Confirmer):
         return bool(expired)
 
     def fail_uncommitted(self) -> None:
-        """Send the replies that are committed, and replace all others."""
+        """Send the replies that are committed, and replace all others with errors."""
         for session in self._engine.sessions.values():
             if session.marks.combined:
                 self.confirm(session)
@@ -227,7 +238,10 @@ class ReplyQueue(Confirmer):
         self.fail(ACCESS_READ | ACCESS_WRITE | ACCESS_MESSAGE)
 
     def fail(self, access: int) -> None:
-        """Replace all unsent replies with this access, and those of commands that are running."""
+        """Replace unsent replies with errors if they have any of the ``access`` flags.
+
+        This includes the future replies of commands that are still running.
+        """
         for session in self._engine.sessions.values():
             marks = session.marks
             if marks.combined & access:
@@ -256,7 +270,8 @@ class ReplyQueue(Confirmer):
             while at < min(end, len(replies)):
                 length = 3 if _is_large_header(replies[at]) else 1
                 if access & ACCESS_MESSAGE:
-                    # A client with a cache must know that it has missed an invalidation.
+                    # Drop the message and disconnect, because a client with a cache must notice
+                    # that it has missed an invalidation.
                     replies[at] = b""
                     session.closing = True
                 elif access != ACCESS_READ or not replies[at].startswith(REDIRECTIONS):
@@ -268,7 +283,8 @@ class ReplyQueue(Confirmer):
 
     def _choose_error(self, session: Session, has_written: bool) -> Error:
         if has_written:
-            # Also for the reads: after a refusal, some clients send the whole pipeline again.
+            # The client's reads get UNCONFIRMED too, because some clients resend the whole pipeline
+            # after a refusal.
             self.unconfirmed += 1
             return UNCONFIRMED
         error = refuse(session, self._role.clustered, NOT_CONFIRMED)
@@ -277,5 +293,5 @@ class ReplyQueue(Confirmer):
 
 
 def _is_large_header(item: bytes) -> bool:
-    """Return whether an item is the first of the three that a large string is queued as."""
+    """Return whether an item is the header of a large string, which is queued as three items."""
     return item.startswith(b"$") and item != b"$-1\r\n" and item.find(b"\n") == len(item) - 1

@@ -1,7 +1,7 @@
 """A node's connections to the sentinels that store its in-sync set and its cluster's catalog.
 
-Each has at most one request outstanding. A request states all that the node wants, so a newer one
-replaces any that has not been sent yet.
+Each connection has at most one request in flight. A request carries everything that the node wants,
+so a newer request replaces one that has not been sent yet.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 TIMEOUT_SECONDS: Final = 1.0
-MAX_EXTRA_TIMEOUT_SECONDS: Final = 8.0  # after a slow or missing answer
+# The limit of the extra timeout that follows a slow or missing answer.
+MAX_EXTRA_TIMEOUT_SECONDS: Final = 8.0
 NOT_SENTRIO: Final = "Only Sentrio's sentinels can store an in-sync set."
 
 R = TypeVar("R")
@@ -36,11 +37,14 @@ class _Mailbox:
         self.request: object = None
         self.is_filled = trio.Event()
         self.scope = trio.CancelScope()
-        self.error = ""  # of the last request, so that it is logged once
+        self.error = ""  # the last request's error, kept so that a repeated error is logged once
 
 
 class SentinelConnections(Generic[R]):
-    """Sends requests by a subcommand of SENTINEL. ``on_response`` gets address and response."""
+    """Sends requests to sentinels as a subcommand of SENTINEL.
+
+    ``on_response`` is called with the sentinel's address and its response.
+    """
 
     def __init__(
         self,
@@ -113,12 +117,14 @@ class SentinelConnections(Generic[R]):
                         self._server.log.notice(f"Sentinel {sentinel} answers again.")
                     mailbox.error = ""
                     self._on_response(sentinel, response)
-                # Connecting again would add to the load of a sentinel that is merely slow.
+                # Extend the next timeout after a slow answer, because reconnecting would add to the
+                # load of a sentinel that is merely slow.
                 slack = min(2 * (trio.current_time() - began), MAX_EXTRA_TIMEOUT_SECONDS)
 
     def _note_failure(self, sentinel: str, mailbox: _Mailbox, error: Exception) -> None:
         if not mailbox.error and isinstance(error, ConnectionError):
-            # The connection may have been stale since the sentinel restarted: try a new one now.
+            # The connection may be stale because the sentinel has restarted. Retry at once on a new
+            # connection.
             mailbox.is_filled.set()
         text = str(error).removeprefix(f"{sentinel}: ")
         if text != mailbox.error:

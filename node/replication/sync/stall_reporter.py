@@ -1,7 +1,7 @@
-"""The process that speaks for a master which is held up (:mod:`.stalls`).
+"""The helper process that reports to the sentinels while a master is stalled (:mod:`.stalls`).
 
-Its standard input has its settings, as a line of JSON, and then the samples of
-:mod:`sentrio.node.system.stall_watch`. It imports little, because it must start within moments.
+It reads its settings from standard input as a line of JSON, followed by the samples of
+:mod:`sentrio.node.system.stall_watch`. It has few imports, because it must start quickly.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ from sentrio.node.client.login import Credentials
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-# A master is working if it has used so much processor time within so long. Polling uses less.
+# A master counts as working if it has used MIN_WORK_MS of processor time within the last
+# WORK_VALIDITY_MS. Polling uses less than that.
 MIN_WORK_MS: Final = 10
 WORK_VALIDITY_MS: Final = 1_000
 TIMEOUT_SECONDS: Final = 5.0
@@ -44,13 +45,14 @@ class StallJudge:
     def __init__(self, run_id: str, limit_ms: int) -> None:
         self._head = ["SENTINEL", "SYNC-STALL", run_id]
         self._limit_ms = limit_ms
-        self._stalled_ms = 0  # in the last sample
-        # The processor time when the master was last seen working, and until when that counts.
+        self._stalled_ms = 0  # the stall's duration in the last sample
+        # The master's processor time when it was last seen working, and the stall duration up to
+        # which it still counts as working.
         self._cpu_ms = 0
         self._working_until_ms = 0
 
     def judge(self, sample: bytes, state: ThreadState) -> list[str]:
-        """Return the request to send, or [] if the sentinels are to hear nothing."""
+        """Return the request to send to the sentinels, or [] if there is nothing to report."""
         stalled_ms, cpu_ms, stream, index = map(int, sample.split())
         if stalled_ms <= self._stalled_ms or cpu_ms < self._cpu_ms:
             self._cpu_ms = self._working_until_ms = 0  # another stall has begun
@@ -64,7 +66,7 @@ class StallJudge:
 
 
 def read_thread_state(folder: Path) -> ThreadState:
-    """Return the state of the thread that a folder of /proc describes. Without one, "sleeping"."""
+    """Return a thread's state from its folder in /proc, or "sleeping" if that is unreadable."""
     try:
         letter = (folder / "stat").read_bytes().rpartition(b")")[2].split()[0]
         if letter == b"R":
@@ -77,7 +79,7 @@ def read_thread_state(folder: Path) -> ThreadState:
 
 
 def _make_tls_context(settings: dict[str, Any]) -> SSLContext:
-    from sentrio.node.system import tls  # it takes longer to import than all the rest
+    from sentrio.node.system import tls  # this import takes longer than all the others
 
     return tls.make_context(
         is_server=False,
@@ -89,7 +91,7 @@ def _make_tls_context(settings: dict[str, Any]) -> SSLContext:
 
 
 def _forward(requests: SimpleQueue[list[str]], connection: BlockingConnection) -> None:
-    """Send the newest request to one sentinel, again and again."""
+    """Forward queued requests to one sentinel forever, skipping all but the newest."""
     while True:
         request = requests.get()
         if requests.empty():
@@ -98,7 +100,7 @@ def _forward(requests: SimpleQueue[list[str]], connection: BlockingConnection) -
 
 
 def main() -> None:
-    """Report until the input ends."""
+    """Report the master's stalls to the sentinels until standard input ends."""
     settings = json.loads(sys.stdin.buffer.readline())
     credentials = Credentials(*settings["credentials"])
     context = _make_tls_context(settings["tls"]) if settings["tls"] else None

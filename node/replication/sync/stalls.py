@@ -1,16 +1,17 @@
-"""A master shows the sentinels that it is busy, not dead.
+"""Reports that tell the sentinels that a master is busy rather than dead.
 
-A long request keeps the server from answering PING. Its stall watch
+A long request keeps the server from answering PING. The stall watch
 (:mod:`sentrio.node.system.stall_watch`) notices that, and the reporter (:mod:`.stall_reporter`)
 sends the sentinels ``SENTINEL SYNC-STALL <run ID> EXECUTING``, which they count as a reply. A long
-script does not hold up the server, which simply goes on answering their PINGs.
+script does not stall the server, which simply goes on answering the sentinels' PINGs.
 
-Both end after ``sync-busy-timeout``, and the master is replaced as any silent one is. A stopped
-process reports nothing, and one that is blocked on a lock or its disk does not count as executing.
+The reports and those answers both stop after ``sync-busy-timeout``, and the master is then replaced
+like any unresponsive master. A stopped process reports nothing, and a process that is blocked on a
+lock or its disk does not count as executing.
 
 If the master is stuck in a router's request, the reporter names that request as a *runaway*. The
-sentinels pass this on to the successor, which tells the router to fail the request instead of
-sending it again. No promise about the data depends on any of these reports.
+sentinels pass the report on to the next master, which tells the router to fail the request instead
+of resending it. No guarantee about the data depends on any of these reports.
 """
 
 from __future__ import annotations
@@ -36,7 +37,8 @@ REPORTER_ARGUMENTS: Final = (b"-P", b"-m", b"sentrio.node.replication.sync.stall
 class StallReports:
     """Keeps the stall watch running while the node is its shard's master.
 
-    ``runaways`` has the last one that each sentinel has passed on, by its address.
+    ``runaways`` maps each sentinel's address to the last runaway (a request in which a master was
+    stuck) that the sentinel has passed on.
     """
 
     def __init__(self, server: Server, connection_directives: tuple[str, ...]) -> None:
@@ -72,7 +74,7 @@ class StallReports:
             )
 
     def stop(self) -> None:
-        """Report no more stalls."""
+        """Stop reporting stalls."""
         self._is_running = False
         self._server.engine.suspension.sentinel_grace_ns = 0
         self._server.stall_watch.stop()

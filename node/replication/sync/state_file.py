@@ -22,10 +22,10 @@ SEAL: Final = Seal(b'{"checksum":"', b'",')
 
 
 class StateFile:
-    """Reads and writes the file. ``is_stale`` is set while the last write has failed.
+    """Reads and writes the state file. ``is_stale`` is set if the last write failed.
 
-    No promise to a client depends on a write. A node whose file is missing or stale merely counts
-    as new, or as restarted uncleanly.
+    No guarantee to clients depends on a write succeeding. A node whose file is missing or stale
+    merely counts as new, or as restarted uncleanly.
     """
 
     def __init__(self, server: Server) -> None:
@@ -39,17 +39,18 @@ class StateFile:
 
     @property
     def is_written(self) -> bool:
-        """Whether the file should have what this process has last saved."""
+        """Whether the file should contain the state that this process last saved."""
         return bool(self._written) and not self.is_stale
 
     def invalidate(self) -> None:
-        """Have the file written again, although the state is unchanged."""
+        """Make the next save write the file, even if the state is unchanged."""
         self.is_stale = True
 
     def load(self) -> SavedState | None:
         """Return the state, or None if there is no file. Raises ConfigError.
 
-        A damaged file is set aside. The state is then that of a new node, which names the damage.
+        A damaged file is set aside. The result is then the state of a new node, with ``damage``
+        set.
         """
         try:
             found = read_file(self.path, self._files)

@@ -155,8 +155,9 @@ class AccessControl(Component):
     def _apply_password(self, user: User, is_override: bool) -> None:
         """Apply `requirepass`, if set, to a default user that was defined in a file.
 
-        The user's own passwords stay unless ``is_override``: after ACL SETUSER has revoked the old
-        password, rewritten files still have it as `requirepass`.
+        The user's own passwords are kept unless ``is_override`` is set. The reason is that after
+        ACL SETUSER has revoked the old password, rewritten files still have that password as
+        `requirepass`.
         """
         password = self._config.raw_bytes("requirepass")
         if not password or (user.accepts(password) and not user.needs_no_password):
@@ -193,7 +194,7 @@ class AccessControl(Component):
         return (Section("Stats", self.log.collect),)
 
     def reset_statistics(self) -> None:
-        """Reset the counters."""
+        """Reset the denial counters."""
         self.log.reset_counts()
 
     def idle_time(self) -> float:
@@ -206,7 +207,7 @@ class AccessControl(Component):
         if user is not None and user.enabled:
             self._connections.log_in(session, user)
 
-    # Changes.
+    # Changing users.
 
     def put(self, users: Sequence[User]) -> None:
         """Add or change users. Disconnect clients with subscriptions that are now forbidden."""
@@ -291,7 +292,7 @@ class AccessControl(Component):
         tips=("request_policy:all_nodes", "response_policy:all_succeeded"),
     )
     def delete(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return how many users existed."""
+        """Delete the named users, and return how many of them existed."""
         count = 0
         for name in argv[2:]:
             if name == DEFAULT:
@@ -411,7 +412,7 @@ class AccessControl(Component):
         summary="Returns the lines that define all users in a file.",
     )
     def list_users(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return a line for each user."""
+        """Return each user's rules as a line in the format of the ACL file."""
         return [user.describe() for user in self.users.sorted()]
 
     @GROUP.command(
@@ -423,7 +424,7 @@ class AccessControl(Component):
         summary="Reads all users from the ACL file.",
     )
     def load(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Replace all users, or none if the file has an error."""
+        """Replace all users from the ACL file. If the file has an error, change nothing."""
         self._require_file()
         try:
             self._load()
@@ -444,7 +445,7 @@ class AccessControl(Component):
         history=[("7.2.0", "Added the entry's ID and the times of its first and last event.")],
     )
     def show_log(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the newest entries."""
+        """Return the newest entries of the ACL log, or clear the log."""
         return self.log.execute(ctx, argv)
 
     @GROUP.command(
@@ -457,7 +458,7 @@ class AccessControl(Component):
         tips=("request_policy:all_nodes", "response_policy:all_succeeded"),
     )
     def save(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Replace the file as a whole."""
+        """Write all users to the ACL file, replacing the whole file."""
         self._require_file()
         path = self._config.path("aclfile")
         try:
@@ -489,9 +490,10 @@ class AccessControl(Component):
         tips=("request_policy:all_nodes", "response_policy:all_succeeded"),
     )
     def set(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Apply all rules, or none if there is an error."""
+        """Create or change a user. If any rule is invalid, no rule is applied."""
         name, *rules = argv[2:]
-        # The slow log receives the arguments as the handler leaves them.
+        # Redact the rules in place, because the slow log records the arguments after the handler
+        # has run.
         argv[3:] = [REDACTED] * len(rules)
         if has_bad_name(name):
             raise ReplyError(b"ERR " + BAD_NAME)
@@ -517,7 +519,7 @@ class AccessControl(Component):
         summary="Returns the names of all users.",
     )
     def list_names(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the names in order."""
+        """Return the names of all users, sorted."""
         return [user.name for user in self.users.sorted()]
 
     @GROUP.command(
@@ -529,7 +531,7 @@ class AccessControl(Component):
         summary="Returns the name of the user of this connection.",
     )
     def whoami(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the name."""
+        """Return the name of the connection's user."""
         return ctx.user.name
 
 

@@ -36,7 +36,8 @@ class ControlProtection(Component):
     ) -> Reply:
         if self.engine.users.is_application(ctx):
             if name == b"migrate":
-                argv[6:] = [REDACTED] * len(argv[6:])  # its handler would hide the password
+                # Redact the password here, because the handler that would do so does not run.
+                argv[6:] = [REDACTED] * len(argv[6:])
             raise ReplyError(NEEDS_CLUSTER_SECRET % (b"The command '%b'" % name))
         return handler(ctx, argv)
 

@@ -17,12 +17,12 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
 
-# An event is merged into an identical entry that is this recent, and among this many newest
-# entries.
+# A denial is merged into an identical entry if that entry was updated within MERGE_WINDOW_MS, and
+# is among the MAX_MERGE_CANDIDATES newest entries.
 MERGE_WINDOW_MS: Final = 60_000
 MAX_MERGE_CANDIDATES: Final = 10
-# Longer keys and names are cut off. A user without any rights chooses them, and the log outlasts
-# the connection.
+# Longer keys and names are truncated, because even a user without any rights can choose them, and
+# the log outlasts the connection.
 MAX_FIELD_BYTES: Final = 4096
 DEFAULT_LOG_COUNT: Final = 10
 
@@ -49,7 +49,7 @@ class AclLogEntry:
         self.client = client  # the line of CLIENT LIST for the last client
 
     def describe(self, now: int) -> Reply:
-        """Return the entry as ACL LOG does."""
+        """Return the entry in the format of ACL LOG."""
         reason, context, subject, user = self.identity
         return Map(
             [
@@ -68,7 +68,7 @@ class AclLogEntry:
 
 
 class AclLog:
-    """The entries, the newest first, and how often each reason has occurred."""
+    """The ACL log: its entries, newest first, and the number of denials for each reason."""
 
     def __init__(self, server: Server) -> None:
         self.entries: list[AclLogEntry] = []

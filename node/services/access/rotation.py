@@ -1,7 +1,7 @@
 """The CREDENTIALS command, with which `sentrio cluster password` changes a server's credentials.
 
-Nodes, sentinels and routers all have it. :mod:`sentrio.node.config.credentials` explains the stages
-of a change, and the file that carries it over a restart.
+Nodes, sentinels and routers all have the command. :mod:`sentrio.node.config.credentials` explains
+the stages of a change, and the file that preserves a change across a restart.
 """
 
 from __future__ import annotations
@@ -38,7 +38,8 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("server")
-# The directives with which a server logs in to others, each with the one that names the user.
+# The directives that hold passwords for logging in to other servers, each mapped to the directive
+# that holds the user name.
 LOGIN_DIRECTIVES: Final = {"masterauth": "masteruser", "sync-sentinel-pass": "sync-sentinel-user"}
 DEFAULT_NAMES: Final = ("", "default")
 SECRET_DIRECTIVES: Final = ("cluster-secret", "cluster-previous-secret")
@@ -47,8 +48,9 @@ SECRET_DIRECTIVES: Final = ("cluster-secret", "cluster-previous-secret")
 class CredentialRotation(Component):
     """Applies and records changes of the default user's password and of the cluster secret.
 
-    It must be installed last. The users are defined by then, and a cluster node has compared its
-    configuration with the catalog, for which a recorded change must not count as an edit.
+    This component must be installed last. By then the users are defined, and a cluster node has
+    compared its configuration with the catalog. That comparison must not mistake a recorded change
+    for an edit of the configuration.
     """
 
     def __init__(self, server: Server) -> None:
@@ -57,16 +59,19 @@ class CredentialRotation(Component):
         self._config = server.config
         self.path = str(Path(server.config.text("dir"), CREDENTIALS_NAME))
         self._changes: dict[str, CredentialChange] = {}
-        # By kind: the hashes of the values in the configuration, which a restart brings back.
+        # For each kind of credential, the hashes of the configured values, which a restart would
+        # bring back.
         self._configured: dict[str, set[str]] = {}
-        self._overridden: set[str] = set()  # the kinds whose record an edit has put out of force
+        # The kinds of credentials whose recorded change is not in force, because the configuration
+        # overrides it.
+        self._overridden: set[str] = set()
 
     def has_record(self) -> bool:
         """Return whether the file at ``path`` must exist."""
         return bool(self._changes)
 
     def save(self) -> None:
-        """Write the file again. Raises OSError."""
+        """Rewrite the file of recorded changes. Raises OSError."""
         write_changes(self.path, self._changes, self._server.files)
 
     def groups(self) -> Sequence[Group]:
@@ -76,7 +81,7 @@ class CredentialRotation(Component):
         return MAX_IDLE_SECONDS
 
     def installed(self) -> None:
-        """Replace the configured values that are former ones. Raises CannotStart."""
+        """Apply the recorded changes to outdated configured credentials. Raises CannotStart."""
         try:
             self._changes = read_changes(self.path, self._server.files)
         except (OSError, ValueError) as error:
@@ -88,8 +93,9 @@ class CredentialRotation(Component):
         self._configured = {kind: self._hash_values(kind) for kind in (SECRET, PASSWORD)}
         for kind, configured in self._configured.items():
             change = self._changes.get(kind)
-            # A value that this server has never had is an edit by the operator, which prevails.
-            # The record stays, since the edit may be a mistake, and the retired value come back.
+            # A value that this server has never had is an edit by the operator, and takes priority.
+            # The recorded change is kept, because the edit may be a mistake, and the retired value
+            # may come back.
             if change is None or not configured & change.known:
                 self._overridden.add(kind)
             else:
@@ -99,10 +105,13 @@ class CredentialRotation(Component):
                         f"The configured {kind} has been replaced by the one in {self.path}."
                     )
 
-    # What differs between the kinds of servers.
+    # Hooks that routers and sentinels override.
 
     def authorize(self, session: Session) -> None:
-        """Raise ReplyError unless a client may use the command. A node has done so earlier."""
+        """Raise ReplyError unless the client may use CREDENTIALS.
+
+        On a data node this does nothing, because the check is made before the handler runs.
+        """
 
     def shows_values(self) -> bool:
         """Return whether the command tells values and hashes, as CONFIG GET and ACL do here."""
@@ -117,9 +126,12 @@ class CredentialRotation(Component):
         return [self._config.text(name) for name in self._list_login_directives()]
 
     def renew_logins(self, kind: str, change: CredentialChange) -> None:
-        """Replace such passwords outside of the directives. These have been changed already."""
+        """Apply a change to the login passwords that are stored outside of directives.
 
-    # Reading and changing the values.
+        The directives have already been updated when this is called.
+        """
+
+    # Reading and changing the credentials.
 
     def _list_login_directives(self) -> list[str]:
         text = self._config.text
@@ -131,7 +143,7 @@ class CredentialRotation(Component):
         return {digest.decode() for digest in self.engine.users.default.passwords}
 
     def _list_values(self, kind: str) -> list[str]:
-        """Return the values that this server has in plain text, the main one first."""
+        """Return this server's plain-text credentials of one kind, with the main value first."""
         secrets = [self._config.text(name) for name in SECRET_DIRECTIVES]
         if kind == SECRET:
             return list(filter(None, secrets)) if secrets[0] else []
@@ -144,7 +156,7 @@ class CredentialRotation(Component):
         return hashes | self._hash_passwords() if kind == PASSWORD else hashes
 
     def _find_change(self, kind: str) -> CredentialChange | None:
-        """Return the recorded change, unless an edit or a command has overwritten its new value."""
+        """Return the recorded change, or None if an edit or a command has replaced its value."""
         change = None if kind in self._overridden else self._changes.get(kind)
         if change is None or (kind == PASSWORD and not self._hash_passwords()):
             return change
@@ -168,7 +180,8 @@ class CredentialRotation(Component):
         config, default = self._config, self.engine.users.default
         names = self._list_login_directives()
         if kind == SECRET:
-            # Where the password has also served as the secret, these logins follow the password.
+            # If the password has also served as the secret, logins that use the password change
+            # with the password rather than with the secret.
             names = [name for name in names if config.text(name) != config.text("requirepass")]
             names.append("cluster-secret")
         passwords = self._hash_passwords() if kind == PASSWORD else set()
@@ -229,7 +242,7 @@ class CredentialRotation(Component):
             raise ReplyError(SYNTAX_ERROR)
         if change is None or change.new != new:
             change = self._begin(kind, new)
-        # No stage is left for an earlier one, or a delayed request would revive the old value.
+        # Never go back to an earlier stage, or a delayed request would revive the old value.
         change = replace(change, stage=max(stage, change.stage, key=STAGES.index))
         if stage == RETIRE:  # ACL SETUSER may have added passwords since the change began
             change.replaced = sorted({*change.replaced, *self._hash_values(kind)})

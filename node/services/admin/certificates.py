@@ -1,7 +1,7 @@
-"""Reloads renewed certificates, and reports in INFO when those in use expire.
+"""Reloads renewed certificates, and reports in INFO when the certificates in use expire.
 
-The directive `tls-auto-reload-interval` and the section TLS are Valkey 9.1's. Here the directive is
-on by default, and the section is absent while TLS is off, as in Redis.
+The directive `tls-auto-reload-interval` and the INFO section TLS come from Valkey 9.1. In Sentrio
+the directive is on by default, and the section is absent while TLS is off, as in Redis.
 """
 
 from __future__ import annotations
@@ -17,18 +17,21 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
     from sentrio.node.system.certificates import FileVersions
 
-# An idle server ticks once a second, and not to the nanosecond.
+# How early a tick may come and still trigger a check. An idle server ticks only once a second, and
+# not exactly on time.
 TICK_TOLERANCE_NS: Final = 100_000_000
 
 
 class CertificateRenewal(Component):
-    """Checks the files periodically. Connections that are already open are not affected."""
+    """Checks the TLS files periodically, and reloads them. Open connections are not affected."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
         self._tls = server.tls
         self._checked_ns = 0
-        self._rejected: FileVersions | None = None  # the files of which the log has warned
+        # The versions of the files that were last rejected, so that the warning is logged only
+        # once.
+        self._rejected: FileVersions | None = None
 
     def sections(self) -> Sequence[Section]:
         return (Section("TLS", self._collect, is_shown=lambda: self._tls.wanted),)
@@ -56,9 +59,10 @@ class CertificateRenewal(Component):
         return MAX_IDLE_SECONDS
 
     def _reload_if_changed(self) -> None:
-        """Load the files if they are not those in use. After a failure, every check tries again.
+        """Reload the TLS files if they have changed. After a failure, every check retries.
 
-        The key may still be on its way, or the certificate may become valid in a moment.
+        A retry may succeed because the key file has not been written yet, or because the
+        certificate is about to become valid.
         """
         versions = self._tls.read_versions()
         if versions == self._tls.loaded_versions:

@@ -30,9 +30,10 @@ GROUP.container("config", since="2.0.0", summary="A container for server configu
 MAX_CACHED_REPLIES: Final = 64
 MAX_CACHED_REPLY_BYTES: Final = 32 * 1024
 
-# All that `protected-control` lets an application set. The two exceptions decide whether a busy
-# server answers sentinels, and whether it disconnects them. `masterauth` is ignored then, but
-# procedures for changing the password of Redis set it.
+# The only directives that an application may set under `protected-control`. The two exceptions
+# decide whether a busy server answers sentinels, and whether it disconnects them. `masterauth` is
+# ignored under `protected-control`, but is allowed because procedures for changing a Redis password
+# set it.
 APPLICATION_DIRECTIVES: Final = frozenset(
     ("requirepass", "masterauth", *(each.name for each in (*MEMORY, *ENCODINGS, *MONITORING)))
 ) - {"busy-reply-threshold", "maxmemory-clients"}
@@ -61,7 +62,8 @@ class Configuration(Component):
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
         self._server = server
-        # Replies of CONFIG GET by protocol, kind of user and patterns, for `_cached_snapshot`.
+        # Cached replies of CONFIG GET by protocol, kind of user and patterns. They are valid only
+        # for the configuration in `_cached_snapshot`.
         self._replies: dict[tuple[int, bool, tuple[bytes, ...]], Encoded] = {}
         self._cached_snapshot: object = None
 

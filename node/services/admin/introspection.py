@@ -73,8 +73,8 @@ class Introspection(Component):
         self._descriptions: dict[int, Encoded] = {}
         self._documents: dict[int, Encoded] = {}
         self._names: Encoded | None = None
-        # The encoded replies for single commands, by the function that makes them, command and
-        # protocol.
+        # The encoded replies for single commands. The key is the function that builds the reply,
+        # the command and the protocol.
         self._wires: dict[tuple[Callable[[Command], Reply], Command, int], bytes] = {}
 
     def groups(self) -> Sequence[Group]:
@@ -275,7 +275,8 @@ class Introspection(Component):
             found = command.keys_with_flags(argv)
         except ValueError:
             found = []
-        # PFMERGE without sources has a key. But like Redis, report no keys if any range is empty.
+        # Like Redis, report no keys if any key range is empty, even though PFMERGE without sources,
+        # for example, does have a key.
         if spec.key_finder is None and any(_is_beyond(keys, len(argv)) for keys in spec.keys):
             found = []
         if not found and not command.flags & NO_MANDATORY_KEYS:

@@ -186,7 +186,7 @@ class Clients(Component):
         if len(argv) == 2:
             chosen = list(sessions.values())
         elif argv[2].upper() == b"ID" and len(argv) > 3 and _are_integers(argv[3:]):
-            # As in Redis, the lines are in the order of the IDs.
+            # As in Redis, the lines are in the order in which the IDs were given.
             found = [sessions.get(integer(argument)) for argument in argv[3:]]
             chosen = [session for session in found if session is not None]
         elif is_malformed(argv):
@@ -317,7 +317,7 @@ class Clients(Component):
         syntax="capability [capability ...]",
     )
     def announce_capabilities(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return OK. Unknown capabilities are ignored, so that newer clients can send them."""
+        """Record the client's capabilities. Unknown ones are ignored, for newer clients' sake."""
         if any(word.lower() == b"redirect" for word in argv[2:]):
             ctx.modes.follows_redirects = True
         return OK

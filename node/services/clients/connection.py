@@ -99,9 +99,10 @@ def _make_greeting(
 
 
 def set_client_name(hub: Hub, session: Session, name: bytes) -> None:
-    """Set the client's name, or remove it (empty).
+    """Set the client's name. An empty name removes it.
 
-    The hub serves sentinels first under high load, because a sentinel considers a slow server down.
+    If the name marks a sentinel, the hub serves the client first under high load, because a
+    sentinel considers a slow server to be down.
     """
     session.info.name = name
     hub.prefer(session, is_sentinel(session))
@@ -121,7 +122,8 @@ class Connections(Component):
         self._mode = mode.encode()
         self._get_role = get_role
         self._users = server.engine.users
-        # Called with the name of the user and the word AUTH or HELLO.
+        # Called after a failed login with the session, the user name and the command (AUTH or
+        # HELLO).
         self.on_wrong_password: list[Callable[[Session, bytes, bytes], None]] = []
         self._protected = True
         self._zone = b""
@@ -157,7 +159,8 @@ class Connections(Component):
         if is_protected and not secret:
             raise ConfigError("protected-control needs a cluster-secret. Set one.")
         secrets = [secret, config.raw_bytes("cluster-previous-secret")] if secret else []
-        # Where the password also closes the bus, its holders remain the default user.
+        # If `requirepass` is also the secret of the cluster bus, clients that log in with it remain
+        # the default user, and do not become the operator.
         ordinary = b"" if is_protected else config.raw_bytes("requirepass")
         self._users.set_secrets([each for each in secrets if each and each != ordinary])
         self._users.requirepass = config.raw_bytes("requirepass")
@@ -177,6 +180,7 @@ class Connections(Component):
         """Check a new client before its first request. Return False to reject it."""
         session = connection.session
         is_kept_out = self._is_kept_out(session)
+        # Under `protected-control`, accept the connection, so that it can log in with the secret.
         # Otherwise an application could lock out the sentinels by removing its password.
         if is_kept_out and not self._users.is_control_protected:
             session.out.append(encode_error(DENIED))
@@ -193,10 +197,10 @@ class Connections(Component):
         return self._users.is_control_protected and self._is_kept_out(session)
 
     def update_all_gates(self) -> None:
-        """Check all clients again, after users have changed.
+        """Recheck the access of all clients, after users have changed.
 
-        Authenticated clients stay authenticated. All others need a password from now on, or no
-        longer need one.
+        Authenticated clients stay authenticated. Other clients may need a password from now on, or
+        may no longer need one.
         """
         for session in self.engine.sessions.values():
             self._update(session)
@@ -230,7 +234,7 @@ class Connections(Component):
         self._update(session)
 
     def authenticate(self, session: Session, name: bytes, password: bytes, command: bytes) -> None:
-        """Log in with a password, for AUTH or HELLO. Raises ReplyError if it is wrong."""
+        """Log in with a password, for AUTH or HELLO. Raises ReplyError if the login fails."""
         user = self._users.find_login(name, password)
         if user is not self._users.operator and self._needs_secret(session):
             raise ReplyError(DENIED)
@@ -258,7 +262,8 @@ class Connections(Component):
             raise ReplyError(SYNTAX_ERROR)
         password = argv[-1]
         user = b"default"
-        # MONITOR and the slow log show the arguments as the handler leaves them.
+        # Redact in place, because MONITOR and the slow log record the arguments after the handler
+        # has run.
         if len(argv) == 3:
             user = argv[1]
             argv[1] = REDACTED
@@ -286,7 +291,10 @@ class Connections(Component):
         ],
     )
     def hello(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Apply all options, or none if one is rejected. For PROXY, see `engine/proxies.py`."""
+        """Apply HELLO's options, or none if one is rejected, and describe the server.
+
+        For the option PROXY, see `engine/proxies.py`.
+        """
         protocol = ctx.protocol
         if len(argv) > 1:
             version = integer(argv[1], b"ERR Protocol version is not an integer or out of range")
@@ -361,7 +369,11 @@ class Connections(Component):
         syntax="message",
     )
     def echo(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the message. In the command log, it may be an entry of a logged state."""
+        """Return the message.
+
+        In the AOF and the replication stream, ECHO may also carry a change to one of
+        ``Keyspace.logged_states``, which is then replayed.
+        """
         if ctx.is_replaying and ctx.caller is None:
             name, _, entry = argv[1].partition(b":")
             state = self.engine.keyspace.logged_states.get(name)
@@ -395,7 +407,7 @@ class Connections(Component):
         summary="Resets the connection to its initial state.",
     )
     def reset(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Reset the connection in every component. The library's name and version stay."""
+        """Reset the connection's state in every component, except LIB-NAME and LIB-VER."""
         if ctx.client_class == CLASS_REPLICA and not ctx.monitor:
             raise ReplyError(b"ERR can only reset normal client connections")
         engine = self.engine

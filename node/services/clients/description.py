@@ -52,13 +52,13 @@ def describe_all(sessions: list[Session], hub: Hub, caller: Session, argv: list[
 
 
 def _write(out: BytesWriter, session: Session, hub: Hub, argv: list[bytes] | None) -> None:
-    """Write a line.
+    """Write one client's line of CLIENT LIST to ``out``.
 
-    No buffer is larger than its content, and there are no fixed ones: ``rbs``, ``rbp`` and
-    ``qbuf-free`` are always 0. ``argv-mem`` includes the complete arguments of an incomplete
-    request, and ``qbuf`` the rest of it. ``obl`` counts the bytes of replies not yet passed to the
-    socket. ``oll`` and ``omem`` count what the socket did not accept, in chunks that stay in memory
-    until they are sent completely.
+    No buffer is larger than its content, and there are no fixed-size buffers, so ``rbs``, ``rbp``
+    and ``qbuf-free`` are always 0. ``argv-mem`` includes the complete arguments of an incomplete
+    request, and ``qbuf`` the rest of that request. ``obl`` counts the bytes of replies not yet
+    passed to the socket. ``oll`` and ``omem`` count what the socket did not accept, in chunks that
+    stay in memory until they are sent completely.
     """
     now: i64 = session.engine.keyspace.now // 1000
     connection = hub.connections.get(session.socket.fd)

@@ -67,7 +67,7 @@ KILL_HISTORY: Final = (
 
 
 class ClientFilter:
-    """The filters of a request."""
+    """The filters of a CLIENT LIST or CLIENT KILL request."""
 
     __slots__ = ("_filters", "_session", "_skip_me", "_knows_user")
 

@@ -40,10 +40,10 @@ class ClientLimits(Component):
         self._hub = server.hub
         self._config = server.config
         self._client_stats = server.engine.client_stats
-        self.timeout = 0  # seconds, 0: none
-        self._sweep: list[Connection] = []  # still to be checked in this second
+        self.timeout = 0  # the idle timeout in seconds; 0 disables it
+        self._sweep: list[Connection] = []  # the connections left to check in this second
         self._clients_per_tick = MIN_CLIENTS_PER_TICK  # connections to check in each tick
-        self.limit = 0  # bytes, 0: none
+        self.limit = 0  # `maxmemory-clients` in bytes; 0 means no limit
         self._nothing_evictable = False  # usage exceeds the limit, but no client may be evicted
         self.evicted = 0
         self.engine.output_limits.on_eviction.append(self._report_eviction)
@@ -115,7 +115,7 @@ class ClientLimits(Component):
             self._hub.check_output_limit(connection)
         self._client_stats.recount(session)
 
-    # Memory.
+    # Enforcing `maxmemory-clients`.
 
     def account_batch(self) -> None:
         """Measure the memory of this batch's clients, before their replies are sent."""
@@ -149,7 +149,10 @@ class ClientLimits(Component):
 
 
 def can_time_out(session: Session) -> bool:
-    """Return whether `timeout` applies: not if waiting, subscribed, a monitor or a server."""
+    """Return whether the idle `timeout` applies to a client.
+
+    Blocked clients, subscribers, monitors, masters and replicas are exempt.
+    """
     return (
         session.blocked is None
         and (session.no_pending_replies or session.is_routed)

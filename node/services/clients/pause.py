@@ -52,11 +52,11 @@ class Pause(Component):
 
     def __init__(self, server: Server, stage: int = STAGE_PAUSE) -> None:
         super().__init__(server.engine)
-        self._stage = stage  # of its guard
+        self._stage = stage  # the stage at which the pause's guard checks requests
         self.mode = PAUSE_NONE
         self.until = 0
         self.on_change: list[Callable[[], None]] = []  # called when a pause has begun or ended
-        # Mode and end (Unix milliseconds) by purpose.
+        # For each purpose, the mode of its pause and the end time in Unix milliseconds.
         self._pauses: dict[int, tuple[int, int]] = {}
 
     def groups(self) -> Sequence[Group]:
@@ -74,7 +74,8 @@ class Pause(Component):
         if self.mode == PAUSE_NONE:
             self.engine.guards.add(self._stage, self.guard)
         self._combine()
-        # The rest of a transaction still writes, so it must delete any expired key it accesses.
+        # Stop expiry only after a running transaction has ended. The rest of the transaction still
+        # writes, so it must delete any expired key that it accesses.
         self.engine.propagation.call_after_unit(self._update_expiry)
 
     def _update_expiry(self) -> None:
@@ -135,8 +136,9 @@ class Pause(Component):
 
     def _may_write(self, session: Session, command: Command, argv: list[bytes]) -> bool:
         if command.name == b"publish" and argv[1] == HELLO_CHANNEL:
-            # A sentinel's PING would wait behind its hello, and the failover that follows would end
-            # the pause. The server's own pauses hold it, as they need a constant offset.
+            # CLIENT PAUSE lets a sentinel's hello through. Otherwise the sentinel's PING would wait
+            # behind the hello, and the resulting failover would end the pause. The server's own
+            # pauses do hold the hello, because they need a constant replication offset.
             return self.holds(BY_FAILOVER) or self.holds(BY_SHUTDOWN)
         flags = self.engine.table.find_flags(command, argv)
         if command.name == b"exec" and session.transaction is not None:

@@ -57,7 +57,7 @@ class ScriptUsage:
         self.scripts = 0
         self.texts = 0  # bytes of the scripts' source texts
         self.functions = 0
-        self.libraries = (0, 0)  # their number, and the bytes of their source texts
+        self.libraries = (0, 0)  # the number of libraries, and the bytes of their source texts
         self.script_lua = 0
         self.function_lua = 0
 
@@ -93,9 +93,10 @@ class CoreStats:
     """Collects the core's sections of INFO, and samples the rates in them.
 
     ``mode`` is ``redis_mode``. ``run_id`` identifies this run of the server: 40 hexadecimal digits,
-    new at each start. ``count_replicated`` returns the bytes received from masters and those sent
-    to replicas, on a server that has replication. With ``counts_listed_keys``, the keyspace section
-    leaves out the keys that another shard counts, as DBSIZE does. A router adds those figures up.
+    new at each start. ``count_replicated`` returns the bytes received from masters and the bytes
+    sent to replicas, on a server that has replication. With ``counts_listed_keys``, the keyspace
+    section leaves out the keys that another shard counts, as DBSIZE does, so that a router can add
+    up the shards' counts.
     """
 
     __slots__ = (
@@ -129,8 +130,8 @@ class CoreStats:
         self._hub: Hub = server.hub
         self._config = server.config
         self._server = server
-        # The ports for which the constant parts of the section Server were made. None: not made
-        # yet.
+        # The ports for which the constant fields of the Server section were built, or None if the
+        # fields must be built again.
         self._ports: list[int] | None = None
         self._head: Fields = []
         self._hz_fields: Fields = []
@@ -143,7 +144,7 @@ class CoreStats:
             self._invalidate_constants,
         )
 
-    # Sampling.
+    # Sampling the rates.
 
     def begin_rates(self) -> None:
         """Discard all samples and restart the measurement of rates."""
@@ -170,7 +171,7 @@ class CoreStats:
         """Return how long the event loop has worked: the processor time of its thread."""
         return thread_time_ns() - self._idle_ns
 
-    # The sections.
+    # Collecting the sections of INFO.
 
     def _invalidate_constants(self) -> None:
         self._ports = None
@@ -198,7 +199,7 @@ class CoreStats:
             ("monotonic_clock", "POSIX clock_gettime"),
             ("multiplexing_api", "epoll" if sys.platform == "linux" else "kqueue"),
             ("atomicvar_api", "c11-builtin"),
-            # The compiler of Python. Redis reports 0.0.0 if it was not built with GCC.
+            # The compiler that built Python. Redis reports 0.0.0 if it was not built with GCC.
             ("gcc_version", compiler[1] if compiler else "0.0.0"),
             ("python_version", platform.python_version()),
             ("process_id", os.getpid()),
@@ -322,7 +323,7 @@ class CoreStats:
         thread_system, thread_user = thread_times()
         now_ns = self._engine.ended_ns
         if now_ns >= self._children_until:
-            # These change only when a child exits.
+            # The children's times are cached, since they change only when a child exits.
             self._children_until = now_ns + PERIOD_NS
             children_system, children_user = children_times()
             self._children = [
@@ -415,7 +416,7 @@ class SizeFields:
         self._pairs: Fields = []
 
     def fields(self, size: int) -> Fields:
-        """Return both fields."""
+        """Return the fields for ``size``: in bytes, and in human-readable form."""
         if size != self._bytes:
             self._bytes = size
             self._pairs = [(self._field, size), (f"{self._field}_human", human_size(size))]
@@ -454,8 +455,8 @@ class MemoryStats:
         self.measure_scripts = measure_scripts
         self.used = self.peak = self.resident = self.overhead = self.dataset = 0
         self.clients = self.replicas = self.links = 0
-        # The command log: bytes not yet written to the AOF, in the replication backlog, and kept
-        # beyond the backlog for slow replicas.
+        # The command log's memory in bytes: not yet written to the AOF, in the replication backlog,
+        # and kept beyond the backlog for slow replicas.
         self.aof_buffer = self.backlog = self.backlog_excess = 0
         self.total = total_memory()  # the machine's RAM
         self._sizes = [
@@ -474,7 +475,7 @@ class MemoryStats:
         self.peak = max(self.peak, used)
 
     def measure(self) -> None:
-        """Measure everything again."""
+        """Update all of the memory figures."""
         engine = self._engine
         client_stats = engine.client_stats
         client_stats.recount_for_info(engine.ended_ns)

@@ -150,7 +150,7 @@ BAD_TYPE: Final = (
     b"string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false"
 )
 NO_RESTART: Final = b"ERR failed to restart the server. Check server logs."
-# The random strings of STRINGMATCH-TEST, and how many there are.
+# The alphabet of the random strings in STRINGMATCH-TEST, and the number of rounds.
 FUZZ_BYTES: Final = b"ab*?[]^-\\\x00\xff"
 FUZZ_ROUNDS: Final = 2000
 MAX_PACKED_THRESHOLD_BYTES: Final = 0xFFFFFFFF - (1 << 20)
@@ -227,7 +227,7 @@ class Debugging(Component):
         self._help_lines += lines
 
     def _protect(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Return the error if the client may not use DEBUG. This check precedes even MULTI."""
+        """Return an error if the client may not use DEBUG. This runs before MULTI queues it."""
         if command.name != b"debug":
             return None
         return None if self._allowed == "local" and session.socket.is_local else Error(NOT_ALLOWED)
@@ -251,7 +251,7 @@ class Debugging(Component):
     def _help(self, ctx: Session, argv: list[bytes]) -> Reply:
         return help_reply("debug", self._help_lines)
 
-    # Time, log, replies.
+    # Subcommands for timing, logging, test replies and crashes.
 
     def _sleep(self, ctx: Session, argv: list[bytes]) -> Reply:
         match = _FLOAT.match(argv[2])
@@ -380,7 +380,7 @@ class Debugging(Component):
             replace_process(delay)
         raise ReplyError(NO_RESTART)
 
-    # Data.
+    # Subcommands that inspect or change the data.
 
     def _replicate(self, ctx: Session, argv: list[bytes]) -> Reply:
         self.engine.propagation.log_message(argv[2:])
@@ -473,7 +473,7 @@ class Debugging(Component):
             raise ReplyError(NO_TABLE)
         return Verbatim(describe_table(data_type.list_buckets(value)).encode())
 
-    # The server.
+    # Subcommands that inspect the server's memory.
 
     def _client_eviction(self, ctx: Session, argv: list[bytes]) -> Reply:
         if not self.engine.config.integer("maxmemory-clients"):

@@ -1,8 +1,8 @@
 """HOTKEYS: the keys that cost the most processor time or network traffic.
 
-Between HOTKEYS START and HOTKEYS STOP, all commands are measured. Otherwise this costs nothing.
-Behaviour follows Redis's hotkeys.c, except that a script counts for its slot even if it has called
-commands.
+Between HOTKEYS START and HOTKEYS STOP, all commands are measured. At other times the feature costs
+nothing. Behaviour follows Redis's hotkeys.c, except that a script counts for its slot even if it
+has called commands.
 """
 
 from __future__ import annotations
@@ -71,7 +71,8 @@ class HotKeys(Component):
         self._started = 0  # Unix milliseconds
         self._duration = 0  # milliseconds from start to stop, once it is stopped
         self._end_ns = 0  # when to stop, in monotonic nanoseconds; 0: never
-        # While active, the meter's `spent_ns` at the start. Afterwards, its increase since then.
+        # While tracking is active, the meter's `spent_ns` when tracking started. After tracking has
+        # stopped, how much `spent_ns` grew during tracking.
         self._spent_ns = 0
         self._times = (0.0, 0.0)  # the processor time at the start, see process_times()
 

@@ -28,9 +28,9 @@ GROUP: Final = Group("server")
 class CachedInfo:
     """A cached reply of INFO for all clients that ask for the same sections at the same moment.
 
-    After a failover all clients reconnect at once, and client libraries send INFO first. Any other
-    command, even a rejected or a blocked one, and any client that connects, disconnects or is
-    refused invalidates the cached text. Only the counts of INFO calls in it can be out of date.
+    After a failover all clients reconnect at once, and client libraries send INFO first. The cached
+    text is invalidated by any other command, even a rejected or blocked one, and by any client that
+    connects, disconnects or is refused. Only the text's counts of INFO calls can be stale.
     """
 
     __slots__ = ("wanted", "text", "executed", "state", "until_ns")
@@ -40,8 +40,8 @@ class CachedInfo:
     ) -> None:
         self.wanted = wanted
         self.text = text
-        self.executed = executed  # the command count, including the last INFO served from here
-        self.state = state  # of the server, see ``Information._state``
+        self.executed = executed  # the command count, including the last INFO from this cache
+        self.state = state  # the result of `Information._state` when the text was cached
         self.until_ns = until_ns
 
 

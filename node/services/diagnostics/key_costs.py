@@ -1,6 +1,6 @@
 """Adds up what keys cost: processor time, and bytes of requests and replies (HOTKEYS).
 
-This runs for every command while HOTKEYS is active, so it is compiled.
+This module runs for every command while HOTKEYS is active, so it is compiled.
 """
 
 from __future__ import annotations
@@ -15,11 +15,12 @@ from sentrio.node.engine.session import Session
 # `TopKeys` tracks CAPACITY_FACTOR times the requested number of keys, and at least MIN_CAPACITY.
 MIN_CAPACITY: Final = 1000
 CAPACITY_FACTOR: Final = 50
-# If the key names exceed MAX_NAMES_BYTES, it is pruned to KEPT_FACTOR times the requested number.
+# If the tracked key names exceed MAX_NAMES_BYTES, `TopKeys` is pruned to KEPT_FACTOR times the
+# requested number of keys.
 MAX_NAMES_BYTES: Final = 16 * 1024 * 1024
 KEPT_FACTOR: Final = 10
 
-# Where the keys of a command are.
+# Key layouts, which say where a command's keys are among its arguments.
 FIRST_KEY_ONLY: Final = 1  # the first argument is the only key
 NO_KEYS: Final = 0
 ANY_KEYS: Final = -1
@@ -56,10 +57,10 @@ class TopKeys:
         self._wanted = wanted
         self._capacity = max(MIN_CAPACITY, CAPACITY_FACTOR * wanted)
         self._weights: dict[bytes, int] = {}
-        # The weight that a key may have had before, by key. Missing: 0.
+        # For each key, the weight that it may have had before it was pruned. The default is 0.
         self._errors: dict[bytes, int] = {}
-        self._max_error = 0  # the possible earlier weight of a new key
-        self._names_bytes = 0  # bytes of all keys
+        self._max_error = 0  # the most weight that a new key can have lost by being pruned
+        self._names_bytes = 0  # the total size of the tracked keys' names
 
     def add(self, key: bytes, weight: int) -> None:
         """Add to the key's weight."""
@@ -139,7 +140,7 @@ class KeyCosts:
         self.bytes = bytes
         self.ratio = ratio
         self.slots = slots
-        self.everything = CostTotal()  # commands with keys
+        self.everything = CostTotal()  # all commands that have keys
         self.selected = CostTotal()  # commands with keys in the selected slots
         self.sampled = CostTotal()  # the sampled subset of `selected`
         self._random = random

@@ -203,7 +203,7 @@ class Latency(Component):
         tips=TIPS,
     )
     def doctor(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the report as text."""
+        """Return a human-readable report on the latency spikes, with advice."""
         if not self._threshold and not self.events:
             return Verbatim(
                 b"Latency monitoring is disabled. To record spikes of 100 milliseconds or more: "

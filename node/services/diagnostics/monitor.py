@@ -45,7 +45,7 @@ class Monitor(Component):
             self.session_reset(session)
 
     def session_reset(self, session: Session) -> None:
-        """Turn the client into an ordinary one again."""
+        """Stop monitoring for this client, if it is a monitor."""
         if session in self.sessions:
             session.monitor = False
             session.set_gate(GATE_NO_KEYSPACE, False)
@@ -59,7 +59,8 @@ class Monitor(Component):
             return
         line = format_line(session, session.db.index, argv)
         for monitor in self.sessions:
-            # Routers report their clients' requests themselves, and get what they cannot see.
+            # Routers report their clients' requests themselves, so they are sent only the commands
+            # that they cannot see.
             if monitor.is_proxy and _is_hidden_from_routers(session):
                 continue
             if not (monitor.gate & GATE_REPLY and monitor.reply_mode == REPLY_OFF):
@@ -93,7 +94,7 @@ def _is_hidden_from_routers(session: Session) -> bool:
 
 
 def format_line(session: Session, database: int, argv: list[bytes]) -> bytes:
-    """Return the encoded line about a client's request, with the current time."""
+    """Return the encoded MONITOR line for a client's request, with the current time."""
     microseconds = int(session.engine.clock.wall() * 1_000_000)
     source = session.socket.address
     if not session.id and source != MODULE_ADDRESS:

@@ -78,16 +78,16 @@ class SlowLogEntry:
 
 
 class ThresholdLog:
-    """The entries of one type, newest first."""
+    """One type of command log (slow, large-request or large-reply), newest entry first."""
 
     __slots__ = ("entries", "threshold", "max_entries", "max_arguments", "max_bytes", "_next_id")
 
     def __init__(self) -> None:
         self.entries: deque[SlowLogEntry] = deque()
         self.threshold = -1  # the lowest value that is logged; negative: logging is off
-        self.max_entries = 0  # entries
-        self.max_arguments = 0  # per entry
-        self.max_bytes = 0  # per argument
+        self.max_entries = 0
+        self.max_arguments = 0  # the most arguments stored per entry
+        self.max_bytes = 0  # the most bytes stored per argument
         self._next_id = 0
 
     def add(self, session: Session, argv: list[bytes], value: int, now: float) -> None:
@@ -117,7 +117,8 @@ class ThresholdLog:
     def show(self, count: int, is_proxy: bool) -> Reply:
         """Return the newest ``count`` entries in the format of GET, or all for -1.
 
-        A proxy gets the exact time as the ID, by which it merges the logs of several nodes.
+        A proxy gets each entry's exact time instead of its ID, so that it can merge the logs of
+        several nodes.
         """
         return [
             [

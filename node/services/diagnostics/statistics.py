@@ -46,8 +46,8 @@ class Rate:
 def percentile(histogram: Sequence[int], share: float, total_ns: int) -> float:
     """Return the duration in nanoseconds that ``share`` percent of the calls did not exceed.
 
-    ``total_ns`` is the duration of all calls together. It is exact for a single call, and an upper
-    bound for every call.
+    ``total_ns`` is the duration of all calls together. It is the exact result if there was only one
+    call, and an upper bound otherwise.
     """
     calls = sum(histogram)
     if calls == 0:

@@ -33,7 +33,7 @@ from sentrio.node.structures.collection import Value
 
 GROUP: Final = Group("generic")
 
-KEYS_PER_CHUNK: Final = 1024  # that the child of a slow KEYS encodes at once
+KEYS_PER_CHUNK: Final = 1024  # how many keys the forked child of a slow KEYS encodes at once
 
 BAD_DATABASE: Final = b"ERR DB index is out of range"
 SAME_OBJECT: Final = b"ERR source and destination objects are the same"
@@ -46,7 +46,7 @@ _NONE: Final = Status(b"none")
 
 
 def _database(ctx: Session, argument: bytes, error: bytes | None = None) -> Database:
-    """Return the database with the number in an argument."""
+    """Return the database whose number is ``argument``. Raises ReplyError."""
     index = bounded_integer(argument, INT_MIN, INT_MAX, error)
     databases = ctx.engine.keyspace.databases
     if not 0 <= index < len(databases):
@@ -320,7 +320,7 @@ def list_keys(ctx: Session, argv: list[bytes]) -> Reply:
 def _find_matches(
     db: Database, selector: pattern.Selector | None, count: int
 ) -> Iterator[list[bytes]]:
-    """Yield the matching keys that have not expired, out of about ``count`` keys at a time."""
+    """Yield lists of matching, unexpired keys. About ``count`` keys are examined per list."""
     slot = 0
     while slot < db.table.size:
         slot, names = db.table.keys(slot, count)
@@ -383,8 +383,8 @@ def random_key_command(ctx: Session, argv: list[bytes]) -> Reply:
         name = random_listed_key(db)
         if name is None or db.peek(name) is not None:
             return name
-        # A look-up deletes an expired key, except on a replica. There may be no other keys there,
-        # so after many tries an expired one is returned.
+        # A lookup deletes an expired key, except on a replica. A replica may have only expired
+        # keys, so after many tries an expired key is returned.
         tries -= 1
         if tries <= 0 and not db.may_expire(name):
             return name
@@ -459,7 +459,7 @@ def _flush(ctx: Session, argv: list[bytes], databases: list[Database]) -> Reply:
     if mode == b"SYNC":
         while not keyspace.trash.drain(4096):
             pass
-    # Logged even if there were no keys, since a replica may have some.
+    # Propagate the flush even if there were no keys, since a replica may have some.
     keyspace.pending = True
     ctx.propagate(argv)
     return OK

@@ -1,11 +1,12 @@
 """Active expiry: deletes expired keys that no client accesses.
 
 As in Redis's ``expire.c``, the work is bounded and adapts to the share of expired keys. A cycle
-runs ``hz`` times a second. It examines keys in order, from where the last cycle stopped, and as
-many keys at random. While more than a tenth of the random ones are expired, it continues, up to a
-quarter of the processor's time (``active-expire-effort`` changes both limits). A cycle that ran
-out of time is followed by fast cycles, single slices at short intervals, until the next regular
-one. All work is done in slices of under a millisecond, and clients are served between slices.
+runs ``hz`` times a second. It examines keys in order, from where the last cycle stopped, and an
+equal number of random keys. It continues while more than a tenth of the random keys are expired,
+using up to a quarter of the CPU time (``active-expire-effort`` changes both limits). A cycle that
+ran out of time is followed by fast cycles, which are single time slices at short intervals, until
+the next regular cycle. All work is done in slices of under a millisecond, and clients are served
+between slices.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 SLICE_NS: Final = 700_000
-# Seconds between two fast slices: twice their length (ACTIVE_EXPIRE_CYCLE_FAST_DURATION).
+# The pause between two fast cycles, which is twice the length of a time slice. Compare Redis's
+# ACTIVE_EXPIRE_CYCLE_FAST_DURATION.
 FAST_INTERVAL_SECONDS: Final = 0.0014
 # The share of expired keys that INFO rounds to 0.
 NEGLIGIBLE_STALE_RATIO: Final = 0.00005
@@ -45,7 +47,8 @@ class Expiration(Component):
         self._next_db = 0
         self._interval = 0.1  # seconds between two cycles
         self._budget_ns = 0  # processor time for a cycle
-        # The share of expired keys that may remain, and its estimate over all cycles.
+        # The share of expired keys that may remain (`acceptable`), and the actual share as a moving
+        # average over the cycles (`stale`).
         self.acceptable = 0.1
         self.stale = 0.0
         # Random keys examined in this cycle, and how many of them had expired.
@@ -58,7 +61,7 @@ class Expiration(Component):
         self.configure()
 
     def configure(self) -> None:
-        """Apply the directives."""
+        """Apply `hz`, `active-expire-effort` and `lazyfree-lazy-expire`."""
         config = self._config
         self._interval = 1.0 / config.integer("hz")
         effort = config.integer("active-expire-effort") - 1
@@ -82,7 +85,7 @@ class Expiration(Component):
             self._due.set()
 
     def idle_time(self) -> float:
-        # Keys with an expiry time, including those of a writable replica.
+        # The node is not idle while any key has an expiry time, even on a writable replica.
         databases = self.engine.keyspace.databases
         busy = any(map(_may_expire, databases))
         return 0.0 if busy else MAX_IDLE_SECONDS
@@ -94,7 +97,7 @@ class Expiration(Component):
         )
 
     async def run(self) -> None:
-        """Run the cycles."""
+        """Run an expiry cycle whenever one is due, and fast cycles if it runs out of time."""
         while True:
             await self._due.wait()
             self._due = trio.Event()
@@ -147,7 +150,10 @@ class Expiration(Component):
         await trio.sleep_until(until)
 
     def _work(self, db: Database) -> bool:
-        """Expire data for one slice and settle the effects. Return whether to continue."""
+        """Expire data for one time slice, and propagate the deletions.
+
+        Returns whether there is more to do.
+        """
         if not self._may_work():
             return False  # a pause may begin, or the role change, between any two slices
         engine = self.engine
@@ -162,9 +168,10 @@ class Expiration(Component):
         return more
 
     def expire_elements(self, db: Database, until: int) -> bool:
-        """Delete expired elements of values, such as fields of hashes. Return whether any is left.
+        """Delete expired elements, such as hash fields. Return whether more are due.
 
-        ``until`` is in monotonic nanoseconds. At least one value of each type is examined.
+        ``until`` is the time to stop, in monotonic nanoseconds. At least one value of each type is
+        examined.
         """
         clock = self.engine.clock
         more = False
@@ -182,8 +189,8 @@ class Expiration(Component):
         now = db.keyspace.now
         table = db.table
         random = db.keyspace.random.random
-        # Alternate between keys in order, which misses none, and random keys, which show the share
-        # of expired ones regardless of their order.
+        # Alternate between a sequential scan, which misses no key, and random sampling, which
+        # estimates the share of expired keys regardless of their order.
         is_random = False
         sampled = expired = 0
         total_ttl_ms = 0  # total TTL in milliseconds of the random keys that are not expired

@@ -44,7 +44,7 @@ def _parse_conditions(argv: list[bytes]) -> int:
 
 
 def _expire(ctx: Session, argv: list[bytes], base: int, scale: int) -> Reply:
-    """Make ``argv[1]`` expire ``argv[2]`` units of ``scale`` ms after ``base`` (Unix ms)."""
+    """Set the expiry of the key ``argv[1]`` to ``base + argv[2] * scale``, in Unix milliseconds."""
     flags = _parse_conditions(argv) if len(argv) > 3 else 0
     deadline = integer(argv[2]) * scale
     if not fits_integer(deadline) or not fits_integer(deadline + base):
@@ -56,7 +56,7 @@ def _expire(ctx: Session, argv: list[bytes], base: int, scale: int) -> Reply:
         return 0
     if flags:
         current = db.deadline(name)
-        # A key without a deadline counts as later than any.
+        # For GT and LT, a key without an expiry time counts as having an infinite TTL.
         if (
             (flags & NX and current is not None)
             or (flags & XX and current is None)

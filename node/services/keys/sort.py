@@ -58,7 +58,7 @@ class SortPattern:
             self.field = None
 
     def follow(self, db: Database, element: bytes) -> bytes | None:
-        """Return the text to which the pattern refers for ``element``, or None."""
+        """Return the value to which the pattern refers for ``element``, or None."""
         if self.itself:
             return element
         if self.constant:
@@ -75,7 +75,7 @@ class SortPattern:
 
 
 def find_patterns(argv: list[bytes]) -> list[SortPattern]:
-    """Return the patterns by which a SORT request names further keys."""
+    """Return the BY and GET patterns of a SORT request that refer to other keys."""
     patterns: list[SortPattern] = []
     args = ArgumentCursor(argv, 2)
     while args.remaining() >= 2:
@@ -88,7 +88,9 @@ def find_patterns(argv: list[bytes]) -> list[SortPattern]:
 
 
 def select_unsorted(argv: list[bytes]) -> list[bytes]:
-    """Return the options that choose the elements of a SORT with a LIMIT that does not sort.
+    """Return the ASC, DESC and LIMIT options of a SORT that has a LIMIT but does not sort.
+
+    These options determine which elements are selected. Any other SORT gives an empty list.
 
     >>> select_unsorted(b"SORT ids BY nosort GET name:* DESC LIMIT 0 9".split())
     [b'desc', b'limit', b'0', b'9']
@@ -164,7 +166,7 @@ def _may_follow(ctx: Session, argv: list[bytes]) -> bool:
 
 
 def _parse_weight(text: bytes) -> float:
-    """Return the number that strtod reads from the whole text; an empty text is zero."""
+    """Parse a sort weight as strtod does, allowing no trailing bytes. An empty string is zero."""
     decimal = parse_decimal(text)
     if decimal == decimal:
         return decimal
@@ -216,9 +218,9 @@ if USE_C:
 
 
 def _offload_if_slow(ctx: Session, value: Collection, chosen: int, options: SortOptions) -> None:
-    """Leave a slow SORT, which returns ``chosen`` elements, to a child."""
+    """Offload the SORT to a forked child if it is slow. ``chosen`` is the size of the result."""
     follows = options.by is not None or len(options.get) > 0
-    # A child could not send the events for missing keys.
+    # A forked child could neither store the result nor publish `keymiss` events.
     if options.store is not None or (follows and ctx.db.keyspace.notify_flags & EVENT_KEY_MISS):
         return
     offload_elements(ctx, value, chosen, LIST_NS + LOOKUP_NS * len(options.get))
@@ -238,7 +240,7 @@ def _select(ctx: Session, name: bytes, options: SortOptions) -> list[bytes]:
     start = min(max(options.offset, 0), size)
     stop = size if options.count < 0 else min(start + options.count, size)
     if type(value) is SortedSet:
-        # Redis converts it to a skiplist permanently.
+        # Redis's SORT permanently converts a sorted set to the skiplist encoding.
         value.compact = False
     _offload_if_slow(ctx, value, stop - start, options)
     # The order of a set differs from server to server. Replicas must store the same list, and as in

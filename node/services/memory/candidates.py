@@ -1,9 +1,9 @@
 """Chooses the keys to evict.
 
-As in Redis's ``evict.c``, the best one of every `maxmemory-samples` keys is evicted, which comes
-close to the least recently (or frequently) used key. Unlike there, one sample serves several
-evictions, and samples follow each other through the table. So they cost fewer cache misses, and
-overlook no key for long.
+As in Redis's ``evict.c``, the best candidate among every `maxmemory-samples` keys is evicted, which
+approximates LRU or LFU. Unlike in Redis, one sample serves several evictions, and each sample
+continues in the key table where the previous sample ended. This causes fewer CPU cache misses, and
+no key is overlooked for long.
 """
 
 from __future__ import annotations
@@ -21,15 +21,19 @@ from sentrio.node.keyspace.listing import random_key
 from sentrio.node.protocol.number import MIN_INTEGER
 
 EVICTIONS_PER_SAMPLE: Final = 16
-MAX_SAMPLE_AGE_MS: Final = 100  # After that, keys that have arrived since may be better candidates.
-# The limit for `maxmemory-samples`, and for the keys of a sample. More would take longer without a
-# better choice.
+# An older sample is discarded, because keys added in the meantime may be better candidates.
+MAX_SAMPLE_AGE_MS: Final = 100
+# The upper limit for `maxmemory-samples` and for the number of keys in a sample. A larger sample
+# would take longer without improving the choice.
 MAX_SAMPLES: Final = 1000
 
 
 @mypyc_attr(free_list_len=1)
 class Candidate:
-    """A key that may be evicted. ``time`` is its deadline under volatile-ttl, or else its clock."""
+    """A key that may be evicted.
+
+    ``time`` is the key's expiry time under volatile-ttl, and its LRU or LFU clock otherwise.
+    """
 
     __slots__ = ("db", "key", "time")
 
@@ -40,16 +44,18 @@ class Candidate:
 
 
 class Sample:
-    """Keeps the ``size`` keys with the highest scores, without copying any.
+    """The ``size`` sampled keys with the highest eviction scores.
 
-    A key is known by its database's index, and by its *position*: one of ``KeyTable.clocks``, or
-    under a volatile policy, that for ``KeyTable.expiring_key``.
+    To avoid copying keys, each is identified by its database's index and its *position*. A position
+    is a value returned by ``KeyTable.clocks`` or, under a volatile policy, an argument for
+    ``KeyTable.expiring_key``.
     """
 
     __slots__ = ("_scores", "indexes", "positions")
 
     def __init__(self, size: int) -> None:
-        # All are in ascending order of the scores. Unused places, with the index -1, are first.
+        # Parallel arrays, sorted by ascending score. Unused entries have the index -1 and come
+        # first.
         self._scores = vec[i64]([MIN_INTEGER] * size)
         self.indexes = vec[i64]([-1] * size)
         self.positions = vec[i64]([0] * size)
@@ -58,7 +64,7 @@ class Sample:
         return score > self._scores[0]
 
     def add(self, score: i64, index: i64, position: i64) -> None:
-        """Replace the worst key with one that :meth:`accepts` allows."""
+        """Replace the key with the lowest score. :meth:`accepts` must allow the new score."""
         scores, indexes, positions = self._scores, self.indexes, self.positions
         at: i64 = 0
         while at + 1 < len(scores) and scores[at + 1] < score:
@@ -70,23 +76,24 @@ class Sample:
 
 
 class CandidatePool:
-    """The best keys to evict under one ``maxmemory-policy``, as far as samples have shown them."""
+    """The best eviction candidates that sampling has found for one ``maxmemory-policy``."""
 
     def __init__(self, keyspace: Keyspace, policy: str) -> None:
         self.policy = policy
-        self.samples = 5  # keys for each eviction
+        self.samples = 5  # keys sampled per eviction
         self._keyspace = keyspace
         self._random = keyspace.random.random
         self._is_volatile = policy.startswith("volatile")
         self._is_random = policy.endswith("random")
         self._is_by_deadline = policy == "volatile-ttl"
-        self._pool: list[Candidate] = []  # the best is last
-        self._sampled_ms = 0  # when they were chosen
-        self._next_slots = [0] * len(keyspace.databases)  # where the next sample of each begins
+        self._pool: list[Candidate] = []  # the best candidate is last
+        self._sampled_ms = 0  # when the pool was last refilled
+        # For each database, the table slot at which its next sample begins.
+        self._next_slots = [0] * len(keyspace.databases)
         self._next_db = 0
 
     def has_keys(self) -> bool:
-        """Return whether there are keys that the policy covers, so that samples may find one."""
+        """Return whether any database has a key that the policy allows evicting."""
         for db in self._keyspace.databases:
             if len(db) and (db.volatile or not self._is_volatile):
                 return True
@@ -102,7 +109,8 @@ class CandidatePool:
             self._refill()
             best = self._take_best()
         if best is not None and not self._is_volatile:
-            # The keys of the next sample arrive while commands are executed.
+            # Prefetch a part of the next sample, so that it reaches the CPU cache while commands
+            # are being executed.
             done = EVICTIONS_PER_SAMPLE - 1 - len(self._pool)
             slot = self._next_slots[best.db.index] + done * self.samples
             best.db.table.prefetch_slots(slot, self.samples)
@@ -148,7 +156,7 @@ class CandidatePool:
         total = sum([self._count(db) for db in databases])
         wanted = min(self.samples * EVICTIONS_PER_SAMPLE, MAX_SAMPLES)
         sample = Sample(max(min(total, wanted) // self.samples, 1))
-        # Of keys with equal scores the first are kept, so the databases take turns at being first.
+        # On equal scores the key sampled first wins, so rotate the order of the databases.
         self._next_db = (self._next_db + 1) % max(len(databases), 1)
         for db in databases[self._next_db :] + databases[: self._next_db]:
             count = min(-(-wanted * self._count(db) // total), self._count(db))
@@ -168,7 +176,7 @@ class CandidatePool:
         return db.volatile if self._is_volatile else db.count
 
     def _sample_all(self, db: Database, count: int, sample: Sample) -> None:
-        """Add ``count`` keys, which follow those of the last sample."""
+        """Add ``count`` keys to the sample, continuing where the previous sample ended."""
         positions = db.table.clocks(self._next_slots[db.index], count)
         position: i64 = 0
         for at in range(count):
@@ -177,14 +185,17 @@ class CandidatePool:
         self._next_slots[db.index] = (position >> 32) + 1
 
     def _sample_volatile(self, db: Database, count: int, sample: Sample) -> None:
-        """Draw keys with a deadline. Their order follows their age, so a range would be biased."""
+        """Add ``count`` random keys that have an expiry time to the sample.
+
+        These keys are stored in order of age, so a contiguous range would be biased.
+        """
         volatile = db.volatile
         for at in range(count):
             position = at if count == volatile else int(self._random() * volatile)
             self._add(sample, db, position, self._find(db, position).time)
 
     def _find(self, db: Database, position: i64) -> Candidate:
-        """Return the key at a position of :class:`Sample`."""
+        """Return the candidate at ``position``, which is encoded as :class:`Sample` describes."""
         if not self._is_volatile:
             keys = db.table.keys(position >> 32, 1)[1]
             return Candidate(db, keys[position >> 24 & 255], position & CLOCK_MASK)

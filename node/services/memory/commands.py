@@ -240,7 +240,7 @@ class MemoryCommands(Component):
         tips=TIPS,
     )
     def malloc_stats(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the statistics as text."""
+        """Return the allocator's statistics as text."""
         return Verbatim(allocator_report().encode())
 
     @GROUP.command(

@@ -22,14 +22,15 @@ from sentrio.node.system.heap import CAN_MOVE, HeapUsage, free_spare_slabs, meas
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
-MAX_STEP_ELEMENTS: Final = 256  # between two readings of the clock
-# A busy server gives tasks a turn only every few milliseconds. To reach its share of the time, a
-# slice then grows, up to this multiple of `active-defrag-cycle-us`.
+MAX_STEP_ELEMENTS: Final = 256  # elements processed between two readings of the clock
+# A busy server lets tasks run only every few milliseconds. So that defragmentation still gets its
+# share of the time, a time slice may grow to this multiple of `active-defrag-cycle-us`.
 MAX_SLICE_FACTOR: Final = 3
-# A pass that has not reduced the waste by this share is futile: what is left cannot be moved.
+# A pass that reduces the wasted memory by less than this share is futile: the remaining allocations
+# cannot be moved.
 MIN_GAIN: Final = 1 / 8
-# After a futile pass, changes of the data lead to another one only after this time, plus a multiple
-# of the pass's own.
+# The backoff after a futile pass is MIN_RETRY_NS plus RETRY_FACTOR times the time spent in that
+# pass. Afterwards, a change in the data may start another pass.
 MIN_RETRY_NS: Final = 5_000_000_000
 RETRY_FACTOR: Final = 100
 
@@ -41,9 +42,10 @@ class Defragmentation(Component):
         super().__init__(server.engine)
         self._config = server.config
         self._due = trio.Event()
-        self._effort = 0  # in percent of the time; 0 unless a pass is due or running
-        self._is_requested = False  # by MEMORY PURGE
-        # The waste and `used_memory` at the start of the last pass, if that was futile.
+        self._effort = 0  # percentage of the time to spend; 0 unless a pass is due or running
+        self._is_requested = False  # MEMORY PURGE has requested a pass
+        # The wasted bytes (0 unless the last pass was futile) and `used_memory` at the start of the
+        # last pass.
         self._futile_waste = 0
         self._futile_used = 0
         self._retry_ns = 0
@@ -64,7 +66,7 @@ class Defragmentation(Component):
         usage = measure_heap()
         effort = self._choose_effort(usage)
         if effort > self._effort and (self._effort or self._is_promising(usage, now_ns)):
-            self._effort = effort  # As in Redis, it never falls during a pass.
+            self._effort = effort  # as in Redis, the effort never falls during a pass
             self._due.set()
 
     def idle_time(self) -> float:
@@ -103,7 +105,7 @@ class Defragmentation(Component):
         is_complete = False
         while self._effort and not is_complete:
             await wait_for_script(self.engine)
-            if keyspace.is_shared:  # Each move would copy two pages.
+            if keyspace.is_shared:  # with copy-on-write, each move would copy two pages
                 keyspace.statistics.defrag_effort = 0
                 await trio.sleep(1 / self._config.integer("hz"))
                 continue
@@ -122,7 +124,7 @@ class Defragmentation(Component):
         keyspace.statistics.defrag_effort = keyspace.statistics.current_defrag_ns = 0
         self._effort = 0
         self._is_requested = False
-        free_spare_slabs()  # They would count as waste.
+        free_spare_slabs()  # spare slabs would count as wasted memory
         is_futile = is_complete and measure_heap().unused > waste * (1 - MIN_GAIN)
         self._futile_waste, self._futile_used = waste if is_futile else 0, used
         self._retry_ns = clock.monotonic_ns() + MIN_RETRY_NS + RETRY_FACTOR * spent_ns

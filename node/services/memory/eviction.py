@@ -33,10 +33,10 @@ if TYPE_CHECKING:
 # Eviction gives up after this many consecutive samples without a candidate. That happens if all
 # evictable keys are in slots that are being imported.
 MAX_MISSES: Final = 1000
-# Evictions of fewer keys and bytes are too short to time.
+# An eviction run below both of these sizes is too short to be worth timing.
 KEYS_PER_CLOCK_READ: Final = 16
 MIN_TIMED_BYTES: Final = 1024 * 1024
-# Clients measured in each tick, and when the limit is set.
+# How many clients' buffers are measured in each tick, and when maxmemory is changed.
 CLIENTS_PER_TICK: Final = 1000
 OOM: Final = b"OOM command not allowed when used memory > 'maxmemory'."
 
@@ -48,7 +48,7 @@ NOTHING_EVICTABLE: Final = 2  # usage exceeds the limit, and the policy finds no
 
 
 def buffers_memory(engine: Engine) -> int:
-    """Recount some clients, and return the buffer bytes that count towards maxmemory."""
+    """Remeasure some clients, and return the buffer bytes that count towards maxmemory."""
     engine.client_stats.recount_some(CLIENTS_PER_TICK)
     return engine.client_stats.clients_memory + engine.command_log.measure_backlog()[0]
 
@@ -63,11 +63,11 @@ class Eviction(Component):
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
-        self._engine = server.engine  # compiled code finds `engine` only by its name
+        self._engine = server.engine  # compiled code would look up `self.engine` by name
         self._config = server.config
         self._candidates = CandidatePool(server.engine.keyspace, "noeviction")
         self._misses = 0
-        self._guarding = False  # the guard is installed
+        self._guarding = False  # whether `guard` is registered with the engine
         self.limit = 0
         self._time_limit = 0  # nanoseconds for the evictions of one command
         self._buffers_memory = 0  # bytes, as of the last tick
@@ -89,7 +89,7 @@ class Eviction(Component):
         self.configure()
 
     def configure(self) -> None:
-        """Apply the directives."""
+        """Apply `maxmemory` and the other eviction directives."""
         config = self._config
         keyspace = self._engine.keyspace
         before = self.limit
@@ -103,7 +103,8 @@ class Eviction(Component):
         keyspace.lfu_log_factor = config.integer("lfu-log-factor")
         keyspace.lfu_decay_minutes = config.integer("lfu-decay-time")
         tenacity = config.integer("maxmemory-eviction-tenacity")
-        # As evictionTimeLimitUs: linear up to 500 µs, then geometric, and unlimited at 100.
+        # As in Redis's evictionTimeLimitUs, the time limit grows linearly up to 500 µs, then
+        # geometrically, and is unlimited at a tenacity of 100.
         if tenacity <= 10:
             self._time_limit = 50_000 * tenacity
         elif tenacity < 100:
@@ -174,7 +175,7 @@ class Eviction(Component):
     # The check before each command.
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Evict keys if needed. Reject a command that may use more memory if that fails."""
+        """Evict keys if needed. If that fails, reject commands that may use more memory."""
         keyspace = self._engine.keyspace
         excess = self.used() - self.limit
         if excess <= 0:
@@ -189,7 +190,8 @@ class Eviction(Component):
         if result == UNFINISHED:
             self._work.set()
         elif result == NOTHING_EVICTABLE:
-            # Redis 7.0 refuses to queue any command. That includes a sentinel's REPLICAOF.
+            # Redis 7.0 also refuses to queue any command in MULTI, even a sentinel's REPLICAOF.
+            # Here only commands with the DENYOOM flag are refused.
             is_exec = session.transaction is not None and command.name == b"exec"
             flags = self._engine.table.find_flags(command, argv)
             if (session.queued_flags if is_exec else flags) & DENYOOM:
@@ -228,7 +230,7 @@ class Eviction(Component):
             self.exceeded_since = 0
 
     def _evict(self, excess: int) -> int:
-        """Evict keys of ``excess`` bytes."""
+        """Evict keys to free ``excess`` bytes. Return the same results as :meth:`make_room`."""
         engine = self._engine
         evicted = freed = 0
         result = WITHIN_LIMIT

@@ -1,8 +1,9 @@
 """Finds where the instances of a class keep their references, so that C can move and copy them.
 
-Defragmentation replaces a reference without calling any code, and a snapshot's child follows it
-without writing to a reference count. Both need its offset. Compiled classes do not publish their
-offsets, so each attribute of a sample (`DataType.make_samples`) is looked for in its bytes.
+Defragmentation replaces a reference without calling any code, and a snapshot's child process
+follows a reference without writing to a reference count. Both need the reference's offset in the
+object. Compiled classes do not publish their offsets, so this module searches the bytes of a sample
+instance (`DataType.make_samples`) for the address of each attribute.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ set.
 
 
 def register_layouts(types: Iterable[DataType]) -> None:
-    """Register the layouts of all classes that these types have samples of.
+    """Register the layout of every class for which ``types`` provide a sample instance.
 
     Raises TypeError as :func:`find_layout` does.
     """
@@ -55,7 +56,7 @@ def find_layout(sample: object) -> dict[str, int]:
             try:
                 setattr(sample, name, LARGE_INT + at)
             except (OverflowError, TypeError, ValueError):
-                continue  # an i64
+                continue  # the attribute is a native i64, not a reference
         value = getattr(sample, name)
         words = memoryview(ctypes.string_at(id(sample), cls.__basicsize__)).cast("P")
         offsets = [

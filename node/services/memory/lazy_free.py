@@ -17,21 +17,21 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 SLICE_NS: Final = 700_000
-# Elements freed between two readings of the clock. Some take as long as hundreds of others, since
-# freeing them unmaps memory: a block of several megabytes or, without the C extensions, the last
-# object in one of Python's arenas.
+# The bounds for the number of elements freed between two readings of the clock. One element can
+# take as long as hundreds of others if freeing it unmaps memory. That happens for a block of
+# several megabytes or, without the C extensions, for the last object in one of Python's arenas.
 MIN_BATCH_SIZE: Final = 4
 MAX_BATCH_SIZE: Final = 256
 SLOW_BATCH_NS: Final = 150_000
 
 
 class LazyFree(Component):
-    """The task that empties the trash."""
+    """The task that frees deleted values (the keyspace's trash) in the background."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
         self._full = trio.Event()
-        self._batch_size = MAX_BATCH_SIZE  # elements, adapted to the time that they take
+        self._batch_size = MAX_BATCH_SIZE  # elements per batch; adapts to how long a batch takes
         self.engine.keyspace.trash.on_added.append(self._wake)
 
     def _wake(self) -> None:

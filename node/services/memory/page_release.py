@@ -1,7 +1,7 @@
 """Returns free pages to the system in the background.
 
-Pages that are freed stay resident at first, since the next request often needs them again, and the
-kernel would have to zero them. What two ticks in a row have found unused is released.
+Freed pages stay resident at first, since the next request often needs them again, and the kernel
+would have to zero them. Pages that stay unused for two consecutive ticks are released.
 """
 
 from __future__ import annotations
@@ -18,30 +18,33 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 SLICE_NS: Final = 500_000
-MIN_GROWTH_BYTES: Final = 1 << 16  # of the heap between two ticks, to count as growing
-# This much stays resident while requests take and free pages, as large ones do, and otherwise.
+# The heap counts as growing if it gains more than this many bytes between two ticks.
+MIN_GROWTH_BYTES: Final = 1 << 16
+# How many bytes of free pages stay resident: the first amount while requests are allocating and
+# freeing pages, as large requests do, and the second amount otherwise.
 BUSY_RETAINED_BYTES: Final = 8 << 20
 MIN_RETAINED_BYTES: Final = 1 << 19
-# So does this share of the heap. Releasing a part of a huge page splits it, which is not worthwhile
-# for a few pages.
+# Free pages up to this share of the heap also stay resident. Releasing a part of a huge page splits
+# the huge page, which is not worthwhile for a few pages.
 RETAINED_SHARE: Final = 1 / 64
 
 
 class PageRelease(Component):
-    """The task that releases the allocator's dirty pages."""
+    """The task that returns the allocator's free but resident (dirty) pages to the system."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
-        self._last = measure_heap()  # at the last tick
-        self._last_excess = 0  # how many of its dirty bytes were more than is retained
+        self._last = measure_heap()  # the heap usage at the last tick
+        self._last_excess = 0  # dirty bytes beyond the retained amount, at the last tick
         self._due_bytes = 0
         self._due = trio.Event()
 
     def tick(self, now_ns: int) -> None:
         usage = measure_heap()
         if usage.active > self._last.active + MIN_GROWTH_BYTES:
-            free_spare_slabs()  # An array that grows leaves one behind in each size.
-        # What defragmentation frees lies between other slabs, and seldom fits the next request.
+            free_spare_slabs()  # a growing array leaves a spare slab in each size class
+        # Pages freed by defragmentation are released at once. They lie between other slabs, and
+        # seldom fit the next request.
         has_moved = usage.hits != self._last.hits
         is_busy = usage.dirty != self._last.dirty and not has_moved
         floor = BUSY_RETAINED_BYTES if is_busy else MIN_RETAINED_BYTES

@@ -1,8 +1,8 @@
-"""The process that executes a slow read.
+"""The child process that executes a slow read.
 
-It has two pipes and no other descriptor. It writes the reply to the first, and so waits while the
-client is behind. Then it writes its report to the second, and closes the first. A reply without a
-report is incomplete.
+The child has two pipes and no other file descriptors. It writes the reply to the first pipe, and so
+blocks while the client reads slowly. Then it writes its report to the second pipe, and closes the
+first. A reply without a report is incomplete.
 """
 
 from __future__ import annotations
@@ -35,25 +35,28 @@ MAX_REPORT_BYTES: Final = 16 * 1024
 
 
 class ReadChild(Protocol):
-    """A child as its parent sees it. The simulation has its own kind."""
+    """The parent's handle on the child of a slow read. The simulation has its own version."""
 
     def watch(self, on_readable: Callable[[], None] | None) -> None:
-        """Call the function whenever :meth:`read` has something to return. None: stop that."""
+        """Call ``on_readable`` whenever :meth:`read` is ready. Pass None to stop watching."""
 
     def read(self) -> bytes:
-        """Return more of the reply, or nothing at its end. Raises BlockingIOError."""
+        """Return the next chunk of the reply, or ``b""`` at its end.
+
+        Raises BlockingIOError if no data is available yet.
+        """
 
     def read_report(self) -> Report | None:
         """Return the report after the end of the reply, or None if the child has died."""
 
     def close(self) -> None:
-        """End the child, without waiting for that. Only :meth:`reap` may be called afterwards."""
+        """Kill the child without waiting for it. Only :meth:`reap` may be called afterwards."""
 
     def reap(self, *, wait: bool = False) -> bool:
         """Return whether the closed child has exited, and no longer shares the memory."""
 
     async def measure_memory(self) -> int:
-        """Return the bytes that only the child has: its own, and pages that the parent changed."""
+        """Return the child's private bytes, including pages that the parent has changed."""
 
 
 class ForkedReadChild:
@@ -103,15 +106,15 @@ class ForkedReadChild:
         try:
             return os.waitpid(self._pid, 0 if wait else os.WNOHANG)[0] != 0
         except ChildProcessError:
-            return True  # the program that embeds the server has collected it
+            return True  # the program that embeds the server has already reaped the child
 
     async def measure_memory(self) -> int:
-        # The kernel walks all page tables for it, which takes milliseconds.
+        # Use a thread, because the kernel walks all page tables, which takes milliseconds.
         return await trio.to_thread.run_sync(private_dirty, self._pid)
 
 
 def _open_pipe(reading: contextlib.ExitStack, writing: contextlib.ExitStack) -> tuple[int, int]:
-    """Open a pipe, and have each end closed by its stack."""
+    """Open a pipe. ``reading`` will close the read end, and ``writing`` the write end."""
     ends = SYSTEM_FILES.pipe()
     reading.callback(os.close, ends[0])
     writing.callback(os.close, ends[1])
@@ -132,12 +135,12 @@ def _run(work: Work, parent: int, reply: int, report: int) -> NoReturn:
         os.closerange(low + 1, high)
         os.closerange(high + 1, find_descriptor_limit())
         Scheduling().set_batch_policy(True)
-        with contextlib.suppress(OSError):  # if memory runs out, the kernel takes the child first
+        with contextlib.suppress(OSError):  # make the OOM killer choose the child first
             Path("/proc/self/oom_score_adj").write_bytes(b"%d" % MAX_SCORE)
         copy_on_read()
         if os.getppid() == parent:
             result = work(partial(SYSTEM_FILES.write_all, reply))
             os.write(report, marshal.dumps(tuple(result)))
-            os.close(reply)  # at the exit, that would follow the release of all memory
+            os.close(reply)  # exiting would close the pipe only after releasing all memory
     finally:
         os._exit(0)

@@ -1,7 +1,8 @@
-"""Admits slow reads, and keeps their children within the limits.
+"""Admits slow reads, and keeps their child processes within the limits.
 
-A read whose turn has not come waits like a blocked command, and is executed again when a child has
-ended. A proxy's connection is shared, and must never wait. It gets a ticket at once, or a refusal
+If no child is available, a read waits like a blocked command, and is executed again when a child
+has ended. A proxy's connection is shared by many clients and must never wait. So a proxy
+immediately gets either a refusal or a ticket, with which it claims the reply on another connection
 (:mod:`sentrio.node.engine.proxies`).
 """
 
@@ -37,13 +38,14 @@ if TYPE_CHECKING:
     from sentrio.node.server.hub import Hub
     from sentrio.node.server.server import Server
 
-# Starts a child. Raises OSError.
+# A function that starts the child process of a slow read. It may raise OSError.
 StartChild = Callable[["Hub", Work], ReadChild]
 
 INTERPRETED_SLOWDOWN: Final = 4
 FORKED_BYTES_PER_NS: Final = 200  # a fork takes about 5 ms for each GB
-# How long a child waits for its client in all, before the reply goes to the output buffer: while
-# other reads wait for a child, and otherwise.
+# The total time that a child may wait for a slow client before the rest of the reply goes to the
+# output buffer. The first limit applies while other reads are waiting for a child, and the second
+# limit otherwise.
 MAX_CROWDED_PAUSE_NS: Final = 1_000_000_000
 MAX_PAUSE_NS: Final = 60_000_000_000
 CLAIM_TIMEOUT_NS: Final = 10_000_000_000
@@ -57,7 +59,10 @@ OUT_OF_MEMORY: Final = Error(
 
 
 class SlowReads(Component):
-    """The engine's :class:`~sentrio.node.engine.offloading.Offloader`."""
+    """Runs slow reads in forked children.
+
+    This is the engine's :class:`~sentrio.node.engine.offloading.Offloader`.
+    """
 
     def __init__(self, server: Server, start_child: StartChild) -> None:
         super().__init__(server.engine)
@@ -67,10 +72,11 @@ class SlowReads(Component):
         self._max_memory = 0
         self._running: dict[Relay | Computation, None] = {}
         self._tickets: dict[bytes, Relay] = {}  # the running reads that no proxy has claimed yet
-        # The reads without a child, in order, each with whether CLIENT CACHING applies to it.
+        # The queue of reads that wait for a child. The value tells whether CLIENT CACHING applies
+        # to the read.
         self._waiting: dict[Wait, bool] = {}
         self._exiting: list[ReadChild] = []
-        # Clients whose output buffers have taken the rest of a reply, until that is sent.
+        # Connections whose output buffer holds the rest of a slow read's reply, until it is sent.
         self._buffering: dict[Connection, None] = {}
         self._has_room = trio.Event()
         self._has_children = trio.Event()
@@ -98,29 +104,32 @@ class SlowReads(Component):
     # Admission.
 
     def accepts(self, session: Session, cost_ns: int) -> bool:
-        """Return whether the session has a connection, and a fork would block for less time."""
+        """Return whether a read can be offloaded.
+
+        The session must have a connection, and forking must be faster than the read.
+        """
         connection = self._hub.connections.get(session.socket.fd)
         if connection is None or connection.session is not session:
             return False
         if session.blocked is not None and session.blocked not in self._waiting:
-            return False  # XREAD has been woken, within the command that added the entries
+            return False  # a blocked XREAD is running inside the command that added the entries
         return self.is_worthwhile(cost_ns)
 
     def has_room(self) -> bool:
-        """Return whether a read that cannot queue for a child would get one now."""
+        """Return whether a child is available now, for a read that cannot wait in the queue."""
         if len(self._running) < self._max_children and not self._waiting:
             return True
         self._crowded_ns = self.engine.ended_ns
         return False
 
     def is_worthwhile(self, cost_ns: int) -> bool:
-        """Return whether a fork would block for less time than a read."""
+        """Return whether forking would block the server for less than the read's ``cost_ns``."""
         engine = self.engine
         fork_ns = engine.keyspace.used_memory // FORKED_BYTES_PER_NS
         return cost_ns > fork_ns or not engine.offloading.threshold_ns
 
     def start(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Fork a child for a read, or let it wait for one. Return None if the fork fails."""
+        """Fork a child for a read, or queue the read. Return None if the fork fails."""
         engine = self.engine
         if session.reply_mode:
             engine.offloading.count_call(session, command, argv, 0, STREAMED)
@@ -148,7 +157,10 @@ class SlowReads(Component):
         argv: list[bytes],
         read: Callable[[], Reply],
     ) -> Reply:
-        """Fork a child for a proxy, and return a ticket. Return CROWDED, or None if that fails."""
+        """Fork a child for a proxy's read, and return the ticket for claiming the reply.
+
+        Returns CROWDED if no child is available, or None if the fork fails.
+        """
         if not self.has_room():
             return CROWDED
         relay = self._fork(proxy, session, command, argv, read)
@@ -165,7 +177,10 @@ class SlowReads(Component):
         read: Callable[[], bytes],
         on_result: Callable[[bytes | Error], None],
     ) -> Callable[[], None] | None:
-        """Fork a child for the server's own use. Return what cancels it, or None if that fails."""
+        """Fork a child to compute a result that the server itself needs.
+
+        Returns a function that cancels the computation, or None if the fork fails.
+        """
 
         def end(computation: Computation, result: bytes | Error) -> None:
             self._release(computation)
@@ -179,7 +194,11 @@ class SlowReads(Component):
         return partial(computation.fail, CANCELLED)
 
     def claim(self, session: Session, argv: list[bytes], ticket: bytes) -> Reply:
-        """Send a ticket's reply to another connection of the same user. Raises ReplyError."""
+        """Stream the reply that belongs to ``ticket`` to ``session``.
+
+        Raises ReplyError unless the ticket is known and ``session`` is a proxy's connection of the
+        user that sent the read.
+        """
         relay = self._tickets.get(ticket)
         if relay is None or relay.session.user is not session.user or not is_shared(session):
             raise ReplyError(UNKNOWN_TICKET.text)
@@ -273,7 +292,7 @@ class SlowReads(Component):
             self._reap(wait=True)
 
     async def _start_waiting(self) -> None:
-        """Execute the waiting reads, one in each turn, as children end."""
+        """Execute the queued reads as children end, one read per turn of the event loop."""
         while True:
             await self._has_room.wait()
             await wait_for_script(self.engine)
@@ -288,16 +307,17 @@ class SlowReads(Component):
         engine.refresh()
         engine.resume(wait)
         if engine.keyspace.pending:
-            engine.propagation.settle_background()  # a guard has found an expired key
+            engine.propagation.settle_background()  # a pre-command check deleted an expired key
         if wait in self._waiting:
-            # The entries that XREAD had found are gone, and it needs a wait of its own.
+            # The entries that XREAD had found are gone. Run it again, so that it blocks on its
+            # streams instead of in this queue.
             engine.blocking.cancel(wait)
             assert session.retry is not None
             session.retry(wait.argv)
         elif session.blocked in (None, wait):
             is_caching = False
         if is_caching:
-            session.gate ^= GATE_CACHING | GATE_READS  # the request starts over
+            session.gate ^= GATE_CACHING | GATE_READS  # restore CLIENT CACHING for the retry
         session.send_deferred()
 
     # Limits.
@@ -332,7 +352,7 @@ class SlowReads(Component):
             if now_ns - relay.started_ns > CLAIM_TIMEOUT_NS:
                 relay.fail(CANCELLED)
             return
-        # Once a reply flows, the next chunk shows whether the client is still there.
+        # Once the reply is being sent, the next chunk will detect a disconnected client.
         if not relay.size and connection.is_abandoned:
             relay.fail(CANCELLED)
         elif relay.is_paused and not relay.is_buffering:
@@ -344,7 +364,7 @@ class SlowReads(Component):
         self._limit_messages(connection.session)
 
     def _limit_messages(self, session: Session) -> None:
-        """Apply client-output-buffer-limit to the messages that wait behind a reply."""
+        """Apply client-output-buffer-limit to the messages deferred behind a slow read."""
         size = sum(map(len, session.deferred))
         if size and session.close is not None:
             if self.engine.output_limits.reaches_hard_limit(session, size):

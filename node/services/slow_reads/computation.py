@@ -12,9 +12,10 @@ from sentrio.node.services.slow_reads.relay import CHILD_DIED, take_report
 
 
 class Computation:
-    """Collects a child's reply, a bulk string. ``memory`` is the child's, as last measured.
+    """Collects the reply of a slow read's child, a bulk string, for the server's own use.
 
-    ``on_end`` is called once, with the string or an error, and must close the child.
+    ``memory`` is the child's memory in bytes, as last measured. ``on_end`` is called once, with the
+    string or an error, and must close the child.
     """
 
     def __init__(
@@ -34,7 +35,7 @@ class Computation:
         child.watch(self._pump)
 
     def fail(self, error: Error) -> None:
-        """End the read with an error, unless it has ended."""
+        """End the read with an error, unless it has already ended."""
         self._end(error)
 
     def _pump(self) -> None:

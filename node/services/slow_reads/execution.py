@@ -18,12 +18,12 @@ MAX_TRACE_CHARACTERS: Final = 2000
 
 
 class Report(NamedTuple):
-    """How a read has ended.
+    """The outcome of a slow read, which the child reports to the parent.
 
-    duration_ns    the time that it took, without waiting for the client
-    hits, misses   the look-ups of keys that the parent has not made, such as those of SORT's BY
-    error          the text of an error that replaces the reply, or nothing
-    trace          the traceback of a bug, or nothing
+    - ``duration_ns``: the execution time, excluding time spent waiting for the client.
+    - ``hits``, ``misses``: key lookups that only the child made, such as for SORT's BY.
+    - ``error``: the text of an error that replaces the reply, or empty.
+    - ``trace``: the traceback of an unexpected exception, or empty.
     """
 
     duration_ns: int
@@ -34,7 +34,8 @@ class Report(NamedTuple):
 
 
 Write = Callable[[bytes], None]
-# Passes a reply to the function, which waits while the client is behind.
+# The function that a child runs. It passes the reply to a `Write` callback, which blocks while the
+# client reads slowly.
 Work = Callable[[Write], Report]
 
 
@@ -44,7 +45,7 @@ def execute(
     """Run a read, and write its reply. ``seed`` is for random choices. Raises OSError.
 
     The parent has already deleted expired keys, recorded the access and sent the events. All state
-    is restored, since a simulated child is no process of its own.
+    is restored afterwards, because a simulated child is not a separate process.
     """
     engine = session.engine
     keyspace, offloading, clock = engine.keyspace, engine.offloading, engine.clock
@@ -81,7 +82,7 @@ def execute(
 
 
 def _encode(reply: Reply, protocol: int, limit: int) -> Iterator[bytes]:
-    """Yield the encoding of a reply in parts. Raises ReplyError instead if it reaches ``limit``."""
+    """Yield a reply's encoding in parts. Raises ReplyError if it reaches ``limit`` bytes."""
     if type(reply) is BatchedArray:
         yield from _check_size(_encode_batches(reply, protocol), limit)
     elif is_oversized(reply, protocol, limit):
@@ -123,7 +124,7 @@ def _encode_batches(array: BatchedArray, protocol: int) -> Iterator[bytes]:
 
 
 def _limit_batches(batches: Iterator[Reply]) -> Iterator[Reply]:
-    """Take apart the batches with long items, of which an encoding would be a copy."""
+    """Split very large batches into single items, since encoding a batch copies all of it."""
     for batch in batches:
         if type(batch) is list and estimate_size(batch) > 4 * BATCH_BYTES:
             yield from ([item] for item in batch)
@@ -138,7 +139,10 @@ def _encode_head(kind: bytes, count: int, protocol: int) -> bytes:
 
 
 def _check_size(parts: Iterator[bytes], limit: int) -> Iterator[bytes]:
-    """Raise ReplyError before the first part if all have ``limit`` bytes or more. 0: no limit."""
+    """Return the parts, or raise ReplyError if their total size reaches ``limit`` bytes.
+
+    The error is raised before any part is returned. A limit of 0 means no limit.
+    """
     if not limit:
         return parts
     held = []
@@ -151,7 +155,7 @@ def _check_size(parts: Iterator[bytes], limit: int) -> Iterator[bytes]:
 
 
 def _join(parts: Iterator[bytes]) -> Iterator[bytes]:
-    """Join short parts to chunks that are worth a system call."""
+    """Join short parts into chunks that are large enough to be worth a system call."""
     short: list[bytes] = []
     size = 0
     for part in parts:

@@ -1,11 +1,13 @@
-"""Passes the output of a slow read's child on to a client, at the pace at which that reads.
+"""Forwards the output of a slow read's child to a client, as fast as the client reads it.
 
-The client is blocked meanwhile, and messages for it are deferred, so nothing gets into the reply.
-An invalidation follows the reply, as it must: the reply shows the data before the change.
+Meanwhile the client is blocked and its push messages are deferred, so that nothing is interleaved
+with the reply. An invalidation follows the reply, as it must: the reply shows the data from before
+the change.
 
-**Synchronous replication.** At the fork, an empty item takes the reply's place in ``Session.out``,
-and is marked like any reply that has read data. The hub holds it until the data of that instant are
-committed, or replaces it by an error. The first chunk is sent when the item has left, still empty.
+**Synchronous replication.** At the fork, an empty placeholder is added to ``Session.out`` and is
+marked like any reply that has read data. The hub holds the placeholder until the data as of the
+fork is committed, or replaces it with an error. The first chunk is sent only after the placeholder
+has been released unchanged.
 """
 
 from __future__ import annotations
@@ -30,7 +32,10 @@ CHILD_DIED: Final = Error(refusals.SLOW_READ_DIED)
 
 
 def take_report(engine: Engine, command: Command, child: ReadChild) -> Report | None:
-    """Count, log and return how a child's read has ended. None: the child has died."""
+    """Read the child's report, update the statistics, and log any failure.
+
+    Returns the report, or None if the child has died.
+    """
     report = child.read_report()
     if report is None:
         engine.log.warning(f"The child for a slow '{command.name.decode()}' has died.")
@@ -46,14 +51,15 @@ def take_report(engine: Engine, command: Command, child: ReadChild) -> Report | 
 class Relay:
     """One slow read, from the fork to the end of its reply.
 
-    session      the client that has sent the request
-    connection   where the reply goes: that client's, or the one on which a proxy has claimed it.
-                 None until then.
-    size         the bytes of the reply that have been queued
-    memory       the bytes of the child, as last measured
-    is_paused    the child's output waits for the client
-    paused_ns    for how long it has done so in all; the component adds to it
-    is_buffering the client has taken too long, so the rest goes to its output buffer
+    - ``session``: the client that sent the request.
+    - ``connection``: where the reply goes. This is the client's connection, or the connection on
+      which a proxy has claimed the reply. None until :meth:`attach` is called.
+    - ``size``: the bytes of the reply that have been queued.
+    - ``memory``: the child's memory in bytes, as last measured.
+    - ``is_paused``: whether the child's output is waiting for the client to read.
+    - ``paused_ns``: the total time spent paused, which ``SlowReads`` updates.
+    - ``is_buffering``: whether the rest of the reply goes to the output buffer, because the client
+      took too long.
 
     ``on_end`` is called once, however the read ends, and must close the child.
     """
@@ -81,9 +87,10 @@ class Relay:
         self._on_end = on_end
         self._wait: Wait | None = None
         self._has_ended = False
-        # The list and the index of the empty item, until it has been sent.
+        # The output list and the index of the reply's empty placeholder, until it is released.
         self._place: tuple[list[bytes], int] | None = None
-        # The last chunk waits for the next one, so no client has its reply before the read ends.
+        # The latest chunk is held until the next chunk arrives, so that the client cannot have the
+        # complete reply before the read has ended.
         self._chunk = b""
 
     def attach(self, connection: Connection, wait: Wait) -> None:
@@ -100,12 +107,12 @@ class Relay:
         connection.wake()
 
     def begin_buffering(self) -> None:
-        """Stop waiting for the client, so that the child can end."""
+        """Buffer the rest of the reply instead of waiting for the client, so the child can end."""
         self.is_buffering = True
         self._resume()
 
     def fail(self, error: Error) -> None:
-        """End the read with an error, or disconnect the client if it has a part of the reply."""
+        """End the read with an error, or disconnect a client that has a partial reply."""
         self._end(error, self._engine.clock.monotonic_ns() - self.started_ns)
 
     def _resume(self) -> None:
@@ -117,7 +124,7 @@ class Relay:
         self.child.watch(self._pump)
 
     def _is_replaced(self) -> bool:
-        """Return whether an error has taken the reply's place."""
+        """Return whether the reply's placeholder has been replaced with an error."""
         return self._place is not None and any(self._place[0][self._place[1] :][:1])
 
     def _must_wait(self, session: Session) -> bool:
@@ -179,7 +186,8 @@ class Relay:
         self._has_ended = True
         engine = self._engine
         self._on_end(self)
-        # An oversized reply is no failure, and an error in the reply's place has been counted.
+        # Do not count a failed call for an oversized reply, or for an error that replaced the
+        # placeholder, which has already been counted.
         outcome = STREAMED if reply is OVERSIZED or self._is_replaced() else reply
         engine.offloading.count_call(self.session, self.command, self.argv, duration_ns, outcome)
         wait = self._wait
@@ -195,7 +203,8 @@ class Relay:
         if self._is_replaced():
             reply = NO_REPLY
         elif self._place is not None and (session.out or not session.no_pending_replies):
-            # The item may still be replaced, and the request must not get two errors.
+            # Put the reply in the placeholder. The hub may still replace that with an error, and
+            # the request must not get two errors.
             self._place[0][self._place[1]] = encode(reply, session.protocol)
             reply = NO_REPLY
         engine.blocking.end(wait, reply)

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 GROUP: Final = Group("connection")
 
-# The time limit of the periodic work, and the number of keys between two checks of it.
+# The time limit for each tick's work, and the keys processed between two readings of the clock.
 SLICE_NS: Final = 500_000
 KEYS_PER_CLOCK_READ: Final = 256
 
@@ -165,7 +165,7 @@ class Tracking(Component):
             self._stop(session, session.tracker)
 
     def _start(self, session: Session, options: TrackingOptions) -> None:
-        """Begin to track keys, or change the options."""
+        """Turn tracking on for a client, or change its tracking options."""
         tracker = session.tracker
         if tracker is None:
             tracker = session.tracker = self.invalidations.keys.enter(session)
@@ -191,7 +191,7 @@ class Tracking(Component):
             self._hub.barriers.add(BARRIER_INVALIDATIONS, self.invalidations.broadcast)
 
     def _stop(self, session: Session, tracker: TrackingClient) -> None:
-        """End tracking.
+        """Turn tracking off for a client.
 
         The keys that the client has read stay in the table until it disconnects, in case it turns
         tracking on again.
@@ -243,7 +243,7 @@ class Tracking(Component):
         ),
     )
     def track(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Begin to track keys with the given options (ON), or end it (OFF)."""
+        """Turn tracking on with the given options (ON), or turn it off (OFF)."""
         options = TrackingOptions(argv, ctx)
         word = argv[2].upper()
         if word == b"OFF":

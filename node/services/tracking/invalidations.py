@@ -39,11 +39,11 @@ BROKEN: Final = b">2\r\n$21\r\ntracking-redir-broken\r\n:%d\r\n"
 
 
 class Invalidations(KeyspaceObserver):
-    """The keys and prefixes that clients track, and the messages about them.
+    """The keys and prefixes that clients track, and the invalidation messages for them.
 
-    active       the clients that track keys now
-    limit        the maximum number of tracked keys; 0: no limit
-    rounds       the remaining passes of :meth:`review` over all keys
+    - ``active``: the clients that have tracking on.
+    - ``limit``: the maximum number of tracked keys, or 0 for no limit.
+    - ``rounds``: the remaining passes of :meth:`review` over all tracked keys.
     """
 
     __slots__ = (
@@ -59,10 +59,10 @@ class Invalidations(KeyspaceObserver):
         self.limit = 0
         self.rounds = 0
         self._engine = engine
-        self._kinds: dict[Command, int] = {}  # how the keys of commands are found
-        self._cursor = 0  # where the review continues
+        self._kinds: dict[Command, int] = {}  # caches the results of `_find_kind`
+        self._cursor = 0  # the scan cursor of `review`
 
-    # What clients read.
+    # Tracking the keys that clients read.
 
     def note_read(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Track the keys of a read-only command that a client or its script has executed."""
@@ -92,7 +92,7 @@ class Invalidations(KeyspaceObserver):
                 return
             self._invalidate(self.keys.draw(self._engine.keyspace.random), True)
 
-    # What changes.
+    # Invalidating keys that have changed.
 
     def flushed(self, databases: list[Database]) -> None:
         self.invalidate_all()
@@ -165,7 +165,7 @@ class Invalidations(KeyspaceObserver):
                     self._send(tracker, _encode_keys(others))
 
     def _send(self, tracker: TrackingClient, content: bytes | None) -> None:
-        """Send a client the encoded list of changed keys, or None: all have changed."""
+        """Send a client an invalidation. ``content`` is the encoded keys, or None for all keys."""
         session = tracker.session
         if session is None:
             return
@@ -204,7 +204,7 @@ def _encode_keys(keys: list[bytes]) -> bytes:
 
 
 def _wake(prefix: Prefix) -> None:
-    """Make the hub run its barriers, and so :meth:`Invalidations.broadcast`."""
+    """Wake the hub, so that it runs :meth:`Invalidations.broadcast` as one of its barriers."""
     for tracker in prefix.followers:
         session = tracker.session
         if session is not None and session.wake is not None:

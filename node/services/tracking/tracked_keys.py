@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 # A key with more readers uses a bitmap.
 MAX_TUPLE_READERS: Final = 8
-# The memory of a key besides its text, and of a reader, in bytes.
+# The bytes accounted for each key (besides its name) and for each reader of a key.
 KEY_MEMORY: Final = 40
 READER_MEMORY: Final = 8
 
@@ -41,11 +41,11 @@ class TrackedKeys:
         self.items = 0
         self._table: Table[Readers] = Table()
         self._key_bytes = 0  # bytes of the keys themselves
-        self._trackers: list[TrackingClient] = []  # by number
-        self._free: list[int] = []  # numbers that can be used again
+        self._trackers: list[TrackingClient] = []  # indexed by tracker number
+        self._free: list[int] = []  # tracker numbers that can be reused
         self._disconnected: list[TrackingClient] = []  # disconnected since the current sweep began
-        self._sweeping: list[TrackingClient] = []  # removed by the current sweep
-        self._cursor = 0  # where the sweep continues; 0: there is none
+        self._sweeping: list[TrackingClient] = []  # the trackers that the current sweep removes
+        self._cursor = 0  # the sweep's scan cursor; 0 if no sweep is running
         self._discarded: list[Table[Readers]] = []  # discarded tables, freed incrementally
 
     def __len__(self) -> int:
@@ -114,7 +114,7 @@ class TrackedKeys:
         return readers
 
     def draw(self, random: Random) -> bytes:
-        """Return a random key. There must be one."""
+        """Return a random key. The table must not be empty."""
         return self._table.random_key(random)
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
@@ -128,7 +128,7 @@ class TrackedKeys:
             self._table = Table()
             self.items = 0
             self._key_bytes = 0
-        # Nothing refers to trackers now.
+        # No key refers to a tracker now, so the numbers of disconnected clients can be reused.
         self._release(self._sweeping)
         self._release(self._disconnected)
         self._sweeping = []

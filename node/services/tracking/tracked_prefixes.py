@@ -10,10 +10,10 @@ from sentrio.node.engine.tracker import TrackingClient
 
 
 class Prefix:
-    """A prefix that clients follow.
+    """A key prefix that BCAST clients subscribe to.
 
-    changed   the keys that have changed since the last broadcast, each with the follower that
-              has changed it last, or None
+    ``changed`` holds the keys that have changed since the last broadcast. It maps each key to the
+    tracking client that changed it last, or to None.
     """
 
     __slots__ = ("text", "followers", "changed")
@@ -25,14 +25,14 @@ class Prefix:
 
 
 class TrackedPrefixes:
-    """All prefixes that clients follow, by their text."""
+    """All key prefixes that BCAST clients subscribe to."""
 
     __slots__ = ("_prefixes", "_lengths", "_counts", "_changed")
 
     def __init__(self) -> None:
         self._prefixes: dict[bytes, Prefix] = {}
         self._lengths: list[int] = []  # the different lengths of prefixes, in ascending order
-        self._counts: dict[int, int] = {}  # how many prefixes have each of these lengths
+        self._counts: dict[int, int] = {}  # the number of prefixes of each length
         self._changed: list[Prefix] = []  # prefixes with changed keys
 
     def __len__(self) -> int:

@@ -57,7 +57,7 @@ def load(source: RdbInput, rdb_type: int, limits: Limits) -> Hash | ValueReader:
         return _from_pairs(limits, decode_zipmap(source.read_string()))
     if rdb_type in (HASH_LISTPACK_EX, HASH_LISTPACK_EX_PRE_GA):
         if rdb_type == HASH_LISTPACK_EX:
-            source.read_time()  # the earliest deadline
+            source.read_time()  # skip the earliest deadline
         return _from_triples(limits, decode_listpack(source.read_string()))
     # Deadlines are stored relative to the earliest one, plus 1, because 0 means no TTL.
     base_time = source.read_time() - 1 if rdb_type == HASH_METADATA else 0
@@ -189,7 +189,8 @@ def mix_value(digest: int, value: Hash) -> int:
 def read_part(value: Hash, part: Part) -> list[bytes]:
     names = part.names
     if names is None:
-        # A replica may have been sent the hash without its expired fields.
+        # Skip a hash that has expired fields, because the replica may have received it without
+        # them.
         if value.expired_fields(part.now, 1):
             return []
         part.next_cursor, names = value.scan(part.cursor, part.count)

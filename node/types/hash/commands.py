@@ -168,7 +168,7 @@ def _set_fields(value: Hash, argv: list[bytes]) -> int:
 def _set_field(
     db: Database, name: bytes, value: Hash | None, field: bytes, text: bytes, event: bytes
 ) -> None:
-    """Set one field of ``value``, or of a new hash if ``value`` is None. Keep its expiry."""
+    """Set one field of ``value``, or of a new hash if that is None. Keep the field's TTL."""
     if value is None:
         new_hash = Hash(db.keyspace.limits)
         new_hash.set(field, text)

@@ -189,7 +189,7 @@ def _parse_deadline(ctx: Session, text: bytes, unit: int) -> int:
     deadline = to_deadline(amount, unit, ctx.now)
     if deadline > MAX_DEADLINE_MS:
         if not ctx.db.keyspace.expiring:
-            return MAX_DEADLINE_MS  # propagated by Valkey, which has no such limit
+            return MAX_DEADLINE_MS  # the command was propagated by Valkey, which has no such limit
         raise expiry_error(ctx)
     return deadline
 
@@ -518,7 +518,8 @@ def hsetex(ctx: Session, argv: list[bytes]) -> Reply:
     words = options.words
     fields = words[::2]
     if value is not None and (options.condition or options.has_ttl_keyword):
-        # With KEEPTTL, Redis would keep an elapsed TTL and lose the new value; expire it first.
+        # Expire the fields first. With KEEPTTL, Redis would keep an elapsed TTL and so lose the new
+        # value.
         value = expire_fields_if_needed(db, name, value, fields, writing=True)
         if not len(value):
             value = None

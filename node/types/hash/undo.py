@@ -1,4 +1,4 @@
-"""The journal of a large hash."""
+"""The undo journal of a large hash."""
 
 from __future__ import annotations
 
@@ -21,11 +21,12 @@ class HashJournal(Journal):
         self.is_discarded = False
         self._compact = value.compact
         self._values: dict[bytes, bytes | None] = {}  # None: the field did not exist
-        # None if the hash has never had a deadline, which its encoding shows.
+        # The old deadlines of the changed fields. None if the hash has never had a field TTL, a
+        # state that OBJECT ENCODING reveals.
         self._deadlines: dict[bytes, int] | None = None if value.deadlines is None else {}
 
     def keep(self, value: Hash, field: bytes) -> None:
-        """Record a field that is about to change."""
+        """Record the old value and deadline of a field that is about to change."""
         if field in self._values:
             return
         old = self._values[field] = value.fields.get(field)

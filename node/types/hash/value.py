@@ -126,7 +126,10 @@ class Hash(Packable):
         return old < 0
 
     def prepare_for_insert(self, count: int) -> None:
-        """Convert the encoding early if a command is about to set too many fields, new or not."""
+        """Convert to the hashtable encoding if a command sets more fields than the limit.
+
+        ``count`` includes fields that already exist.
+        """
         if count > self.limits.hash_max_listpack_entries:
             self.compact = False
 
@@ -144,7 +147,8 @@ class Hash(Packable):
         return True
 
     def make_journal(self) -> HashJournal | None:
-        # A single bucket keeps the order of insertion, which only a copy can restore.
+        # A hash with a single bucket keeps insertion order, which a journal cannot restore. The
+        # undo log must copy such a hash.
         return None if self.fields.size == 1 else HashJournal(self)
 
     def _keep(self, field: bytes) -> None:
@@ -160,7 +164,7 @@ class Hash(Packable):
         """Set the deadline of an existing field to `time`, in Unix milliseconds."""
         if self.journal is not None:
             self._keep(field)
-        time = max(1, time)  # 0 would mean that it does not expire
+        time = max(1, time)  # 0 would mean that the field does not expire
         old = self.fields.set_deadline(field, time)
         if old == time:
             return

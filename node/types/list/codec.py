@@ -96,7 +96,7 @@ class _NodeReader(ValueReader):
 
 
 def _choose_encoding(value: List, nodes: int) -> List:
-    """Set the encoding of a list that was read from this number of nodes, and return the list."""
+    """Set the encoding of a list that was loaded from ``nodes`` nodes, and return the list."""
     fill = value.limits.list_max_listpack_size
     if nodes != 1:
         value.compact = False

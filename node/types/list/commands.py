@@ -35,7 +35,8 @@ from sentrio.node.types.list.value import List
 
 GROUP: Final = Group("list")
 
-NEAR_ELEMENTS: Final = 50_000  # LPOS is not slow if it finds its matches among so many
+# LPOS searches this many elements itself before it considers offloading the read to a child.
+NEAR_ELEMENTS: Final = 50_000
 
 # Maps each keyword to whether it means the left end.
 ENDS: Final = {b"left": True, b"right": False}
@@ -578,7 +579,7 @@ class ListMoveOptions:
         self.from_left = parse_end(argv[3])
         self.to_left = parse_end(argv[4])
         self.count = 1
-        self.exact = False  # move all or nothing
+        self.exact = False  # with EXACTLY: move `count` elements or none
         self.one_by_one = True  # OBO: push each element as it is popped; BULK: keep their order
         args = ArgumentCursor(argv, options_index)
         if args.remaining() == 3:

@@ -85,7 +85,7 @@ class PlainElements:
         return self._added(value)
 
     def push_right(self, value: bytes, fill: int, /) -> int | None:
-        """Append an element. The result is as for :meth:`push_left`."""
+        """Append an element. Return the new ``allocated``, or None if it is unchanged."""
         self._convert_before_insert(len(value), 1, fill)
         self._elements.append(value)
         return self._added(value)
@@ -127,7 +127,7 @@ class PlainElements:
     # Elements and ranges.
 
     def get(self, index: int, /) -> bytes | None:
-        """Return an element, or None if the index is out of range. -1 is the last one."""
+        """Return an element, or None if the index is out of range. Index -1 is the last element."""
         return self._elements[index] if -len(self) <= index < len(self) else None
 
     def set(self, index: int, value: bytes, fill: int, /) -> bool:
@@ -180,7 +180,7 @@ class PlainElements:
         self._convert_after_shrink(fill)
 
     def splice(self, start: int, stop: int, values: list[bytes], /) -> None:
-        """Replace the elements from ``start`` to ``stop`` (exclusive), and leave ``compact``."""
+        """Replace the elements from ``start`` to ``stop`` (exclusive). ``compact`` is unchanged."""
         for _ in range(start, stop):
             self._account(self._elements[start], -1)
             del self._elements[start]
@@ -189,14 +189,14 @@ class PlainElements:
             self._added(value)
 
     def _replace(self, elements: list[bytes]) -> None:
-        """Replace all elements."""
+        """Replace all elements, and recompute the sizes."""
         self.listpack_size = EMPTY_LISTPACK_BYTES
         self.allocated = 0
         for value in elements:
             self._account(value, 1)
         self._elements = deque(elements) if len(elements) > MAX_SMALL_ELEMENTS else elements
 
-    # Elements by value.
+    # Searching, inserting and removing by value.
 
     def insert(self, pivot: bytes, value: bytes, before: bool, fill: int, /) -> bool:
         """Insert a value before or after the first element equal to ``pivot``.

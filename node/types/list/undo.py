@@ -1,4 +1,4 @@
-"""The journal of a list."""
+"""The undo journal of a list."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class Splice:
-    """One change: at ``index``, ``added`` elements have taken the place of ``removed``."""
+    """One change to a list: at ``index``, ``added`` new elements replaced those in ``removed``."""
 
     __slots__ = ("index", "added", "removed")
 
@@ -23,7 +23,7 @@ class Splice:
 
 
 class ListJournal(Journal):
-    """The changes of a list, in order."""
+    """The changes made to a list, in order, recorded for a rollback."""
 
     __slots__ = ("_compact", "_splices")
 

@@ -181,7 +181,7 @@ class List(Packable):
         self.trim(0, start)
         return found
 
-    # By value.
+    # Searching, inserting and removing by value.
 
     def insert(self, pivot: bytes, value: bytes, before: bool) -> bool:
         """Insert a value before or after the first element equal to `pivot`.
@@ -222,7 +222,7 @@ class List(Packable):
         """
         return self.elements.find(value, rank, count, maxlen)
 
-    # The journal.
+    # Recording changes for a rollback.
 
     def make_journal(self) -> ListJournal:
         return ListJournal(self.elements.compact)

@@ -366,7 +366,7 @@ def _find_all(ctx: Session, names: Sequence[bytes]) -> list[Set | None]:
     db = ctx.db
     found: list[Set | None] = []
     for name in names:
-        value = db.find(name)  # no view, since the result may be made by copying it
+        value = db.find(name)  # not `db.view`, since the result may be a copy of this set
         if value is not None and type(value) is not Set:
             raise ReplyError(WRONG_TYPE)
         found.append(value)
@@ -374,7 +374,10 @@ def _find_all(ctx: Session, names: Sequence[bytes]) -> list[Set | None]:
 
 
 def _offload_if_slow(ctx: Session, walked: Sequence[Set | None], lookups: int) -> None:
-    """Leave a slow operation to a child. It looks up each member of ``walked`` so many times."""
+    """Offload a set operation to a forked child if it is slow.
+
+    The operation iterates over the sets in ``walked`` and does ``lookups`` lookups per member.
+    """
     cost_ns = 0
     for value in walked:
         if value is not None:

@@ -62,7 +62,7 @@ class PlainMembers(PlainFields):
         return member
 
     def names(self, bucket: int, /) -> list[bytes]:
-        """Return the members of one bucket, or of ALL. A whole intset is in ascending order."""
+        """Return the members of a bucket, or of ALL_BUCKETS. A whole intset is returned sorted."""
         names = super().names(bucket)
         return (
             sorted(names, key=int) if self.encoding == INTSET and bucket == ALL_BUCKETS else names
@@ -71,7 +71,8 @@ class PlainMembers(PlainFields):
     def combine(self, operation: int, others: list[PlainMembers], /) -> list[bytes]:
         """Return the UNION, INTERSECTION or DIFFERENCE of this set and ``others``.
 
-        The result is in ascending order if this set is an intset; for a union, all sets must be.
+        The result is in ascending order if this set is an intset. A union is sorted only if all
+        sets are intsets.
         """
         if operation == UNION:
             every = [self, *others]

@@ -1,4 +1,4 @@
-"""The journal of a large set."""
+"""The undo journal of a large set."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class SetJournal(Journal):
-    """The members that were added or removed, each with whether it existed at first."""
+    """Records for a rollback whether each added or removed member existed originally."""
 
     __slots__ = ("_existed", "_form")
 

@@ -89,7 +89,10 @@ class Set(Packable):
         return ENCODINGS[self.form]
 
     def prepare_for_insert(self, count: int) -> None:
-        """Convert the encoding early if a command is about to add too many members, new or not."""
+        """Convert to the hashtable encoding if a command adds more members than the limit.
+
+        ``count`` includes members that already exist.
+        """
         limits = self.limits
         form = self.form
         if (form == LISTPACK and count > limits.set_max_listpack_entries) or (
@@ -145,7 +148,7 @@ class Set(Packable):
 
     @staticmethod
     def from_members(limits: Limits, members: Iterable[bytes], form: int = INTSET) -> Set:
-        """Make a set as if its members were added in turn to an empty one with encoding `form`."""
+        """Make a set as if the members were added in turn to an empty set of encoding `form`."""
         result = Set(limits)
         result.form = form
         result.update(members)
@@ -177,7 +180,8 @@ class Set(Packable):
         return True
 
     def make_journal(self) -> SetJournal | None:
-        # A single bucket keeps the order of insertion, which only a copy can restore.
+        # A set with a single bucket keeps insertion order, which a journal cannot restore. The undo
+        # log must copy such a set.
         return None if self.elements.size == 1 else SetJournal(self.form)
 
     def _keep(self, member: bytes, existed: bool) -> None:

@@ -134,8 +134,9 @@ def read_part(value: Stream, part: Part) -> list[bytes]:
         for name in sorted(value.groups):
             group = value.groups[name]
             words += [name, format_id(group.last_id)]
-            # Copies may differ in the times and counts of deliveries, and in pending entries that
-            # have been deleted, which a log of plain commands cannot restore.
+            # Compare only the owners of pending entries that still exist. Master and replica may
+            # differ in delivery times and counts, and in pending entries that were deleted from the
+            # stream, which a log of plain commands cannot restore.
             for index, entry in enumerate(entries):
                 pending = group.pending.get(entry.id)
                 if pending is not None:

@@ -257,7 +257,8 @@ class _AddTrimOptions:
     def propagate_acks_and_rewrite(self, ctx: Session, name: bytes, value: Stream) -> list[bytes]:
         """Propagate the acknowledgements caused by trimming, and return equivalent trim options.
 
-        Older servers understand these options too, unless referenced entries were skipped.
+        Older servers also understand the returned options, unless the trim skipped entries that
+        groups still reference.
         """
         references = self._references
         if references is not None:
@@ -370,7 +371,7 @@ def xadd(ctx: Session, argv: list[bytes]) -> Reply:
     if ctx.engine.command_log.readers:
         logged = argv
         if options is not None and options.policy:
-            # Older servers do not know the policies.
+            # Propagate without KEEPREF, DELREF or ACKED, which older servers do not know.
             trim_args = options.propagate_acks_and_rewrite(ctx, name, stream) if trimmed else []
             logged = [argv[0], name, *options.idmp_arguments(), *trim_args, text, *words]
         else:
@@ -384,7 +385,8 @@ def xadd(ctx: Session, argv: list[bytes]) -> Reply:
             ctx.propagate(logged)
         if options is not None and options.producer and not had_producers and not ctx.is_replaying:
             propagate_producer_limits(ctx, name, stream)
-            if identifier in stream:  # XCFGSET clears the IID on a replica with other limits
+            # Record the IID again, because XCFGSET clears it on a replica that had other limits.
+            if identifier in stream:
                 ctx.propagate([b"XIDMPRECORD", name, options.producer, options.iid, text])
     return text
 
@@ -428,7 +430,10 @@ def _find_duplicate(
 def _reply_to_duplicate(
     ctx: Session, argv: list[bytes], stream: Stream, at: int, known: int
 ) -> bytes:
-    """Count a duplicate XADD and return the original entry's ID. ``argv[at]`` is the ID given."""
+    """Count a duplicate XADD, and return ``known``, the original entry's ID, formatted.
+
+    ``argv[at]`` is the command's ID argument.
+    """
     text = format_id(known)
     stream.ensure_producers().duplicates += 1
     ctx.db.reindex(argv[1], stream)

@@ -20,7 +20,7 @@ TIME_BUDGET_NS: Final = 500_000
 
 
 class ProducerCleanup(Component):
-    """Frees expired IIDs. This also runs on replicas, because the removal is not propagated."""
+    """Frees expired idempotent IDs (IIDs), also on replicas: the removal is not propagated."""
 
     def tick(self, now_ns: int) -> None:
         engine = self.engine

@@ -124,7 +124,7 @@ class PendingList:
 
     @property
     def chunks(self) -> list[list[PendingEntry]]:
-        """The entries in order, a few hundred in each list. Read-only for callers."""
+        """The entries in order, in chunks of a few hundred. Callers must not modify them."""
         return self._entries
 
     def _find_chunk(self, identifier: int) -> int:
@@ -196,7 +196,7 @@ class PendingList:
             del entries[half:]
 
     def replace(self, pel_entry: PendingEntry) -> None:
-        """Put a pending entry in the place of the one with its ID, if there is one."""
+        """Replace the pending entry that has the same ID as ``pel_entry``, if there is one."""
         if not self._ids:
             return
         at = self._find_chunk(pel_entry.id)
@@ -290,7 +290,7 @@ class ClaimQueue:
         """Remove the entry that `peek` just returned from the queue. It stays pending."""
         heap = self._heap
         priority = heappop(heap)
-        while heap and heap[0] == priority:  # a rollback may add an entry that is still queued
+        while heap and heap[0] == priority:  # a rollback may have queued the entry twice
             heappop(heap)
 
     def drain(self, budget: int) -> int:
@@ -371,7 +371,7 @@ class ConsumerGroup:
         return pel_entry
 
     def add_pending(self, pel_entry: PendingEntry) -> None:
-        """Add a pending entry as it is. Its ID must not be pending, and its owner must exist."""
+        """Add an existing PendingEntry object. Its ID must be new, and its owner must exist."""
         self.pending.add(pel_entry)
         if pel_entry.owner is None:
             self.nacked_count += 1
@@ -462,7 +462,8 @@ class ConsumerGroup:
     def defragment(self, cursor: int) -> int:
         """Reallocate a chunk of pending entries. Return the next cursor, which is 0 at the end.
 
-        Several lists refer to an entry, its ID and its owner's name, so these cannot be moved.
+        An entry, its ID and its owner's name are each referenced from several lists. The
+        defragmenter cannot move such objects, so they are recreated here.
         """
         chunks = self.pending.chunks
         if cursor >= len(chunks):
@@ -472,7 +473,7 @@ class ConsumerGroup:
             if consumer is not None and consumer.pending.seek(0) is old:
                 consumer.name = bytes(memoryview(consumer.name))
             new = PendingEntry(
-                old.id + 0,  # another object
+                old.id + 0,  # adding 0 allocates a new int object
                 old.owner if consumer is None else consumer.name,
                 old.delivery_time,
                 old.delivery_count,

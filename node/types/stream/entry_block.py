@@ -124,7 +124,7 @@ class EntryBlock:
         self.items = items
         self._data = data
         self._buffered = _NO_ENTRIES  # entries not yet joined to `_data`
-        self._length = len(data)  # including the buffered entries
+        self._length = len(data)  # the length of `data`, including the buffered entries
 
     @property
     def first_id(self) -> int:
@@ -215,7 +215,7 @@ class EntryBlock:
         self.live += 1
 
     def _has_fields(self, words: list[bytes]) -> bool:
-        """Return whether these words have the fields of the first entry."""
+        """Return whether the field names in `words` equal those of the block's first entry."""
         data = self._data
         count: i64 = len(words)
         if read_integer(data, 0) * 2 != count:
@@ -543,7 +543,7 @@ def _check(block: EntryBlock, fields: i64) -> None:
     """Validate a block's entries and set its last ID. Raises ValueError if they are invalid."""
     data = block.data
     end: i64 = len(data)
-    # The remaining items. Each step checks this first, so no read runs past the data.
+    # The number of items left. Each step checks the count first, so no read runs past the data.
     left: i64 = block.items - fields - 2
     at: i64 = find_end(data, 0)
     for _ in range(fields):

@@ -29,7 +29,7 @@ _LENIENT: Final = re.compile(rb"[ \t\n\v\f\r]*([+-]?)([0-9]+)")
 
 
 def join_id(time: int, sequence: int) -> int:
-    """Return the ID of a time and a sequence number."""
+    """Combine a timestamp and a sequence number into an ID."""
     return time << 64 | sequence
 
 

@@ -45,7 +45,7 @@ KEY_REQUIRED: Final = (
 
 # XAUTOCLAIM examines at most COUNT times this many pending entries.
 AUTOCLAIM_ATTEMPTS_FACTOR: Final = 10
-DEFAULT_AUTOCLAIM_COUNT: Final = 100  # without COUNT
+DEFAULT_AUTOCLAIM_COUNT: Final = 100
 # Greater counts would overflow in Redis.
 MAX_AUTOCLAIM_COUNT: Final = MAX_INTEGER // 16
 
@@ -156,7 +156,8 @@ def _clamp_entries_read(ctx: Session, argv: list[bytes], value: Stream) -> None:
     if group.entries_read > value.entries_added and not ctx.is_replaying:
         group.entries_read = value.entries_added
         ctx.propagate(argv)
-        propagate_group_position(ctx, argv[2], argv[3], group)  # older servers do not cap it
+        # Propagate the capped value too, because older servers do not cap ENTRIESREAD.
+        propagate_group_position(ctx, argv[2], argv[3], group)
 
 
 def _parse_setid(argument: bytes, value: Stream) -> int:
@@ -350,7 +351,7 @@ class _NackOptions:
         self.ids = [stream_id(word) for word in words]
 
     def count_deliveries(self, before: int) -> int:
-        """Return an entry's new delivery count, given its current one."""
+        """Return an entry's new delivery count, given its previous count ``before``."""
         if self.count >= 0:
             return self.count
         if self.mode == b"fatal":
@@ -554,7 +555,7 @@ def xclaim(ctx: Session, argv: list[bytes]) -> Reply:
         pel_entry = group.pending.get(identifier)
         if pel_entry is None and not claim.force:
             continue
-        # JUSTID, which replicas receive in bulk, does not need to decode the entry.
+        # With JUSTID, the entry need not be decoded. Replicas receive such XCLAIMs in bulk.
         entry = None if claim.just_id else value.get(identifier)
         if entry is None and not (claim.just_id and identifier in value):
             if pel_entry is not None:
@@ -580,7 +581,9 @@ def xclaim(ctx: Session, argv: list[bytes]) -> Reply:
             entries.append(entry)
         propagate_claim(ctx, name, argv[2], group, pel_entry, argv[at])
         changes += 1
-    if not ids and not entries:  # otherwise the propagated XCLAIM covers both
+    # If anything was claimed, the propagated XCLAIM already creates the consumer and advances the
+    # group's last ID.
+    if not ids and not entries:
         if is_new:
             ctx.propagate([b"XGROUP", b"CREATECONSUMER", name, argv[2], argv[3]])
         if advanced:
@@ -655,7 +658,7 @@ def xautoclaim(ctx: Session, argv: list[bytes]) -> Reply:
             propagate_claim(ctx, name, argv[2], group, pel_entry, text)
             count -= 1
         pel_entry = group.pending.seek(identifier + 1) if identifier < MAX_ID else None
-    if is_new and not ids and not entries:  # otherwise the propagated XCLAIM covers it
+    if is_new and not ids and not entries:  # otherwise the propagated XCLAIM creates the consumer
         ctx.propagate([b"XGROUP", b"CREATECONSUMER", name, argv[2], argv[3]])
     changes = len(ids) + len(entries) + len(deleted)
     if changes:

@@ -1,4 +1,4 @@
-"""The journal of a consumer group, which is a part of its stream's (:mod:`.undo`)."""
+"""The undo journal of a consumer group, which is part of its stream's journal (:mod:`.undo`)."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ if TYPE_CHECKING:
 
 
 class GroupJournal:
-    """A group's old position, and the old state of the consumers and pending entries in use.
+    """Records a group's old position, consumers and pending entries for a rollback.
 
-    The journal sets ``ConsumerGroup.journal`` until :meth:`close`, and adds the size of its records
-    to that of ``parent``.
+    Only the consumers and entries that are touched are recorded. The journal sets
+    ``ConsumerGroup.journal`` until :meth:`close`, and adds the size of its records to
+    ``parent.size``.
     """
 
     __slots__ = (

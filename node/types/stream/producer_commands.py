@@ -94,7 +94,8 @@ def xidmprecord(ctx: Session, argv: list[bytes]) -> Reply:
     if identifier not in value:
         raise ReplyError(b"ERR No such message in stream")
     known = value.get_producers().find(producer, iid, 0)
-    if known is None or (known != identifier and ctx.is_replaying):  # expired on the master
+    # In a replay, a known IID with a different entry ID must have expired on the master.
+    if known is None or (known != identifier and ctx.is_replaying):
         if value.producers is None and not ctx.is_replaying:
             propagate_producer_limits(ctx, name, value)
             ctx.propagate(argv)

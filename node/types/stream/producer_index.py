@@ -10,7 +10,7 @@ from sentrio.node.types.stream.value import Stream
 
 
 class ProducerIndex(ValueIndex):
-    """The per-database index of streams that track IIDs or have their own IDMP limits.
+    """The per-database index of streams that track idempotent IDs or have their own IDMP limits.
 
     `keys` is an ordered set, with the least recently cleaned stream first.
     """
@@ -31,7 +31,7 @@ class ProducerIndex(ValueIndex):
         self.keys.pop(key, None)
 
     def clean_up(self, db: Database, key: bytes) -> None:
-        """Free a stream's expired IIDs and move it to the back. Clients see no change."""
+        """Free a stream's expired IIDs, and move its key to the end. Clients see no change."""
         value = db.stored(key)
         assert isinstance(value, Stream)
         value.expire_iids(db.keyspace.now)

@@ -108,13 +108,13 @@ class Producers:
             budget -= len(iids)
 
     def _drop(self, producer: bytes, iids: dict[bytes, int]) -> None:
-        """Account for a producer that was removed."""
+        """Subtract the memory of a removed producer and its IIDs."""
         self.memory -= PRODUCER_BYTES + _measure(producer)
         for iid in iids:
             self.memory -= IID_BYTES + _measure(iid)
 
     def drain(self, budget: int) -> int:
-        """Remove producers until about `budget` IIDs are freed, and return how many were."""
+        """Remove producers until about `budget` IIDs are freed. Return the number freed."""
         removed = 0
         while self.iids and removed < budget:
             producer, iids = self.iids.popitem()

@@ -173,8 +173,8 @@ class _ReadReply:
         # Bound the reply while building it, since a request may repeat a key many times.
         self._max_size = ctx.engine.output_limits.find_reply_limit(ctx)
         self._options = options
-        self._count = 0  # streams
-        self._found = 0  # entries
+        self._count = 0  # the number of streams in the reply
+        self._found = 0  # the number of entries in the reply
         self._out = BytesWriter()
 
     def limit(self, count: int) -> int:
@@ -325,7 +325,9 @@ def xreadgroup(ctx: Session, argv: list[bytes]) -> Reply:
     starts: list[int] = []
     for name in options.keys:
         value = find_typed(db, name, Stream)
-        db.keep(name)  # as in Redis, the declaration says that the keys are only read
+        # Save the key in the undo log explicitly: as in Redis, the command declares its keys as
+        # read-only.
+        db.keep(name)
         if value is None or value.edit_group(options.group) is None:
             raise ReplyError(
                 b"NOGROUP No such key '%b' or consumer group '%b' in XREADGROUP with GROUP option"
@@ -365,7 +367,7 @@ def xreadgroup(ctx: Session, argv: list[bytes]) -> Reply:
                 db.changed_quietly(name, value)
                 owned = len(entries) if options.ack else 0
         if not owned and len(group.consumers) > known:
-            # Otherwise the propagated XCLAIM creates the consumer.
+            # If the consumer got any entries, the propagated XCLAIM already creates it.
             ctx.propagate([b"XGROUP", b"CREATECONSUMER", name, options.group, options.consumer])
     reply = response.finish()
     if reply is not None:
@@ -556,7 +558,8 @@ def _claim(
                 out, entry, max(now - pel_entry.delivery_time, 0), pel_entry.delivery_count
             )
             pel_entries.append(pel_entry)
-    # Reassign only now: with a minimum idle time of 0, the loop would find them again.
+    # Reassign only after the loop, which would otherwise find the same entries again if the minimum
+    # idle time is 0.
     for pel_entry in pel_entries:
         group.reassign(pel_entry, consumer, now)
         pel_entry.count_delivery()
@@ -612,7 +615,8 @@ def propagate_claim(
 ) -> None:
     """Propagate the state of a pending entry as XCLAIM. ``text`` is its formatted ID.
 
-    An unowned entry gets here only if it was deleted from the stream, and is propagated as XACK.
+    An entry without an owner is passed only if it was deleted from the stream. It is propagated as
+    XACK.
     """
     if pel_entry.owner is None:
         ctx.propagate([b"XACK", name, group_name, text])

@@ -49,8 +49,8 @@ class StreamReader(ValueReader):
         self._stream = Stream(limits)
         self._phase = NODES
         self._remaining = nodes  # items left in the current phase
-        self._remaining_groups = 0  # including the current group
-        self._remaining_consumers = 0  # in the current group
+        self._remaining_groups = 0  # groups left, including the current group
+        self._remaining_consumers = 0  # consumers left in the current group
         self._group = ConsumerGroup(0, 0)
         self._consumer = Consumer(b"", 0)
 
@@ -122,7 +122,7 @@ class StreamReader(ValueReader):
         deleted = 0
         added = length
         if self._rdb_type != STREAM:
-            self._read_id(source)  # the first ID, which the nodes already provide
+            self._read_id(source)  # skip the first ID, which the nodes already provide
             deleted = self._read_id(source)
             added = self._read_count(source)
         groups = source.read_length()

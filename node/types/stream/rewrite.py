@@ -29,7 +29,7 @@ def rewrite(key: bytes, value: Stream) -> Iterator[list[bytes]]:
     for identifier, words in merge(entries, ((each, PLACEHOLDER) for each in deleted)):
         yield ([b"XADD", key, format_id(identifier), *words])
     if not value.length and not deleted:
-        # This leaves an empty stream.
+        # XADD with MAXLEN 0 creates an empty stream.
         yield ([b"XADD", key, b"MAXLEN", b"0", b"0-1", *PLACEHOLDER])
     yield _rewrite_counters(key, value, max(value.entries_added, value.length + len(deleted)))
     if value.producers is not None:

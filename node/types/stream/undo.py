@@ -1,4 +1,4 @@
-"""The journal of a stream."""
+"""The undo journal of a stream, which lets a transaction roll back its changes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class BlockSplice:
-    """One change: at ``index``, ``added`` blocks have taken the place of ``removed``."""
+    """A change to the block list: at ``index``, ``added`` blocks replaced those in ``removed``."""
 
     __slots__ = ("index", "added", "removed")
 
@@ -27,7 +27,7 @@ class BlockSplice:
 
 
 class StreamJournal(Journal):
-    """A stream's old counters, and the old state of the blocks, groups and producers in use."""
+    """An undo journal: a stream's old counters, and its changed blocks, groups and producers."""
 
     __slots__ = (
         *("_length", "_first_id", "_last_id", "_max_deleted_id", "_entries_added", "_memory"),
@@ -43,8 +43,9 @@ class StreamJournal(Journal):
         self._max_deleted_id = stream.max_deleted_id
         self._entries_added = stream.entries_added
         self._memory = stream.memory
-        self._splices: list[BlockSplice] = []  # in order
-        self._covered: set[EntryBlock] = set()  # blocks that a splice will replace or remove
+        self._splices: list[BlockSplice] = []  # oldest change first
+        # Blocks that a rollback will replace or remove anyway, so changes to them need no record.
+        self._covered: set[EntryBlock] = set()
         self._groups: dict[bytes, GroupJournal | None] = {}  # None: the group did not exist
         producers = stream.producers
         self._producers = None if producers is None else producers.copy_without_iids()
@@ -60,7 +61,7 @@ class StreamJournal(Journal):
             self.size += RECORD_BYTES + block.memory
 
     def note_added(self, index: int, block: EntryBlock) -> None:
-        """Record a new block."""
+        """Record that a block was added at ``index``, so that a rollback removes it."""
         self._covered.add(block)
         self._splices.append(BlockSplice(index, 1, []))
         self.size += RECORD_BYTES
@@ -80,13 +81,13 @@ class StreamJournal(Journal):
             self.size += RECORD_BYTES
 
     def keep_producer(self, producers: Producers, name: bytes) -> None:
-        """Record a producer's IIDs, of which there are at most ``Producers.max_size``."""
+        """Record a producer's IIDs before they change. There are at most ``Producers.max_size``."""
         if name not in self._iids:
             iids = producers.iids.get(name)
             self._iids[name] = None if iids is None else iids.copy()
             self.size += RECORD_BYTES + (0 if iids is None else len(iids) * IID_BYTES)
 
-    # The end.
+    # Commit and rollback.
 
     def close(self) -> None:
         for journal in self._groups.values():

@@ -203,7 +203,7 @@ class Stream(Collection):
         return start, max(start, self._locate(high) + 1)
 
     def get(self, identifier: int) -> StreamEntry | None:
-        """Return the entry with an ID, or None."""
+        """Return the entry with the given ID, or None."""
         found = self.read(identifier, identifier, 1)
         return found[0] if found else None
 
@@ -232,7 +232,7 @@ class Stream(Collection):
         return True
 
     def _drop(self, start: int, stop: int) -> None:
-        """Remove whole blocks."""
+        """Remove the blocks with indices from `start` to `stop` (exclusive)."""
         blocks = self.blocks
         if self.journal is not None:
             self._get_journal().keep_dropped(start, blocks[start:stop])
@@ -279,7 +279,7 @@ class Stream(Collection):
     def trim_with_policy(
         self, max_length: int, min_id: int, limit: int, references: ReferencePolicy
     ) -> int:
-        """Like `trim`, but delete only the entries that `references` releases.
+        """Like `trim`, but delete only the entries that the policy in `references` allows.
 
         Entries are deleted individually. Block boundaries only determine where `limit` takes effect
         and where the scan ends: at the first block that is not entirely past the threshold.
@@ -335,7 +335,7 @@ class Stream(Collection):
     # Idempotent producers.
 
     def get_producers(self) -> Producers:
-        """Return the producer state for reading, or a temporary empty one with default limits."""
+        """Return the IDMP state for reading, or a temporary empty state with default limits."""
         if self.producers is not None:
             return self.producers
         return Producers(self.limits.stream_idmp_duration, self.limits.stream_idmp_maxsize)
@@ -348,7 +348,7 @@ class Stream(Collection):
         return self.producers
 
     def record_iid(self, producer: bytes, iid: bytes, identifier: int, now: int) -> None:
-        """Record the IID under which a producer has added an entry."""
+        """Record the idempotent ID (IID) under which a producer has added an entry."""
         producers = self.ensure_producers()
         if self.journal is not None:
             self._get_journal().keep_producer(producers, producer)
@@ -400,7 +400,7 @@ class Stream(Collection):
         return self.groups
 
     def create_group(self, name: bytes, last_id: int, entries_read: int) -> bool:
-        """Create a group. Return False if there is one with this name."""
+        """Create a consumer group. Return False if the name is already taken."""
         if self.edit_group(name) is not None:
             return False
         group = ConsumerGroup(last_id, entries_read)
@@ -425,9 +425,9 @@ class Stream(Collection):
         return consumer
 
     def delete_consumer(self, group: ConsumerGroup, name: bytes) -> int:
-        """Delete a consumer with its pending entries, and return their number.
+        """Delete a consumer and its pending entries, and return the number of those entries.
 
-        Return UNKNOWN if it does not exist.
+        Return UNKNOWN if the consumer does not exist.
         """
         group.keep_consumer(name)
         consumer = group.consumers.pop(name, None)
@@ -454,9 +454,9 @@ class Stream(Collection):
             queue.accounted = size
 
     def has_tombstones(self, low: int) -> bool:
-        """Return whether an entry from the ID `low` on was deleted (``streamRangeHasTombstones``).
+        """Return whether an entry with an ID of `low` or higher was deleted.
 
-        Trimming does not count, because it leaves no gap.
+        Trimming does not count, because it leaves no gap. See ``streamRangeHasTombstones``.
         """
         return self.length != 0 and self.max_deleted_id != 0 and low <= self.max_deleted_id
 
@@ -481,7 +481,7 @@ class Stream(Collection):
                 return self.entries_added - self.length + 1
         return UNKNOWN
 
-    # The journal.
+    # The undo journal.
 
     def make_journal(self) -> StreamJournal:
         return StreamJournal(self)

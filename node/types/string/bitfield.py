@@ -50,7 +50,7 @@ BAD_TYPE: Final = (
     b"Note that u64 is not supported but i64 is."
 )
 
-# What happens to a result that does not fit.
+# The OVERFLOW modes, which determine what happens to a result that does not fit its field.
 WRAP: Final = 0
 SATURATE: Final = 1
 FAIL: Final = 2
@@ -126,7 +126,7 @@ class BitFieldOperation:
         return word
 
     def write(self, target: bytearray, number: int) -> None:
-        """Write the field's integer."""
+        """Store ``number`` in this field of ``target``, leaving the other bits unchanged."""
         first = self.offset >> 3
         last = self.offset + self.bits - 1 >> 3
         shift = 7 - (self.offset + self.bits - 1 & 7)
@@ -138,7 +138,7 @@ class BitFieldOperation:
             word >>= 8
 
     def combine(self, old: int, value: int) -> int:
-        """Return the result of SET or INCRBY, which may not fit."""
+        """Return the result of SET or INCRBY, before overflow handling."""
         if self.is_increment:
             return old + value
         # Redis treats a negative value for an unsigned field as a very large one.
@@ -158,7 +158,7 @@ class BitFieldOperation:
 
 
 def _parse_type(word: bytes) -> tuple[bool, int]:
-    """Return whether a type is signed, and its number of bits."""
+    """Parse a type such as ``i16`` or ``u8`` into (is signed, number of bits)."""
     bits = parse_integer(word[1:])
     signed = word.startswith(b"i")
     if (
@@ -171,7 +171,7 @@ def _parse_type(word: bytes) -> tuple[bool, int]:
 
 
 def _parse_offset(ctx: Session, word: bytes, bits: int) -> int:
-    """Parse an offset into bits. ``#N`` means N times the field width."""
+    """Parse an offset argument and return it in bits. ``#N`` means N times the field width."""
     in_fields = word.startswith(b"#")
     offset = parse_integer(word[1:] if in_fields else word)
     if offset is None:
@@ -211,7 +211,7 @@ def _execute(ctx: Session, argv: list[bytes], read_only: bool) -> Reply:
     fields = _parse_operations(ctx, argv, read_only)
     name = argv[1]
     db = ctx.db
-    length = 0  # up to the last field that is written
+    length = 0  # the string length in bytes that the writes need; 0 if there are no writes
     for field in fields:
         if field.value is not None:
             length = max(length, (field.offset + field.bits - 1 >> 3) + 1)
@@ -243,13 +243,13 @@ def _execute(ctx: Session, argv: list[bytes], read_only: bool) -> Reply:
             field.write(target, number)
         changes += grown or number != old
     if grown and not changes:
-        changes = 1  # all operations have overflowed, but the string was extended for them
+        changes = 1  # every write overflowed, but extending the string is still a change
     if changes:
         db.changed(name, None, EVENT_STRING, b"setbit", changes)
     return replies
 
 
-# A part of the syntax that can be repeated.
+# The syntax of one BITFIELD operation. The command accepts any number of operations.
 _OPERATION: Final = (
     "<get-block=<GET encoding offset> | write=<overflow-block=[OVERFLOW <WRAP | SAT | FAIL>] "
     "write-operation=<set-block=<SET encoding offset value:integer> | "

@@ -21,7 +21,8 @@ from sentrio.node.types.string.value import find_string, find_string_for_write
 GROUP: Final = Group("bitmap")
 
 SCANNED_BYTES_PER_NS: Final = 4
-NEAR_BITS: Final = 1 << 24  # BITPOS is not slow if it finds its bit among so many
+# BITPOS searches this many bits before it considers offloading the rest to a child process.
+NEAR_BITS: Final = 1 << 24
 
 BAD_OFFSET: Final = b"ERR bit offset is not an integer or out of range"
 BAD_BIT: Final = b"ERR bit is not an integer or out of range"
@@ -112,7 +113,7 @@ def _in_bits(unit: bytes) -> bool:
 
 
 def _clamp(start: int, end: int, total: int) -> tuple[int, int]:
-    """Return a range of non-negative indexes, both inclusive; if it is empty, start exceeds end."""
+    """Resolve negative indexes and clamp an inclusive range. An empty range has start > end."""
     if start < 0:
         start = max(start + total, 0)
     if end < 0:
@@ -157,19 +158,19 @@ def bitcount(ctx: Session, argv: list[bytes]) -> Reply:
     first = start >> 3
     last = end >> 3
     found = count_bits(value, first, last + 1)
-    # Subtract the bits of the outer bytes that are outside the range.
+    # Subtract the bits of the first and the last byte that lie outside the range.
     found -= (value[first] >> (8 - (start & 7))).bit_count()
     found -= (value[last] & (1 << (7 - (end & 7))) - 1).bit_count()
     return found
 
 
 def find_bit(value: bytes | bytearray, bit: int, start: int, end: int) -> int:
-    """Return the first ``bit`` from bit ``start`` to ``end`` inclusive, or -1 if there is none."""
+    """Return the position of the first ``bit`` from ``start`` to ``end`` inclusive, or -1."""
     uniform = _UNIFORM_CHUNKS[1 - bit]
     mismatch = _MISMATCH_PATTERNS[1 - bit]
     at = start >> 3
     last = end >> 3
-    # The first byte, without the bits before the range.
+    # Check the first byte separately, masking out the bits before the range.
     head = (value[at] if bit else ~value[at]) & 0xFF >> (start & 7)
     if not head:
         at += 1
@@ -225,6 +226,6 @@ def bitpos(ctx: Session, argv: list[bytes]) -> Reply:
         offload(ctx, (end - start) // 8 // SCANNED_BYTES_PER_NS)
         found = find_bit(value, bit, start + NEAR_BITS, end)
     if found < 0 and not bit and argc < 5:
-        # If no end is given, the string counts as followed by zeros.
+        # If no end is given, the string is treated as if it were padded with zeros.
         return len(value) * 8
     return found

@@ -17,10 +17,10 @@ AND: Final = 0
 OR: Final = 1
 XOR: Final = 2
 NOT: Final = 3
-DIFF: Final = 4  # set in the first source, and in no other
-DIFF1: Final = 5  # set in any other source, and not in the first
-ANDOR: Final = 6  # set in the first source, and in any other
-ONE: Final = 7  # set in exactly one source
+DIFF: Final = 4  # bits set in the first source and in no other source
+DIFF1: Final = 5  # bits set in at least one other source, but not in the first
+ANDOR: Final = 6  # bits set in the first source and in at least one other source
+ONE: Final = 7  # bits set in exactly one source
 
 # The number of bytes converted to one integer at a time: fast, without making a large copy.
 _CHUNK_BYTES: Final = 8192
@@ -69,7 +69,7 @@ def _combine(operation: int, sources: list[bytes | bytearray], length: int) -> b
 
 
 def _hash_element(text: bytes) -> int:
-    """Return MurmurHash64A by Austin Appleby."""
+    """Return the MurmurHash64A hash (by Austin Appleby) of a HyperLogLog element."""
     size = len(text)
     whole = size & ~7
     found = (_SEED ^ size * _FACTOR) & _MASK
@@ -155,7 +155,7 @@ def _read_estimate(value: bytes | bytearray) -> int:
     return -1 if value[15] & 0x80 else int.from_bytes(value[8:16], "little")
 
 
-# Exposed so that tests can compare them with the C implementations.
+# The pure-Python functions, exposed so that tests can compare them with the C implementations.
 PYTHON_FALLBACKS: Final[tuple[Callable[..., object], ...]] = (
     _count,
     _combine,
@@ -169,8 +169,8 @@ PYTHON_FALLBACKS: Final[tuple[Callable[..., object], ...]] = (
 # count_bits(value, start, stop): return the number of set bits in the bytes from `start` to before
 # `stop`.
 count_bits: Callable[[bytes | bytearray, int, int], int] = _count
-# combine_bits(operation, sources, length): return `length` bytes. Shorter sources count as followed
-# by zeros.
+# combine_bits(operation, sources, length): apply a BITOP operation and return `length` bytes.
+# Shorter sources are padded with zeros.
 combine_bits: Callable[[int, list[bytes | bytearray], int], bytes] = _combine
 # locate_element(element): hash a HyperLogLog element and return `register << 6 | count`.
 locate_element: Callable[[bytes], int] = _locate_element
@@ -180,8 +180,9 @@ add_dense: Callable[[bytearray, bytes], bool] = _add_dense
 # read_estimate(value): return a HyperLogLog's cached cardinality, -1 if the cache is stale, or -2
 # if the header or the size is invalid.
 read_estimate: Callable[[bytes | bytearray], int] = _read_estimate
-# merge_registers(registers, value): raise registers of one byte each to those of a HyperLogLog.
-# Return False if that is corrupt. Some registers may have changed then.
+# merge_registers(registers, value): merge the HyperLogLog `value` into `registers` (one byte per
+# register), keeping the maximum of each register. Return False if `value` is corrupt, in which case
+# some registers may already have changed.
 merge_registers: Callable[[bytearray, bytes | bytearray], bool] = _merge_registers
 # count_registers(value, is_raw): return how many registers have each value from 0 to 63, or None if
 # the HyperLogLog is corrupt. With `is_raw`, the value has one byte for each register instead.

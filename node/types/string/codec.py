@@ -47,8 +47,9 @@ def mix_value(digest: int, value: bytes | bytearray) -> int:
 
 
 def read_part(value: bytes | bytearray, part: Part) -> list[bytes]:
-    # PFCOUNT changes the header of a HyperLogLog on a replica too, and its form depends on a
-    # directive. So only the registers count.
+    # Equal HyperLogLogs may have different bytes on master and replica: the header caches the
+    # result of PFCOUNT, and the encoding depends on hll-sparse-max-bytes. So compare only the
+    # registers.
     if value.startswith(hyperloglog.MAGIC) and len(value) > hyperloglog.HEADER_BYTES:
         if hyperloglog.is_dense(value) or value[4] == hyperloglog.SPARSE:
             registers = bytearray(hyperloglog.REGISTERS)

@@ -43,7 +43,7 @@ MIN_BULK_LIMIT_BYTES: Final = 1024 * 1024
 # Strings are zero-padded in chunks, to avoid allocating a second large string.
 _CHUNK_BYTES: Final = 1024 * 1024
 
-# Option flags of SET, MSETEX and GETEX. They share a word with the EXPIRY and COMPARISON bits.
+# Option flags of SET, MSETEX and GETEX. They share a bitmask with the EXPIRY and COMPARISON bits.
 NX: Final = 1 << 4
 XX: Final = 1 << 5
 GET: Final = 1 << 6
@@ -88,14 +88,15 @@ def pad_with_zeros(value: bytearray, length: int) -> None:
 
 
 def snapshot(ctx: Session, value: bytes | bytearray) -> bytes | bytearray:
-    """Return ``value`` for a reply.
+    """Return ``value`` in a form that is safe to use as a reply.
 
-    In EXEC this is a copy, since further commands are executed before the reply is written.
+    In EXEC the result is a copy, since later commands may change the string before the reply is
+    written.
     """
     return bytes(value) if ctx.in_exec else value
 
 
-# Setting.
+# Commands that set a string.
 
 
 @GROUP.command(
@@ -285,7 +286,7 @@ def getset(ctx: Session, argv: list[bytes]) -> Reply:
     return old
 
 
-# Getting.
+# Commands that get a string.
 
 
 @GROUP.command(
@@ -363,7 +364,7 @@ def getex(ctx: Session, argv: list[bytes]) -> Reply:
     return snapshot(ctx, value)
 
 
-# Several keys.
+# Multi-key commands.
 
 
 @GROUP.command(
@@ -683,7 +684,7 @@ def setrange(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def make_mutable(ctx: Session, name: bytes, value: bytes | bytearray, length: int) -> bytearray:
-    """Return the string at ``name`` as a stored bytearray, zero-padded to at least ``length``."""
+    """Make the key's value a bytearray, zero-padded to at least ``length``, and return it."""
     if type(value) is bytearray:
         if len(value) < length:
             ctx.db.keep_bytes(value, length, length)
@@ -788,12 +789,15 @@ def lcs_command(ctx: Session, argv: list[bytes]) -> Reply:
             raise ReplyError(SYNTAX_ERROR)
     if with_indexes and only_length:
         raise ReplyError(b"ERR If you want both the length and indexes, please just use IDX.")
-    # The size of the table that Redis would fill. The same limit bounds the work here.
+    # Redis limits the size of its LCS table. No such table is built here, but the same limit bounds
+    # the work.
     if (len(a) + 1) * (len(b) + 1) * 4 > ctx.db.keyspace.limits.proto_max_bulk_len:
         raise ReplyError(
             b"ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"
         )
-    offload(ctx, len(a) * len(b) // 4)  # a machine step covers 30 cells, but creates integers
+    # The cost is estimated at 1 ns per four table cells. A machine step covers 30 cells, but the
+    # algorithm also allocates integers.
+    offload(ctx, len(a) * len(b) // 4)
     if only_length:
         return lcs.measure(a, b)
     common, runs = lcs.find(a, b)

@@ -17,7 +17,7 @@ from sentrio.node.types.string.value import find_string, find_string_for_write
 
 GROUP: Final = Group("string")
 
-# These flags share a word with SET's other option flags.
+# The comparison flags. They share a bitmask with SET's other option flags.
 IFEQ: Final = 1 << 9
 IFNE: Final = 1 << 10
 IFDEQ: Final = 1 << 11

@@ -46,8 +46,8 @@ DENSE_BYTES: Final = HEADER_BYTES + REGISTERS * 6 // 8
 
 ALPHA: Final = 0.721347520444481703680  # 1 / (2 ln 2)
 
-MAX_VAL_RUN: Final = 4  # registers in one VAL opcode
-MAX_ZERO_RUN: Final = 64  # registers in one ZERO opcode
+MAX_VAL_RUN: Final = 4  # the most registers that one VAL opcode can cover
+MAX_ZERO_RUN: Final = 64  # the most registers that one ZERO opcode can cover
 MAX_SPARSE_VALUE: Final = 32  # larger values force the dense encoding
 
 # An empty HyperLogLog: the header and a single XZERO run.
@@ -56,7 +56,7 @@ _BYTES: Final = [bytes((byte,)) for byte in range(256)]
 
 
 class CorruptHllError(Exception):
-    """The registers are not well formed."""
+    """A HyperLogLog's registers are malformed."""
 
 
 def is_dense(value: bytes | bytearray) -> bool:
@@ -65,13 +65,16 @@ def is_dense(value: bytes | bytearray) -> bool:
 
 
 def merge(registers: bytearray, value: bytes | bytearray) -> None:
-    """Raise registers of one byte each to those of a HyperLogLog. Raises CorruptHllError."""
+    """Merge a HyperLogLog into ``registers`` (one byte each), keeping each register's maximum.
+
+    Raises CorruptHllError.
+    """
     if not merge_registers(registers, value):
         raise CorruptHllError
 
 
 def estimate(registers: bytearray) -> int:
-    """Return the estimated cardinality of registers of one byte each."""
+    """Return the estimated cardinality for unpacked registers (one byte per register)."""
     return _estimate(count_registers(registers, True))
 
 
@@ -120,7 +123,7 @@ def _tau(x: float) -> float:
 
 
 def locate(element: bytes) -> tuple[int, int]:
-    """Hash an element into its register index and the count to raise that register to."""
+    """Hash an element. Return its register's index and the count to store in that register."""
     found = locate_element(element)
     return found >> 6, found & 63
 
@@ -132,11 +135,12 @@ class HllEditor:
     __slots__ = ("_sparse", "_dense", "_limit")
 
     def __init__(self, value: bytes | bytearray, sparse_limit: int) -> None:
-        """Only a dense bytearray is changed in place.
+        """Start editing ``value``, which is changed in place only if it is a dense bytearray.
 
-        ``sparse_limit`` is the largest size of the sparse form, in bytes.
+        ``sparse_limit`` is the maximum size of the sparse encoding, in bytes.
         """
-        # Compiled code reads bytes many times as fast as a bytearray, and the sparse form is short.
+        # The sparse encoding is kept as bytes. Compiled code reads bytes many times faster than a
+        # bytearray, and the value is short enough to copy.
         self._sparse = b""
         self._dense: bytearray | None = None
         self._limit = sparse_limit
@@ -149,11 +153,14 @@ class HllEditor:
     def value(self) -> bytes | bytearray:
         if self._dense is not None:
             return self._dense
-        # OBJECT ENCODING must say raw.
+        # Return a short value as a bytearray, so that OBJECT ENCODING reports raw, not embstr.
         return self._sparse if len(self._sparse) > MAX_EMBSTR_BYTES else bytearray(self._sparse)
 
     def update_register(self, index: int, count: int) -> bool:
-        """Raise a register to ``count``. Return whether it changed. Raises CorruptHllError."""
+        """Increase a register to ``count`` if it is lower, and return whether it changed.
+
+        Raises CorruptHllError.
+        """
         if self._dense is None and count <= MAX_SPARSE_VALUE:
             return self._raise_sparse(index, count)
         return _raise_dense(self.make_dense(), index, count)
@@ -167,7 +174,7 @@ class HllEditor:
             self._sparse = sparse[:15] + _BYTES[sparse[15] | 0x80] + sparse[16:]
 
     def make_dense(self) -> bytearray:
-        """Change to the dense form, and return it. Raises CorruptHllError."""
+        """Convert to the dense encoding and return the result. Raises CorruptHllError."""
         if self._dense is not None:
             return self._dense
         registers = bytearray(REGISTERS)
@@ -197,14 +204,14 @@ class HllEditor:
         value = self._sparse
         size: i64 = len(value)
         at: i64 = HEADER_BYTES
-        before: i64 = at  # where the previous run is
-        first: i64 = 0  # the first register of the run
+        before: i64 = at  # the byte offset of the previous run
+        first: i64 = 0  # the index of the current run's first register
         while True:
             if at >= size:
                 raise CorruptHllError
             code: i64 = value[at]
-            width: i64 = 1  # in bytes
-            span: i64 = code + 1  # in registers
+            width: i64 = 1  # the size of the opcode in bytes
+            span: i64 = code + 1  # the number of registers in the run
             if code & 0x80:
                 span = (code & 3) + 1
             elif code & 0x40:
@@ -256,7 +263,8 @@ def _merge_runs(value: bytes, at: int) -> bytes:
         length = (code & 3) + (next_code & 3) + 2
         if not code & 0x80:
             at += 2 if code & 0x40 else 1
-        elif next_code & 0xFC == code & 0xFC and length <= MAX_VAL_RUN:  # VAL, with that value
+        elif next_code & 0xFC == code & 0xFC and length <= MAX_VAL_RUN:
+            # The next opcode is also a VAL with the same value, and both runs fit in one opcode.
             value = value[:at] + _encode_run(_value_of(code), length) + value[at + 2 :]
         else:
             at += 1
@@ -269,7 +277,7 @@ def _value_of(code: int) -> int:
 
 
 def _encode_run(value: int, length: int) -> bytes:
-    """Return the opcode for ``length`` registers that have ``value``, if there are any."""
+    """Return the opcode for a run of ``length`` registers with ``value``; empty if length is 0."""
     if not length:
         return b""
     if value:

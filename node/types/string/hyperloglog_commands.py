@@ -30,7 +30,7 @@ GROUP: Final = Group("hyperloglog")
 NOT_VALID: Final = b"WRONGTYPE Key is not a valid HyperLogLog string value."
 CORRUPT: Final = b"INVALIDOBJ Corrupted HLL object detected"
 
-INVALID: Final = -2  # from read_estimate
+INVALID: Final = -2  # the result of read_estimate for an invalid header or size
 
 
 def _check(value: bytes | bytearray | None) -> bytes | bytearray | None:
@@ -98,7 +98,7 @@ def _add_to_dense(db: Database, argv: list[bytes], value: bytes | bytearray) -> 
         target = value
         db.keep_bytes(target, 0, len(target))
     else:
-        target = bytearray(value)  # from now on, it is changed in place
+        target = bytearray(value)  # store a bytearray, so that later calls can change it in place
         db.replace(argv[1], target)
     changes = 0
     for at in range(2, len(argv)):
@@ -153,7 +153,7 @@ def pfcount(ctx: Session, argv: list[bytes]) -> Reply:
         except CorruptHllError:
             raise ReplyError(CORRUPT) from None
         if ctx.engine.keyspace.expiry_inhibitors & REPLICA_ROLE and not ctx.is_replaying:
-            return found  # a replica's bytes must match its master's
+            return found  # skip the cache: a replica's bytes must match its master's
         target = bytearray(value)
         target[8:HEADER_BYTES] = found.to_bytes(8, "little")
         db.replace(name, target)
@@ -267,7 +267,7 @@ def _describe_runs(value: bytes | bytearray) -> bytes:
     doc_flags=["syscmd"],
 )
 def pfselftest(ctx: Session, argv: list[bytes]) -> Reply:
-    """Check that estimates stay within the expected error, in both forms."""
+    """Check that estimates stay within the expected error, in the sparse and dense encodings."""
     editor = HllEditor(EMPTY, 3000)
     expected_error = 1.04 / REGISTERS**0.5
     for number in range(1, 10_001):

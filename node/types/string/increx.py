@@ -49,7 +49,7 @@ class _IncrexOptions:
     increment     the argument of BYINT or BYFLOAT, or None
     low, high     the arguments of LBOUND and UBOUND, or None
     deadline      the new expiry in Unix milliseconds, or None
-    keeps_expiry  ENX: the deadline is only for a key that has none
+    keeps_expiry  ENX: set the deadline only if the key has no expiry yet
     """
 
     __slots__ = (
@@ -100,7 +100,7 @@ class _IncrexOptions:
 def _parse_integers(
     increment: bytes, low: bytes | None, high: bytes | None
 ) -> tuple[int, int, int]:
-    """Return the increment and the bounds."""
+    """Parse the integer arguments into (increment, lower bound, upper bound)."""
     change = integer(increment, BAD_INTEGER_INCREMENT)
     minimum = MIN_INTEGER
     maximum = MAX_INTEGER
@@ -150,7 +150,7 @@ def _double(number: LongDouble) -> Constant:
 def _parse_floats(
     increment: bytes, low: bytes | None, high: bytes | None
 ) -> tuple[LongDouble, LongDouble, LongDouble]:
-    """Return the increment and the bounds."""
+    """Parse the floating-point arguments into (increment, lower bound, upper bound)."""
     change = _parse_float_increment(increment)
     minimum = -MAX_FINITE[0], MAX_FINITE[1]
     maximum = MAX_FINITE
@@ -203,7 +203,7 @@ def increx(ctx: Session, argv: list[bytes]) -> Reply:
     deadline = options.deadline
     name = argv[1]
     db = ctx.db
-    # Redis checks the numbers before it looks at the key.
+    # Like Redis, validate the numeric arguments before looking up the key.
     if options.by_float:
         floats = _parse_floats(increment, options.low, options.high)
         value = find_string_for_write(db, name)

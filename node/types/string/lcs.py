@@ -29,7 +29,7 @@ def measure(a: bytes, b: bytes) -> int:
 
 
 def find(a: bytes, b: bytes) -> tuple[bytes, list[Match]]:
-    """Return the subsequence and its runs of bytes adjacent in both strings, the last run first."""
+    """Return the longest common subsequence and its matching ranges, the last range first."""
     if not a or not b:
         return b"", []
     ends = _walk_long_b(a, b) if len(b) > len(a) else _walk_long_a(a, b)
@@ -38,14 +38,17 @@ def find(a: bytes, b: bytes) -> tuple[bytes, list[Match]]:
 
 
 def _compute_rows(long: bytes, short: bytes, *, keep: bool) -> list[int]:
-    """Return a row per byte of ``short`` with a bit per byte of ``long``, or only the last row."""
+    """Return the rows of the LCS table, or only the last row unless ``keep`` is set.
+
+    There is one row per byte of ``short``, and each row has one bit per byte of ``long``.
+    """
     if not long or not short:
         return []
     size = len(long)
     full = (1 << size) - 1
     masks: dict[int, int] = {byte: _match_mask(long, byte) for byte in set(short)}
     rows: list[int] = []
-    flat = full  # 1 where the length does not grow
+    flat = full  # a bit is set for each column where the LCS length does not grow
     for byte in short:
         matching = flat & masks[byte]
         flat = (flat + matching | flat - matching) & full
@@ -62,7 +65,10 @@ def _match_mask(text: bytes, byte: int) -> int:
 
 
 def _walk_long_b(a: bytes, b: bytes) -> list[tuple[int, int]]:
-    """Return the matched pairs of indexes, the last pair first, using a row per byte of ``a``."""
+    """Backtrack through the LCS table, using one row per byte of ``a``.
+
+    Return the index pairs of the matched bytes, the last pair first.
+    """
     rows = _compute_rows(b, a, keep=True)
     pairs: list[tuple[int, int]] = []
     i = len(a)
@@ -74,7 +80,7 @@ def _walk_long_b(a: bytes, b: bytes) -> list[tuple[int, int]]:
             j -= 1
             pairs.append((i, j))
             continue
-        # Go along b while the length stays the same, until bytes match or it would fall.
+        # Move back along b until the bytes match or the LCS length would decrease.
         grows = rows[i - 1] & (1 << j) - 1
         falls = grows.bit_length()
         matches = b.rfind(byte, 0, j) + 1
@@ -95,7 +101,8 @@ def _walk_long_a(a: bytes, b: bytes) -> list[tuple[int, int]]:
     here = rows[j - 1]
     left = rows[j - 2] if j > 1 else 0
     while i and j:
-        # Go along a if the length would fall from b's column j to j - 1, at a's prefix i.
+        # Move back along a if stepping from column j to j - 1 of b would decrease the LCS length
+        # for the first i bytes of a.
         byte = b[j - 1]
         if a[i - 1] == byte:
             i -= 1
@@ -105,7 +112,8 @@ def _walk_long_a(a: bytes, b: bytes) -> list[tuple[int, int]]:
             if (here & mask).bit_count() > (left & mask).bit_count():
                 stays = (here & ~left & mask).bit_length()
                 matches = a.rfind(byte, 0, i) + 1
-                # At stays - 1 both columns have the same length; before that, bytes may match.
+                # Columns j and j - 1 have the same LCS length again at position stays - 1 of a.
+                # Stop earlier if there is a matching byte on the way.
                 if matches > stays - 1 and matches:
                     i = matches
                     continue
@@ -121,7 +129,7 @@ def _walk_long_a(a: bytes, b: bytes) -> list[tuple[int, int]]:
 
 
 def _join(pairs: list[tuple[int, int]]) -> list[Match]:
-    """Return the runs of adjacent pairs, in the order of ``pairs``."""
+    """Join consecutive index pairs into matching ranges, keeping the order of ``pairs``."""
     runs: list[Match] = []
     at = 0
     while at < len(pairs):

@@ -1,4 +1,4 @@
-"""Strings: bytes, or a bytearray once APPEND, SETRANGE or SETBIT has changed it in place."""
+"""String values: bytes, or a bytearray after APPEND, SETRANGE or SETBIT changed it in place."""
 
 from __future__ import annotations
 

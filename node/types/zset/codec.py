@@ -145,7 +145,7 @@ def _format_score(score: float) -> bytes:
     if -MAX_EXACT_EIGHTHS <= score <= MAX_EXACT_EIGHTHS:
         eighths: i64 = int(score * 8.0)
         if float(eighths) == score * 8.0:
-            # The number is short enough for all of its digits to be printed.
+            # Fast path: the score is a small multiple of 1/8, so all of its digits are printed.
             if eighths >= 0:
                 return format_integer(eighths >> 3) + _FRACTIONS[eighths & 7]
             eighths = -eighths
@@ -171,7 +171,8 @@ def read_part(value: SortedSet, part: Part) -> list[bytes]:
     start, stop = part.take_range(len(value))
     words = [b"%d" % len(value)]
     for score, member in value.range(start, stop):
-        words += [member, format_exact(score) if score else b"0"]  # only some encodings keep -0
+        # Treat -0 as 0, because only some encodings preserve the sign.
+        words += [member, format_exact(score) if score else b"0"]
     return words
 
 

@@ -462,8 +462,8 @@ BY_LEX: Final = 2
 class RangeSpec:
     """The range of entries that a command selects.
 
-    - ``first`` and ``last``: ranks, both inclusive; negative ones count from the end, and with
-      ``reverse`` all count from the highest.
+    - ``first`` and ``last``: inclusive ranks. Negative ranks count from the end. With ``reverse``,
+      rank 0 is the entry with the highest score.
     - ``low`` and ``high``: pairs (score, exclusive).
     - ``lex_min`` and ``lex_max``: pairs (member, exclusive), or None for no bound.
     - ``offset`` and ``count``: the arguments of LIMIT; a ``count`` of -1 means no limit.
@@ -573,7 +573,7 @@ def parse_lex_bound(text: bytes) -> tuple[int, LexBound]:
         return 0, (text[1:], False)
     if prefix == b"(":
         return 0, (text[1:], True)
-    # Redis compares these as C strings, which end at a zero byte.
+    # Redis compares "-" and "+" as C strings, so it ignores everything after a zero byte.
     if prefix in (b"-", b"+") and (len(text) == 1 or text[1] == 0):
         return (-1 if prefix == b"-" else 1), None
     raise ReplyError(BAD_LEX_RANGE)
@@ -629,7 +629,7 @@ def _range(ctx: Session, argv: list[bytes], by: int | None, reverse: bool | None
 def _reply_range(
     ctx: Session, value: SortedSet, start: int, stop: int, reverse: bool, with_scores: bool
 ) -> Reply:
-    """Return the reply for the ranks from ``start`` to before ``stop``, which must exist."""
+    """Return the reply for the ranks ``start`` to ``stop`` (exclusive), which must all exist."""
     count = max(stop - start, 0)
     if offload_elements(ctx, value, count, LOOKUP_NS if with_scores else LIST_NS):
         spans = split_range(value, start, stop, reverse)

@@ -40,7 +40,7 @@ _CONDITIONS: Final = 3
 # Flags for the variants of the search commands.
 FOR_STORE: Final = 1  # GEOSEARCHSTORE
 BY_RADIUS: Final = 2  # GEORADIUS and GEORADIUSBYMEMBER
-READ_ONLY: Final = 4  # their _RO variants
+READ_ONLY: Final = 4  # GEORADIUS_RO and GEORADIUSBYMEMBER_RO
 
 # Up to this many matches, an insertion sort is faster than a call of `list.sort`.
 MAX_INSERTION_SORT: Final = 64
@@ -55,7 +55,7 @@ def _unit(word: bytes) -> float:
 
 
 def _take_coordinates(args: ArgumentCursor) -> tuple[float, float]:
-    """Take a longitude and a latitude."""
+    """Consume a longitude and a latitude from the arguments, and validate them."""
     if args.remaining() < 2:
         raise ReplyError(SYNTAX_ERROR)
     longitude = double(args.take())
@@ -87,7 +87,7 @@ def _coordinates(ctx: Session, score: float) -> Reply:
     history=[("6.2.0", "Added the `CH`, `NX` and `XX` options.")],
 )
 def geoadd(ctx: Session, argv: list[bytes]) -> Reply:
-    """Rewrite the command as ZADD, then execute and propagate that."""
+    """Rewrite the command as ZADD, then execute and propagate the ZADD."""
     args = ArgumentCursor(argv, 2)
     flags = args.take_flags(_ADD_OPTIONS)
     if args.remaining() % 3 or not args.remaining() or flags & _CONDITIONS == _CONDITIONS:
@@ -190,10 +190,10 @@ class Matches:
         self.distances = append(self.distances, distance)
 
     def select(self, order: int, limit: int) -> vec[i64]:
-        """Return the indices of the first ``limit`` matches (0: all).
+        """Sort the matches and return the indices of the first ``limit`` (0 means all).
 
-        ``order`` is 1 for the nearest first, -1 for the farthest first, or 0. Matches at equal
-        distances keep the order in which they were found.
+        ``order`` is 1 for the nearest first, -1 for the farthest first, or 0 for no sorting.
+        Matches at equal distances keep the order in which they were found.
         """
         distances = self.distances
         count: i64 = len(distances)
@@ -233,14 +233,14 @@ class GeoSearch:
     )
 
     def __init__(self, ctx: Session, argv: list[bytes], first: int, kind: int) -> None:
-        """Read the arguments from ``argv[first]`` on.
+        """Parse the arguments from ``argv[first]`` on.
 
-        If the key does not exist, ``shape`` remains None when it depends on a member.
+        ``shape`` remains None if the search is centered on a member and the key does not exist.
         """
         self.shape: Shape | None = None
         self.matches = Matches()
         self.unit = 1.0
-        self.order = 0  # 0: as found, 1: nearest first, -1: farthest first
+        self.order = 0  # 0: unsorted, 1: nearest first, -1: farthest first
         self.count = 0
         self.any = False
         self.with_distance = self.with_hash = self.with_coordinates = False
@@ -322,7 +322,8 @@ class GeoSearch:
             self.shape = _polygon_shape(polygon)
         elif center is not None and size is not None:
             self.shape = Shape(center[0], center[1], size[0], size[1], size[2])
-        # The start and the stop of the ranks in each box, in the order in which Redis searches.
+        # The rank range of each geohash box as alternating starts and stops, in the order in which
+        # Redis searches the boxes.
         self.ranks: list[int] = []
         if zset is not None and self.shape is not None:
             for box in self.shape.find_boxes():
@@ -348,23 +349,23 @@ class GeoSearch:
         return -1.0, width * self.unit, height * self.unit
 
     def offload_if_slow(self, ctx: Session) -> None:
-        """Leave the search to a child if its boxes have many members."""
+        """Offload the search to a child process if its geohash boxes contain many members."""
         count = 0
         for at in range(0, len(self.ranks), 2):
             count += self.ranks[at + 1] - self.ranks[at]
         offload(ctx, count * LOOKUP_NS)
 
     def find(self) -> tuple[list[bytes], vec[i64]]:
-        """Search. Return the members to report, and the index of each in ``matches``."""
+        """Run the search. Return the members to report and their indices in ``matches``."""
         if self.zset is None or self.shape is None:
             return [], vec[i64]()
         self._collect(self.zset, self.shape)
-        # Without ANY, COUNT selects the nearest ones.
+        # COUNT without ANY selects the nearest matches, so it implies ASC.
         order = self.order or (1 if self.count and not self.any else 0)
         indices = self.matches.select(order, self.count)
         ranks: list[int] = [self.matches.ranks[index] for index in indices]
         scores = self.zset.scores
-        # Members are read last, since each costs a cache miss.
+        # Read the member names only after the selection, since each read costs a cache miss.
         if isinstance(scores, LargeScores):
             return scores.ranking.members_at(ranks), indices
         return [scores.members(rank, rank + 1)[0] for rank in ranks], indices
@@ -385,7 +386,7 @@ class GeoSearch:
                         return
 
     def describe(self, ctx: Session) -> Reply:
-        """Search, and return the reply."""
+        """Run the search and return the reply, with the details that the WITH options request."""
         members, indices = self.find()
         if not (self.with_distance or self.with_hash or self.with_coordinates):
             return members
@@ -404,7 +405,7 @@ class GeoSearch:
         return reply
 
     def list_scores(self) -> dict[bytes, float]:
-        """Search, and return the members with the scores to store."""
+        """Run the search and return the score to store for each member: geohash or distance."""
         members, indices = self.find()
         values = self.matches.distances if self.stores_distance else self.matches.scores
         unit = self.unit if self.stores_distance else 1.0
@@ -412,7 +413,10 @@ class GeoSearch:
 
 
 def _find_member(zset: SortedSet | None, member: bytes) -> tuple[float, float] | None:
-    """Return a member's coordinates, or None if the key is missing. Raises NO_MEMBER."""
+    """Return a member's coordinates, or None if the key is missing.
+
+    Raises ReplyError (NO_MEMBER) if the key exists but the member does not.
+    """
     if zset is None:
         return None
     score = zset.score(member)

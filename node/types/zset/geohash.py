@@ -18,7 +18,7 @@ from typing import Final
 
 from mypy_extensions import i64, mypyc_attr
 
-MAX_LATITUDE: Final = 85.05112878  # of the Mercator projection
+MAX_LATITUDE: Final = 85.05112878  # the limit of the Mercator projection
 MAX_LONGITUDE: Final = 180.0
 EARTH_RADIUS_METERS: Final = 6372797.560856
 HALF_EQUATOR_METERS: Final = 20037726.37
@@ -26,11 +26,12 @@ MAX_STEPS: Final = 26
 
 ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 
-# These are literals, so that compiled code need not look them up.
+# The constants below are written as literals, so that compiled code need not look them up.
 INT64_LIMIT: Final = 9223372036854775808.0  # 2**63, the smallest number that overflows an int64
 
 _RADIAN: Final = 0.017453292519943295  # pi / 180
-_asin: Final = math.asin  # unlike `sin`, compiled code would look it up for each call
+# Compiled code would look up `math.asin` on every call. It does not do so for `math.sin`.
+_asin: Final = math.asin
 
 
 @mypyc_attr(acyclic=True, free_list_len=1)
@@ -50,11 +51,11 @@ class Box:
         return Box(self.column + east & mask, self.row + north & mask, self.steps)
 
     def longitudes(self) -> tuple[float, float]:
-        """Return the western and the eastern edge."""
+        """Return the longitudes of the box's western and eastern edges."""
         return _edges(self.column, self.steps, MAX_LONGITUDE)
 
     def latitudes(self) -> tuple[float, float]:
-        """Return the southern and the northern edge."""
+        """Return the latitudes of the box's southern and northern edges."""
         return _edges(self.row, self.steps, MAX_LATITUDE)
 
     def scores(self) -> tuple[float, float]:
@@ -84,7 +85,8 @@ def _spread(number: i64) -> i64:
 
 
 def _gather(number: i64) -> i64:
-    # Compiled code keeps constants of more than 62 bits as objects, so bit 62 is copied apart.
+    # Compiled code stores constants of more than 62 bits as Python objects. To keep the mask below
+    # that size, bit 62 is copied separately.
     number = number & 0x1555555555555555 | (number >> 62 & 1) << 62
     number = (number | number >> 1) & 0x3333333333333333
     number = (number | number >> 2) & 0x0F0F0F0F0F0F0F0F
@@ -203,12 +205,13 @@ class Shape:
         self.width = width
         self.height = height
         self.polygon = polygon
-        # A box around a circle rules out most positions. Its margin exceeds all rounding errors.
+        # A bounding box around the circle rules out most positions cheaply. The box has a margin
+        # that exceeds all rounding errors.
         self._max_northward = self._max_eastward = 360.0
         angle = radius / EARTH_RADIUS_METERS * 1.000001 + 1e-12
         if radius >= 0.0:
             self._max_northward = angle / _RADIAN
-            if abs(latitude) + self._max_northward < 90.0:  # or else it includes a pole
+            if abs(latitude) + self._max_northward < 90.0:  # otherwise the circle contains a pole
                 sine = min(math.sin(angle) / math.cos(latitude * _RADIAN), 1.0)
                 self._max_eastward = _asin(sine) / _RADIAN * 1.000001
 
@@ -274,16 +277,16 @@ class Shape:
         height = self.radius if self.radius >= 0.0 else self.height / 2
         width = self.radius if self.radius >= 0.0 else self.width / 2
         if math.isinf(height) or math.isinf(width):
-            return math.nan, math.nan, math.nan, math.nan  # every comparison with NaN is false
+            return math.nan, math.nan, math.nan, math.nan  # NaN makes every bounds check false
         north = height / EARTH_RADIUS_METERS / _RADIAN
-        # A circle of latitude is shortest where it is nearest to a pole.
+        # Use the latitude nearest to a pole, where the width spans the most degrees of longitude.
         farthest = self.latitude - north if self.latitude < 0 else self.latitude + north
         east = width / EARTH_RADIUS_METERS / math.cos(farthest * _RADIAN) / _RADIAN
         longitude, latitude = self.longitude, self.latitude
         return longitude - east, latitude - north, longitude + east, latitude + north
 
 
-# North, south, east, west, then the diagonals.
+# The (east, north) offsets of a box's neighbors: north, south, east, west, then the diagonals.
 _NEIGHBORS: Final = [(0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)]
 
 

@@ -38,7 +38,7 @@ class LargeScores:
 
     @property
     def allocated(self) -> int:
-        """The memory of this object, in bytes."""
+        """The memory of the container, including its map and ranking, in bytes."""
         return BASE_BYTES + self.map.allocated + self.ranking.overhead
 
     def copy(self) -> LargeScores:
@@ -48,10 +48,10 @@ class LargeScores:
         return other
 
     def defragment(self, cursor: int) -> int:
-        """Move some members, which the map and the ranking share. Return the next cursor."""
+        """Reallocate some member objects, in both map and ranking. Return the next cursor."""
         return self.ranking.defragment(cursor, self.map)
 
-    # The map.
+    # Lookups by member.
 
     def __len__(self) -> int:
         return len(self.map)
@@ -79,7 +79,7 @@ class LargeScores:
     def as_dict(self) -> dict[bytes, float]:
         return dict(self.items())
 
-    # Changes.
+    # Modifications.
 
     def put(self, score: float, member: bytes) -> int:
         """Set a member's score. Return UNCHANGED, UPDATED, or, for a new member, `allocated`."""
@@ -100,7 +100,7 @@ class LargeScores:
         """Free about `count` members. Only this method may be called afterwards."""
         self.ranking.drop_last(self.map.drain(count))
 
-    # The ranking.
+    # Lookups by rank or score.
 
     def rank(self, score: float, member: bytes) -> int:
         return self.ranking.rank(score, member)

@@ -44,7 +44,7 @@ class LexRange:
     def __init__(
         self, ranking: Scores | LargeScores, compact: bool, low: LexBound, high: LexBound
     ) -> None:
-        """`compact` selects Redis's behavior for listpacks instead of that for skiplists."""
+        """Create the range. With `compact`, imitate Redis's listpack instead of its skiplist."""
         self.ranking = ranking
         self.compact = compact
         self.low = low

@@ -68,7 +68,7 @@ class Operand:
 
     @property
     def members(self) -> Members | Scores | LargeScores | tuple[()]:
-        """A container that supports membership tests."""
+        """The operand's members, as a container that supports ``in``."""
         value = self.value
         if value is None:
             return ()
@@ -105,7 +105,7 @@ class Operand:
 
 
 class SetOperation:
-    """The inputs of a command and its options for combining them."""
+    """The parsed inputs and options of ZUNION, ZINTER, ZDIFF or one of their variants."""
 
     __slots__ = ("sources", "aggregate", "with_scores", "limit")
 
@@ -139,7 +139,7 @@ class SetOperation:
             else:
                 raise ReplyError(SYNTAX_ERROR)
         if self.aggregate == COUNT:
-            # Add up the weights of the sources that have a member.
+            # AGGREGATE COUNT sums the weights of the sources that contain the member.
             self.aggregate = SUM
             for source in self.sources:
                 source.ignores_scores = True
@@ -229,7 +229,7 @@ class SetOperation:
         return {member: scores[member] for member in left}
 
     def count_common(self) -> int:
-        """Return how many members all sources share, at most ``limit`` unless that is 0."""
+        """Return the size of the intersection, capped at ``limit`` if that is nonzero."""
         sources = sorted(self.sources, key=len)
         common: Iterable[bytes] = sources[0]
         if not len(sources[0]):
@@ -240,7 +240,7 @@ class SetOperation:
         return len(list(islice(common, self.limit or None)))
 
     def estimate_ns(self, kind: int) -> int:
-        """Return about how long the given kind of operation takes."""
+        """Estimate how long the given kind of operation takes, in nanoseconds."""
         sizes = [len(source) for source in self.sources]
         if kind == UNION:
             return sum(sizes) * SORT_NS
@@ -256,7 +256,7 @@ class SetOperation:
 def _prefetch_chunks(
     items: Iterator[tuple[bytes, float]], scores: LargeScores
 ) -> Iterator[list[tuple[bytes, float]]]:
-    """Yield the items in chunks, each after preparing to look up its members in ``scores``."""
+    """Yield the items in chunks, prefetching each chunk's members in ``scores`` first."""
     while chunk := list(islice(items, PREFETCHED_MEMBERS)):
         scores.map.prefetch(list(map(_get_member, chunk)))
         yield chunk

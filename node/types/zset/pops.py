@@ -81,7 +81,7 @@ def zpopmax(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def _pop_first(ctx: Session, names: list[bytes], highest: bool, count: int) -> Reply:
-    """Pop from the first key that exists. Returns None if none does."""
+    """Pop from the first key in ``names`` that exists. Returns None if no key exists."""
     for name in names:
         value = find_typed_for_write(ctx.db, name, SortedSet)
         if value is not None:

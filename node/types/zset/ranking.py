@@ -52,7 +52,7 @@ class PlainRanking:
 
     def __init__(self) -> None:
         self._entries: SortedList[Entry] = SortedList()
-        self.allocated = 0  # bytes, including the members
+        self.allocated = 0  # the memory in bytes, including the member objects
 
     @property
     def overhead(self) -> int:
@@ -163,7 +163,7 @@ class PlainRanking:
         return [member for _, member in self.entries(start, stop)]
 
     def members_at(self, ranks: list[int], /) -> list[bytes]:
-        """Return the members with these ranks. Raises IndexError if there is none."""
+        """Return the members at the given ranks. Raises IndexError if a rank is out of range."""
         if any(rank < 0 for rank in ranks):
             raise IndexError("a rank is negative")
         return [self._entries[rank][1] for rank in ranks]
@@ -185,6 +185,6 @@ EMPTY_BYTES: Final = (sys.getsizeof(make_ranking()) + 15) & ALIGNMENT_MASK
 
 
 def iterate_entries(ranking: Ranking | Scores) -> Iterator[Entry]:
-    """Iterate over a ranking's entries in order. It must not be modified during the iteration."""
+    """Iterate over a ranking's entries in order. The ranking must not change meanwhile."""
     for start in range(0, len(ranking), CHUNK_SIZE):
         yield from ranking.entries(start, start + CHUNK_SIZE)

@@ -40,7 +40,7 @@ class PlainScoreMap:
 
     @property
     def allocated(self) -> int:
-        """The memory in bytes in addition to an empty map, including the members."""
+        """The memory in bytes beyond that of an empty map, including the member objects."""
         return self._fields.allocated
 
     def __len__(self) -> int:
@@ -58,10 +58,10 @@ class PlainScoreMap:
         return score
 
     def prefetch(self, members: list[bytes], /) -> None:
-        """Prepare for looking up these members. In C, that lets their cache misses overlap."""
+        """Prefetch members before looking them up. In C, this overlaps their cache misses."""
 
     def put(self, score: float, member: bytes, /) -> None:
-        """Set the score of a member, new or not."""
+        """Set a member's score, adding the member if it is new."""
         self._fields.put(member, SCORE.pack(score), False)
 
     def fill(self, source: dict[bytes, float], /) -> None:
@@ -75,7 +75,7 @@ class PlainScoreMap:
             raise KeyError(member)
 
     def names(self, bucket: int, /) -> list[bytes]:
-        """Return the members of one bucket, or of ALL."""
+        """Return the members in one bucket, or all members if ``bucket`` is ALL."""
         return self._fields.names(bucket)
 
     def draw(self, fraction: float, /) -> bytes | None:

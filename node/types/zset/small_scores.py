@@ -47,17 +47,17 @@ class PlainScores:
 
     def __init__(self) -> None:
         self._scores: dict[bytes, float] = {}
-        self._entries: list[Entry] = []  # in order
+        self._entries: list[Entry] = []  # sorted by score, then by member
         self._member_bytes = 0  # total length of all members
 
     @property
     def allocated(self) -> int:
-        """The memory in bytes in addition to an empty container."""
+        """The memory in bytes beyond that of an empty container."""
         objects = sum([(len(member) + OBJECT_BYTES) & ALIGNMENT_MASK for member in self._scores])
         table = measure_dict(self._scores.__sizeof__()) - DICT_BYTES[0]
         return objects + table + len(self._scores) * ENTRY_BYTES
 
-    # The map.
+    # Lookups by member.
 
     def __len__(self) -> int:
         return len(self._scores)
@@ -80,7 +80,7 @@ class PlainScores:
         """Return a new dict of scores by member."""
         return self._scores.copy()
 
-    # Changes.
+    # Modifications.
 
     def fill(self, source: dict[bytes, float], /) -> bool:
         """Fill an empty container from a dict, or return False if the members do not fit."""
@@ -146,10 +146,10 @@ class PlainScores:
             raise KeyError(member)
         return self.rank(score, member)
 
-    # The ranking.
+    # Lookups by rank or score.
 
     def rank(self, score: float, member: bytes, /) -> int:
-        """Return how many entries precede (score, member), which need not be there."""
+        """Return how many entries precede (score, member), which need not be in the container."""
         return bisect_left(self._entries, (score, member))
 
     def count_below(self, score: float, /) -> int:

@@ -1,4 +1,4 @@
-"""The journal of a sorted set."""
+"""The undo journal of a sorted set, which lets a transaction roll back its changes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class SortedSetJournal(Journal):
-    """The old scores of the members that have changed."""
+    """An undo journal that holds the old score of each member that has changed."""
 
     __slots__ = ("_compact", "_scores")
 
@@ -31,7 +31,7 @@ class SortedSetJournal(Journal):
     def roll_back(self, value: Collection) -> None:
         target = cast("SortedSet", value)
         target.compact = False
-        # All members are removed first, because an update would not tell 0 from -0.
+        # Remove all changed members first, because an update would treat 0 and -0 as equal.
         for member in self._scores:
             target.remove(member)
         for member, score in self._scores.items():

@@ -84,7 +84,10 @@ class SortedSet(Packable):
         return "listpack" if self.compact else "skiplist"
 
     def prepare_for_insert(self, count: int) -> None:
-        """Convert the encoding early if a command is about to add too many members, new or not."""
+        """Convert to the skiplist encoding up front if `count` members exceed the listpack limit.
+
+        `count` is the number of members that a command is about to add, including existing members.
+        """
         if count > self.limits.zset_max_listpack_entries:
             self.compact = False
 
@@ -100,10 +103,10 @@ class SortedSet(Packable):
     def score(self, member: bytes) -> float | None:
         return self.scores.get(member)
 
-    # Changes.
+    # Modifications.
 
     def add(self, member: bytes, score: float) -> int:
-        """Set a member's score. Return ADDED, UPDATED, or UNCHANGED if it has this score."""
+        """Set a member's score. Return ADDED, UPDATED, or UNCHANGED if the score is the same."""
         assert score == score, "NaN is no score"
         scores = self.scores
         if self.journal is not None:
@@ -184,7 +187,7 @@ class SortedSet(Packable):
         return stop - start
 
     def _is_rebuild_faster(self, count: int) -> bool:
-        """Return whether rebuilding from the survivors is faster than removing `count` members."""
+        """Return whether rebuilding from the remaining members is faster than removing `count`."""
         return isinstance(self.scores, LargeScores) and count * 3 > len(self.scores) * 2
 
     def make_journal(self) -> SortedSetJournal:
@@ -200,7 +203,7 @@ class SortedSet(Packable):
     # Ranks and ranges.
 
     def rank(self, member: bytes, reverse: bool = False) -> int | None:
-        """Return the number of members that precede this one, or None if it does not exist."""
+        """Return a member's rank, or None if the member does not exist."""
         scores = self.scores
         score = scores.get(member)
         if score is None:
@@ -223,7 +226,7 @@ class SortedSet(Packable):
     def span_members(self, low: LexBound, high: LexBound) -> tuple[int, int]:
         """Return the ranks (start, stop) of the members from `low` to `high`; `stop` is exclusive.
 
-        Assumes that all members have the same score, namely that of the first one.
+        Assumes that all members have the same score.
         """
         scores = self.scores
         if not len(scores):
@@ -286,7 +289,10 @@ class SortedSet(Packable):
         return other
 
     def encode_members(self, start: int, stop: int, reverse: bool = False) -> bytes | None:
-        """Return the result of `range_members` as a RESP array, or None if that is no faster."""
+        """Return the result of `range_members` already encoded as a RESP array.
+
+        Return None for a large sorted set, for which encoding here is no faster.
+        """
         scores = self.scores
         if isinstance(scores, LargeScores):
             return None

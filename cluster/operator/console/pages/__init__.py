@@ -1,4 +1,4 @@
-"""The console's URLs. The modules have their handlers, and :mod:`.handling` what all share."""
+"""The console's URLs. The submodules have the handlers, and :mod:`.handling` their shared code."""
 
 from __future__ import annotations
 

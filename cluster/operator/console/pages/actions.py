@@ -1,8 +1,8 @@
-"""Everything that changes the deployment, and the pages that offer it.
+"""The actions that change the deployment, and the pages that offer them.
 
-Each action is planned twice: for the question that the user confirms, and again when the answer
-arrives. It is carried out only if the question is still the same. So a form that is sent twice, or
-long after it was shown, cannot fail over another node than the one that it named.
+Each action is planned twice: once to build the confirmation question, and again when the user has
+confirmed. It is carried out only if the question is still the same. So a form that is submitted
+twice, or long after it was shown, cannot fail over a different node from the one it named.
 
 The playground's harmless actions, which start traffic or repair a fault, need no confirmation.
 """
@@ -36,7 +36,7 @@ from sentrio.cluster.operator.tool.reshaping import RebalanceRequest, rebalance
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 
-# The supervisor's requests, with what the user is asked and told.
+# The confirmation question and the warning for each request to the supervisor.
 PROCESS_ACTIONS: Final = {
     "kill": ("Kill {}?", "It gets SIGKILL, as in a crash, and stays down until you start it."),
     "pause": ("Pause {}?", "It gets SIGSTOP, and hangs until you resume it."),
@@ -63,7 +63,7 @@ async def show_playground(visit: Visit) -> Response:
 
 @page
 async def confirm(visit: Visit) -> Response:
-    """Ask whether to carry out an action, or do so."""
+    """Show an action's confirmation page on GET, and carry out the action on POST."""
     name = visit.request.path_params["action"]
     if name not in PLANNERS:
         raise Refused(f"There is no action '{name}'.")
@@ -120,7 +120,8 @@ async def _plan_failover(visit: Visit) -> PendingAction:
             await account.require_right("FAILOVER", master=node.master or node.address)
             return await observer.call(address, *words)
         with closing(account.open_pool()) as pool:
-            # The lookup keeps the password from any server outside the deployment.
+            # `find_server` refuses addresses outside the deployment, so that the password is never
+            # sent to a foreign server.
             return await pool.call(visit.find_server(str(address)).address, *words)
 
     old = str(node.master or node.address)
@@ -192,7 +193,10 @@ def _get_playground(visit: Visit) -> Playground:
 
 
 async def _enter_playground(visit: Visit) -> Playground:
-    """Return the playground if the user could stop the servers anyway. Raises Refused."""
+    """Return the playground. Raises Refused unless the user has the right to run SHUTDOWN.
+
+    A user with that right could stop the servers anyway.
+    """
     playground = _get_playground(visit)
     await visit.account.require_right("SHUTDOWN")
     return playground
@@ -203,7 +207,7 @@ async def _plan_process_action(name: str, visit: Visit) -> PendingAction:
     address = visit.find_server(visit.get("server")).address
     question, warning = PROCESS_ACTIONS[name]
     request = partial(playground.request, name, str(address))
-    if name == "restart":  # which waits for the process
+    if name == "restart":  # a restart waits for the process, so it runs as a job
         start = _as_job(visit, f"Restarting {address}", lambda job: request(log=job.say))
         return PendingAction(question.format(address), start, warning)
     return PendingAction(question.format(address), request, warning)

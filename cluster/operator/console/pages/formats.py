@@ -22,7 +22,7 @@ MAX_RANGES_SHOWN: Final = 3
 
 
 def format_message(text: str) -> Markup:
-    """Return a message as HTML, with what it has in backticks as code.
+    """Return a message as HTML, with text in backticks marked as code.
 
     >>> print(format_message("Run `a <b>`."))
     Run <code>a &lt;b&gt;</code>.
@@ -65,12 +65,12 @@ def format_slots(slots: int) -> str:
 
 
 def quote_key(name: bytes) -> str:
-    """Return a key's name as one word for redis-cli, which any URL or form can carry."""
+    """Return a key's name quoted as for redis-cli, so that a URL or a form can carry any name."""
     return quote_if_needed(name).decode()
 
 
 def link_key(key: KeyRef) -> str:
-    """Return the URL of a key's page, or an empty text if its name is too long for one."""
+    """Return the URL of a key's page, or "" if the key's name is too long for a URL."""
     name = quote_key(key.name[:MAX_URL_LENGTH])
     url = "/keys/value?" + urlencode({"name": name, "db": key.database, "on": key.master})
     return url if len(url) <= MAX_URL_LENGTH else ""

@@ -1,4 +1,4 @@
-"""What every page does: finds the user, limits its own duration, and shows errors as pages."""
+"""The code that all pages share: authentication, timeouts, rendering and error pages."""
 
 from __future__ import annotations
 
@@ -47,12 +47,15 @@ def get_console(request: Request) -> Console:
 
 
 def name_cookie(console: Console) -> str:
-    """Return the name of the session cookie. Browsers send it to all ports of a host."""
+    """Return the name of the session cookie.
+
+    The name includes the port, because browsers send a cookie to all ports of a host.
+    """
     return f"sentrio-{console.settings.address.port}"
 
 
 async def find_account(request: Request) -> Account | None:
-    """Return the user of a request, or None if it has to log in."""
+    """Return the account for a request, or None if the user has to log in."""
     console = get_console(request)
     return await console.accounts.find(request.cookies.get(name_cookie(console), ""))
 
@@ -73,7 +76,7 @@ async def read_form(request: Request) -> dict[str, str]:
 def render(
     request: Request, account: Account | None, template: str, status: int = 200, **context: Any
 ) -> HTMLResponse:
-    """Return a page. Without an account, it shows nothing of the deployment."""
+    """Render a template. If ``account`` is None, the page gets no data about the deployment."""
     console = get_console(request)
     context |= {"account": account, "settings": console.settings, "path": request.url.path}
     if account is not None:
@@ -83,14 +86,17 @@ def render(
 
 
 async def within_timeout(work: Awaitable[T]) -> T:
-    """Return the result of some work. Raises Failed if the servers are too slow for a page."""
+    """Await ``work`` and return its result. Raises Failed after PAGE_TIMEOUT_SECONDS."""
     with trio.move_on_after(PAGE_TIMEOUT_SECONDS):
         return await work
     raise Failed(f"The servers did not answer within {PAGE_TIMEOUT_SECONDS:g} s. Try again.")
 
 
 async def attempt(work: Awaitable[T]) -> tuple[T | None, str]:
-    """Return the result of some work, or its error, for a page that shows that in its place."""
+    """Await ``work``, and return ``(result, "")``, or ``(None, message)`` if it fails.
+
+    This is for pages that show the error in place of the result.
+    """
     try:
         return await within_timeout(work), ""
     except Exception as error:
@@ -98,13 +104,13 @@ async def attempt(work: Awaitable[T]) -> tuple[T | None, str]:
 
 
 class Visit:
-    """A request of a user who may use the console."""
+    """An authenticated HTTP request, with the user's account and the URL's parameters."""
 
     def __init__(self, request: Request, account: Account) -> None:
         self.request = request
         self.account = account
         self.console = get_console(request)
-        # A pattern may be any bytes, which this encoding preserves.
+        # A key pattern may contain any bytes, and Latin-1 preserves them all.
         query: str = request.scope["query_string"].decode("latin-1")
         self._query = dict(parse_qsl(query, keep_blank_values=True, encoding="latin-1"))
 
@@ -113,18 +119,21 @@ class Visit:
         return self._query.get(name, "").encode("latin-1")
 
     def get(self, name: str) -> str:
-        """Like :meth:`get_bytes`, as text."""
+        """Return a parameter of the URL as text; empty if it is missing."""
         return self.get_bytes(name).decode(errors="replace")
 
     def get_number(self, name: str) -> int:
-        """Return a parameter as a number from 0, which is its default. Raises Refused."""
+        """Return a URL parameter as a non-negative integer, 0 if it is missing. Raises Refused."""
         text = self.get_bytes(name) or b"0"
         if not text.isdigit() or len(text) > 20:
             raise Refused(f"'{self.get(name)}' is not a number from 0.")
         return int(text)
 
     def find_server(self, address: str) -> NodeStatus:
-        """Return a server of the deployment. No other ever gets a password. Raises Refused."""
+        """Return the deployment's server at ``address``. Raises Refused if there is none.
+
+        This check ensures that a password is never sent to any other server.
+        """
         for server in self.console.survey.all():
             if str(server.address) == address:
                 return server
@@ -136,14 +145,14 @@ class Visit:
             raise Refused("This console is read-only.")
 
     def render(self, template: str, status: int = 200, **context: Any) -> HTMLResponse:
-        """Return a page."""
+        """Render a template for this request's user."""
         return render(self.request, self.account, template, status, **context)
 
 
 def page(
     handler: Callable[[Visit], Awaitable[Response]],
 ) -> Callable[[Request], Awaitable[Response]]:
-    """Make an endpoint of a handler, for users who are logged in if they have to be."""
+    """Wrap a page's handler in an endpoint that checks the login and shows errors as pages."""
 
     @functools.wraps(handler)
     async def handle(request: Request) -> Response:

@@ -1,4 +1,4 @@
-"""Searching keys, viewing one, and analyzing all."""
+"""The pages for searching keys, viewing a key, and analyzing the keyspace."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ async def analyze(visit: Visit) -> Response:
     if form.get("task") == "memory":
         analysis.measure_memory(int(text))
     elif form.get("task") == "hot":
-        visit.require_changes_allowed()  # HOTKEYS replaces what someone else has measured
+        visit.require_changes_allowed()  # HOTKEYS overwrites another user's measurements
         analysis.find_hot_keys(int(text))
     else:
         analysis.slot.stop()

@@ -1,4 +1,4 @@
-"""What keeps a page current: the stream of events, and what a browser fetches after each."""
+"""Live updates: the stream of server-sent events, and the data that browsers then fetch."""
 
 from __future__ import annotations
 
@@ -44,5 +44,5 @@ async def show_status(visit: Visit) -> Response:
 
 
 async def report_alive(_: Request) -> Response:
-    """Answer a container's probe."""
+    """Answer a container's liveness or readiness probe."""
     return PlainTextResponse("ok\n")

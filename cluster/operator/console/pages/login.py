@@ -20,7 +20,8 @@ async def log_in(request: Request) -> Response:
     """Show the form, or start a session and go on to the page in the parameter `next`."""
     console = get_console(request)
     following = request.query_params.get("next", "")
-    # Browsers take two slashes, or a backslash, for the beginning of another host's name.
+    # Redirect only to local paths. Browsers treat a leading `//` or `/\` as the start of another
+    # host's name.
     response = RedirectResponse(following if re.fullmatch(r"/\w[!-~]*", following) else "/", 303)
     if not console.settings.needs_login:
         return response

@@ -1,4 +1,4 @@
-"""The overview and the failovers. Both show what the observer knows, and wait for no server."""
+"""The overview and failover pages. Both show the observer's data, and never wait for a server."""
 
 from __future__ import annotations
 

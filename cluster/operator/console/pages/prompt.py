@@ -35,9 +35,9 @@ async def give_hint(visit: Visit) -> Response:
 
 @page
 async def execute(visit: Visit) -> Response:
-    """Run `line` in the prompt `name`. With `target`, connect to that server first.
+    """Run the form's `line` in the prompt called `name`, after connecting to `target` if given.
 
-    Unless `confirmed` is set, the answer to a destructive command is a question.
+    For a destructive command, the response is a confirmation question, unless `confirmed` is set.
     """
     form = await read_form(visit.request)
     name, line, prompts = form.get("name", "")[:64], form.get("line", ""), visit.account.prompts

@@ -40,7 +40,7 @@ async def show_server(visit: Visit) -> Response:
     """Show a server, and the listing that `tab` names."""
     server = visit.find_server(visit.request.path_params["address"])
     tab = visit.get("tab") if visit.get("tab") in TABS else "clients"
-    # A sentinel has other users than the nodes, so the user's rights mean nothing there.
+    # A sentinel does not share the nodes' users, so the user's rights do not apply to it.
     tabs = {} if server.role is ServerRole.SENTINEL else {k: v[0] for k, v in TABS.items()}
     listing, error = None, ""
     if tabs and not server.is_reachable:

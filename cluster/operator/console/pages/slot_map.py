@@ -29,13 +29,19 @@ def draw_slots(slots: int) -> str:
 
 
 def place_label(slots: int) -> float | None:
-    """Return the middle of the longest range in percent of the width, if a label fits into it."""
+    """Return the horizontal position of the label for ``slots``, in percent of the map's width.
+
+    The label is centred on the longest range of slots. Return None if that range is too narrow.
+    """
     first, last = max(find_ranges(slots), key=lambda each: each[1] - each[0], default=(0, 0))
     return round((first + last) / 2 / ROWS / 256 * 100, 2) if last - first >= 10 * ROWS else None
 
 
 def draw_loads(shares: Mapping[int, float]) -> list[str]:
-    """Return a path for each level of load, the lowest first. Each is a third of the next."""
+    """Return an SVG path of the slots at each level of load, the lowest level first.
+
+    Each level has a third of the load of the next higher level.
+    """
     peak = max(shares.values(), default=0.0)
     levels = [0] * LOAD_LEVELS
     for slot, share in shares.items():

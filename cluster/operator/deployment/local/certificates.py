@@ -32,7 +32,7 @@ def prepare(folder: Path) -> None:
     home = folder / FOLDER
     if (home / AUTHORITY).exists():
         return
-    # Slow to import, and needed only once.
+    # Import here, because the module is slow to import and needed only once.
     from sentrio.cluster.operator.deployment import authority
 
     home.mkdir(parents=True, exist_ok=True)
@@ -41,7 +41,7 @@ def prepare(folder: Path) -> None:
         issued = authority.issue_certificate(issuer, name, LOCAL_HOSTS, authority.AUTHORITY_DAYS)
         replace_file(str(home / f"{name}.key"), issued.key, 0o600)
         (home / f"{name}.crt").write_bytes(issued.certificate)
-    (home / AUTHORITY).write_bytes(issuer.certificate)  # last, to mark completion
+    (home / AUTHORITY).write_bytes(issuer.certificate)  # written last, to mark completion
 
 
 def open_local_network(folder: Path, tls: bool) -> Connector:
@@ -53,7 +53,7 @@ def open_local_network(folder: Path, tls: bool) -> Connector:
 
 
 def list_client_files(folder: Path) -> dict[str, str]:
-    """Return the paths of a client's files, by the names of redis-cli's options."""
+    """Return the paths of a client's TLS files, keyed by the names of redis-cli's options."""
     names = {"cacert": AUTHORITY, "cert": "client.crt", "key": "client.key"}
     return {option: str(folder.absolute() / FOLDER / name) for option, name in names.items()}
 

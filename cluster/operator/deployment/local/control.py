@@ -75,7 +75,7 @@ class NotRunning(Refused):
 
 
 class ControlConnection:
-    """One end of a connection."""
+    """One end of a connection to the control socket."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream
@@ -86,7 +86,7 @@ class ControlConnection:
         await self._stream.send_all(line.encode() + b"\n")
 
     async def receive(self) -> str:
-        """Return the next line, or an empty text at the end of the connection."""
+        """Return the next line, or "" at the end of the connection."""
         while b"\n" not in self._received:
             try:
                 data = await self._stream.receive_some(RECEIVE_BYTES)
@@ -108,7 +108,7 @@ class ControlConnection:
         return await self.read_result(log)
 
     async def read_result(self, log: EventCallback = ignore) -> Any:
-        """Return the result of the next request that was sent, as `ask` does."""
+        """Read the reply to the oldest unanswered request, and return its result as `ask` does."""
         while line := await self.receive():
             message = json.loads(line)
             if "result" in message:
@@ -215,8 +215,9 @@ async def ask(folder: Path, *words: str, log: EventCallback = ignore) -> Any:
 class ControlServer:
     """Serves the control socket.
 
-    ``handlers`` maps the first word of a request to a function that gets the remaining words.
-    The requests named in ``following`` receive all events, and others only those that they cause.
+    ``handlers`` maps the first word of a request to a function that gets the remaining words. The
+    requests named in ``following`` receive all events. Any other request receives only the events
+    that it causes.
     """
 
     def __init__(self, handlers: Mapping[str, Handler], following: Collection[str] = ()) -> None:
@@ -224,13 +225,14 @@ class ControlServer:
         """Set when the first request that receives all events has arrived."""
         self._handlers = handlers
         self._following = following
-        # One for each request in progress, with whether it receives all events.
+        # The event channel of each request in progress, and whether that request receives all
+        # events.
         self._listeners: dict[trio.MemorySendChannel[str], bool] = {}
         self._unanswered = 0
         self._drained = trio.Event()
 
     def log(self, event: str) -> None:
-        """Send an event to the request that has caused it, and to those that receive all."""
+        """Send an event to the request that caused it, and to requests that follow all events."""
         for listener, follows in self._listeners.items():
             if follows or listener is _requester.get():
                 listener.send_nowait(event)
@@ -296,10 +298,10 @@ class ControlServer:
         finish: Callable[[], None],
         follows: bool,
     ) -> None:
-        """Execute a request, and send its result after its events, or all if it ``follows``.
+        """Execute a request, and send its events and then its result.
 
-        ``finish`` is called before the result is sent, since the client may disconnect as soon as
-        the result arrives.
+        If ``follows`` is true, the events of all other requests are sent too. ``finish`` is called
+        before the result is sent, since the client may disconnect as soon as the result arrives.
         """
         self._unanswered += 1
         sender, events = trio.open_memory_channel[str](math.inf)
@@ -330,7 +332,7 @@ class ControlServer:
             await link.send(json.dumps({"event": event}))
 
     async def _execute(self, words: Sequence[str]) -> dict[str, object]:
-        """Return the last object of the answer."""
+        """Run a request's handler, and return the reply's final object: a result or an error."""
         handler = self._handlers.get(words[0]) if words else None
         try:
             if handler is None:

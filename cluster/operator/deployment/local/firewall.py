@@ -1,7 +1,7 @@
 """Lets iptables tell the processes of `sentrio up` apart, although they share one address.
 
-Ports identify only the connections that a process accepts. So each process also gets a
-supplementary group, which iptables can match for every socket that it has. That takes root.
+Ports identify only the connections that a process accepts. So each process also gets its own
+supplementary group, which iptables can match for all sockets of the process. This needs root.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ number plus its port.
 
 
 def join_group(port: int) -> None:
-    """Mark this process as the one that listens on a port, if it has the privilege to."""
+    """Add this process to the supplementary group for ``port``, if it has the privilege."""
     with contextlib.suppress(OSError):
         os.setgroups([*os.getgroups(), FIRST_GROUP + port])
 
@@ -29,7 +29,10 @@ def has_group() -> bool:
 
 
 def make_drop_rule(port: int, seconds: float) -> list[str]:
-    """Return a rule that drops all that a process sends. It expires even if nobody deletes it."""
+    """Return an iptables rule that drops all packets sent by the process on ``port``.
+
+    The rule expires after ``seconds``, even if nobody deletes it.
+    """
     end = dt.datetime.now(dt.UTC) + dt.timedelta(seconds=seconds)
     owner = ["-m", "owner", "--gid-owner", str(FIRST_GROUP + port), "--suppl-groups"]
     expiry = ["-m", "time", "--datestop", f"{end:%Y-%m-%dT%H:%M:%S}"]

@@ -62,7 +62,7 @@ def sentinel_home(folder: Path, address: Address) -> Path:
 
 
 def read_size(folder: Path) -> dict[str, int]:
-    """Return the saved fields of the cluster's plan; none if there is no cluster.
+    """Return the saved fields of the cluster's plan, or an empty dict if there is no cluster.
 
     Raises Refused.
     """
@@ -85,7 +85,7 @@ def write_size(folder: Path, plan: ClusterPlan, resizing_nodes: int = 0) -> None
 
 
 def count_nodes(folder: Path, plan: ClusterPlan) -> int:
-    """Return how many nodes must run: the plan's, and those that a resize has yet to remove.
+    """Return how many nodes must run, including any that an unfinished resize has yet to remove.
 
     Raises Refused.
     """
@@ -106,7 +106,8 @@ def require_cluster(folder: Path) -> ClusterPlan:
 def claim_folder(folder: Path, plan: ClusterPlan) -> Iterator[None]:
     """Lock the folder for this cluster, and create it if it does not exist.
 
-    Raises FolderInUse, or Refused if the folder has a cluster with other replicas or ports.
+    Raises FolderInUse, or Refused if the folder has a cluster with a different number of replicas
+    or a different first port.
     """
     try:
         folder.mkdir(parents=True, exist_ok=True)
@@ -131,5 +132,5 @@ def claim_folder(folder: Path, plan: ClusterPlan) -> Iterator[None]:
             )
         yield
     finally:
-        # A child that was forked meanwhile keeps the lock.
+        # Close without unlocking, so that a child that was forked meanwhile keeps the lock.
         os.close(lock)

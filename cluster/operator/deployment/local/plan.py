@@ -54,11 +54,12 @@ NODE_TIMEOUT_MS: Final = 5000
 class ClusterPlan:
     """The options of `sentrio up`. The first three are saved in the cluster's folder.
 
-    ``metrics_port`` is 0 if the nodes serve no metrics, and ``router`` and ``console`` are 0 if
-    there is none. ``archive`` is an absolute path or a URL, or empty.
-    ``directives`` are words for the command line of every node, and those about routing for the
-    router's. ``secret`` is the value of --password, and ``cluster_secret`` is generated at the
-    start of a cluster with a password.
+    - ``metrics_port`` is 0 if the nodes serve no metrics.
+    - ``router`` and ``console`` are ports, or 0 if that process does not run.
+    - ``archive`` is an absolute path or a URL, or empty.
+    - ``directives`` are added to every node's command line. The router gets the routing directives.
+    - ``secret`` is the value of --password.
+    - ``cluster_secret`` is generated when a cluster with a password starts.
     """
 
     shards: int
@@ -97,7 +98,7 @@ class ClusterPlan:
 
     @property
     def supports_router(self) -> bool:
-        """Whether the nodes are Sentrio's. Only those can have synchronous replication."""
+        """Whether the nodes are Sentrio nodes, which synchronous replication also implies."""
         return self.has_sentrio_nodes or self.sync_replication
 
     @property
@@ -125,7 +126,7 @@ class ClusterPlan:
 
     @property
     def password(self) -> str:
-        """The password of ``user``, or else of the default user, or an empty text."""
+        """The password of ``user``, or else of the default user, or "" if there is none."""
         return self.secret if self.user else self.requirepass
 
     @property
@@ -142,20 +143,27 @@ class ClusterPlan:
 
     @property
     def is_control_protected(self) -> bool:
-        """Whether the password is for applications only. A ``user`` is the operator's own."""
+        """Whether `protected-control` is on, so that the password is for applications only.
+
+        It is off if ``user`` is set, because that user is the operator's own.
+        """
         is_declined = find_directive(self.directives, "protected-control").lower() == "no"
         return bool(self.cluster_secret) and not self.user and not is_declined
 
     @property
     def secret_words(self) -> list[str]:
-        """The words for the command line of every server that name the cluster secret."""
+        """The command-line arguments that give a server the cluster secret, if there is one."""
         if not self.cluster_secret:
             return []
         protection = "yes" if self.is_control_protected else "no"
         return ["--include", f"../{SECRET_NAME}", "--protected-control", protection]
 
     def _login_words(self, user: str, password: str) -> list[str]:
-        """Return the two directives by which a server logs in, unless it uses the secret."""
+        """Return the arguments with which a server logs in to other servers.
+
+        ``user`` and ``password`` are the names of the two directives. The result is empty if there
+        is no password, or if the servers log in with the cluster secret.
+        """
         if self.is_control_protected or not self.password:
             return []
         return [*((user, self.user) if self.user else ()), password, self.password]
@@ -193,12 +201,12 @@ class ClusterPlan:
             *("--tls-port" if self.tls else "--port", str(address.port), "--bind", address.host),
             *(TLS_ARGUMENTS if self.tls else ()),
             *("--cluster-enabled", "yes", "--cluster-node-timeout", str(NODE_TIMEOUT_MS)),
-            # Another program may be Redis, which has no such directive.
+            # A custom node command may run Redis, which has no such directive.
             *(("--cluster-databases", str(DATABASES)) if self.has_sentrio_nodes else ()),
             # A shard without a master must not stop the others.
             *("--cluster-require-full-coverage", "no"),
             *("--cluster-replica-no-failover", "yes" if self.sentinels else "no"),
-            # By default, a master waits for more replicas before it sends them its data.
+            # Disable the delay for which a master would wait for more replicas before a full sync.
             *("--appendonly", "yes", "--repl-diskless-sync-delay", "0"),
             *(("--metrics-port", str(metrics)) if self.metrics_port else ()),
             *(("--requirepass", self.requirepass) if self.requirepass else ()),
@@ -210,7 +218,7 @@ class ClusterPlan:
         ]
 
     def _select_router_directives(self) -> list[str]:
-        """Return the router's directives with their values. It loads modules, too."""
+        """Return the directives that the router needs, with their values: routing and modules."""
         selected, is_selected = [], False
         for word in self.directives:
             if word.startswith("--"):
@@ -242,7 +250,7 @@ class ClusterPlan:
 
     @property
     def drain_seconds(self) -> float:
-        """The router's `router-drain-timeout`."""
+        """The router's `router-drain-timeout`, in seconds."""
         value = find_directive(self.directives, "router-drain-timeout")
         return (int(value) if value.isdecimal() else DRAIN_TIMEOUT_MS) / 1000
 
@@ -263,7 +271,7 @@ class ClusterPlan:
 
 
 def find_directive(directives: Sequence[str], name: str) -> str:
-    """Return the last value of a directive on a command line, or an empty text."""
+    """Return the last value of a directive on a command line, or "" if it is absent."""
     found = ""
     for at, word in enumerate(directives[:-1]):
         if word.lower() == f"--{name}":

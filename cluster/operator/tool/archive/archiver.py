@@ -49,36 +49,40 @@ MARK_LEAD_MS: Final = 100
 """How long before each whole second a mark (a restore point) is set. People usually restore to a
 whole second.
 """
-MAX_PENDING_MARKS: Final = 300  # that wait for their streams
+MAX_PENDING_MARKS: Final = 300  # the limit for marks that wait for the streams to catch up
 RETRY_SECONDS: Final = 0.2
 STORE_RETRY_SECONDS: Final = 1.0
 SURVEY_INTERVAL_SECONDS: Final = 5.0
-STOP_TIMEOUT_SECONDS: Final = 5.0  # for the last uploads
+STOP_TIMEOUT_SECONDS: Final = 5.0  # how long the last uploads may take when the archiver stops
 MAX_TRACK_SECONDS: Final = 6 * 3600
 MIN_TRACK_BYTES: Final = 256 << 20
 """A track's replication stream is replaced by a new snapshot once it exceeds both this size and
 twice the size of the track's snapshot.
 """
 MAX_PRUNE_INTERVAL_SECONDS: Final = 3600
-WARNING_INTERVAL_SECONDS: Final = 60  # between two of the same kind
-RESTART_SECONDS: Final = 10  # at first, because a new start may fork all masters
-SNAPSHOT_RETRY_SECONDS: Final = 1  # at first
+WARNING_INTERVAL_SECONDS: Final = 60  # The minimum time between two warnings of the same kind.
+# The initial backoff before the archiver starts over, which may fork all masters.
+RESTART_SECONDS: Final = 10
+SNAPSHOT_RETRY_SECONDS: Final = 1  # the initial backoff after a failed snapshot
 MAX_HOLDOFF_SECONDS: Final = 600
 
 
 class CannotContinue(Failed):
-    """The archive cannot take what the archiver is collecting. It has to start again."""
+    """The collected data cannot be added to the archive, so the archiver has to start over."""
 
 
 class Holdoff:
-    """The time of the next attempt. The delay doubles with each failure, until they have ceased."""
+    """Exponential backoff. ``until`` is the earliest time of the next attempt.
+
+    The delay doubles with each failure, and is reset after a long period without failures.
+    """
 
     def __init__(self, first_seconds: float) -> None:
         self.until = -math.inf
         self._first_seconds = self._seconds = first_seconds
 
     def note_failure(self, now: float) -> None:
-        """Move ``until``. Both are seconds on the same clock."""
+        """Set ``until`` to ``now`` plus the current delay in seconds, and double the delay."""
         if now - self.until > 2 * MAX_HOLDOFF_SECONDS:
             self._seconds = self._first_seconds
         self.until = now + self._seconds
@@ -95,7 +99,10 @@ class FollowRequest:
 
 
 class _Instant(NamedTuple):
-    """The ``positions`` of ``masters`` at a time, and each master's ``newest`` usable follower."""
+    """The data for a pending mark: the replication ``positions`` of ``masters`` at ``time``.
+
+    ``newest`` has each master's newest follower with a usable track.
+    """
 
     time: int
     positions: list[ShardPosition]
@@ -106,7 +113,8 @@ class _Instant(NamedTuple):
 async def follow(pool: NodePool, request: FollowRequest, display: Display) -> dict[str, Any]:
     """Archive until SIGTERM or SIGINT, and return the JSON document.
 
-    Raises Refused and Unreachable at the start. Later faults are shown, and outlasted.
+    Raises Refused and Unreachable at the start. Later errors are shown as warnings, and the
+    archiver keeps running.
     """
     store = open_store(request.location)
     servers = await Servers.connect(pool)
@@ -141,10 +149,11 @@ class Archiver:
         self._request = request
         self._display = display
         self._masters: list[Master] = []
-        self._nodes: list[str] = []  # the IDs of the cluster that has these masters
+        self._nodes: list[str] = []  # the node IDs of the cluster that ``_masters`` belong to
         self._followers: list[Follower] = []  # oldest first
         self._turn = trio.Lock()
-        # By master, and by whether its follower may resume.
+        # The backoff after failed snapshots, by master and by whether the follower may resume a
+        # track.
         self._holdoffs: dict[tuple[tuple[Address, str], bool], Holdoff] = defaultdict(
             lambda: Holdoff(SNAPSHOT_RETRY_SECONDS)
         )
@@ -178,7 +187,8 @@ class Archiver:
     async def _archive(self) -> None:
         while not self._masters:  # noqa: ASYNC110
             await trio.sleep(RETRY_SECONDS)
-        uploads = trio.CancelScope(shield=True)  # They continue briefly after all else has ended.
+        # Shield the uploads, so that they continue briefly after the other tasks are cancelled.
+        uploads = trio.CancelScope(shield=True)
         with closing(await self._insist(self._open_spool)) as spool:
             spool.nodes = self._nodes
             async with trio.open_nursery() as nursery:
@@ -190,10 +200,14 @@ class Archiver:
                 finally:
                     uploads.deadline = trio.current_time() + STOP_TIMEOUT_SECONDS
 
-    # The store.
+    # Reading and writing the store.
 
     async def _open_spool(self) -> Spool:
-        """Return a spool that continues the archive's last segment, and its tracks if possible."""
+        """Return a spool that continues after the archive's last segment.
+
+        If possible, the spool also resumes that segment's tracks, so that no new snapshots are
+        needed.
+        """
         inventory, snapshots = await self._list()
         newest = max(inventory.ends.values(), default=None)
         if newest is None:
@@ -216,7 +230,7 @@ class Archiver:
         return Spool(newest.sequence + 1, lineage, tracks)
 
     def _check_identity(self, nodes: list[str]) -> None:
-        """Raise CannotContinue unless the servers are those whose IDs the archive has."""
+        """Raise CannotContinue if the archive's node IDs, ``nodes``, belong to other servers."""
         if nodes != self._nodes and set(nodes).isdisjoint(self._nodes):
             self.archived = 0
             self._needs_survey.set()
@@ -254,7 +268,7 @@ class Archiver:
                 self.archived = name.last
                 if not self._is_current:
                     self._is_current = True
-                    self._needs_survey.set()  # which tells the nodes
+                    self._needs_survey.set()  # the survey reports the archive's age to the nodes
                     self._display.good(f"{self._store.location} has {format_time(name.last)}.")
 
     async def _put(self, name: str, file: IO[bytes]) -> None:
@@ -269,10 +283,11 @@ class Archiver:
             await trio.sleep(STORE_RETRY_SECONDS)
 
     async def _prune(self, spool: Spool) -> None:
-        """Check from time to time that the store has what the tracks need, and delete the old."""
+        """Periodically delete expired objects, and check that the current tracks are complete."""
         retention = self._request.retention
         pruned = 0
-        # A killed predecessor's last upload may have the same sequence as this run's first.
+        # The highest sequence of other runs that needs no warning. The last upload of a killed
+        # predecessor may have the same sequence as this run's first upload.
         foreign = spool.first_sequence
         while True:
             with self._tolerate("retention"):
@@ -287,7 +302,8 @@ class Archiver:
                     )
                 floor = inventory.find_floor(read_clock() - round(retention * 1000))
                 if floor != pruned:
-                    # Segments go first, so that no time is offered without its snapshots.
+                    # Delete segments first, so that no time appears restorable without its
+                    # snapshots.
                     for folder in (LOG_FOLDER, SNAPSHOT_FOLDER):
                         await self._store.delete(folder, partial(is_expired, floor))
                     pruned = floor
@@ -295,7 +311,8 @@ class Archiver:
 
     async def _audit(self, spool: Spool) -> Inventory:
         """List the store. Raises CannotContinue if it has lost part of a current track."""
-        # A listing need not have what is stored after it has begun.
+        # Note what to expect before listing, since a listing may miss objects that are stored after
+        # it has begun.
         tracks, lineage = [track for track in spool.tracks if track.sha256], spool.stored_lineage
         inventory, snapshots = await self._list()
         for track in tracks:
@@ -309,7 +326,7 @@ class Archiver:
                 )
         return inventory
 
-    # The servers.
+    # Following the masters.
 
     async def _survey(self) -> None:
         """Keep the list of masters current, and tell all nodes how old the archive is."""
@@ -341,16 +358,18 @@ class Archiver:
             await self._pool.pipeline(address, [["REPLCONF", "archive-age", age]])
 
     async def _supervise(self, spool: Spool, nursery: trio.Nursery) -> None:
-        """Give each master a follower. One at a time gets a second one, for a new snapshot.
+        """Keep one follower running for each master, and renew old tracks one at a time.
 
-        Masters without slots are followed too, because they cannot fork while they import.
+        During a renewal, the master has a second follower, which takes the new snapshot. Masters
+        without slots are followed too, because they cannot fork later, while they import slots.
         """
         while True:
             masters = {_identify(master): master for master in self._adopt_masters(spool)}
             for follower in self._followers:
                 if _identify(follower.master) not in masters:
                     follower.scope.cancel()
-            # The track of a cancelled follower may be the one that a new master continues.
+            # Wait until cancelled followers have ended, since a new master may have to continue one
+            # of their tracks.
             if not any(follower.scope.cancel_called for follower in self._followers):
                 followed = [_identify(follower.master) for follower in self._followers]
                 for key in masters.keys() - followed:
@@ -371,11 +390,12 @@ class Archiver:
     def _start_follower(
         self, spool: Spool, nursery: trio.Nursery, master: Master, *, may_resume: bool
     ) -> None:
-        """Start a follower, unless the last one of its kind has just failed to take a snapshot."""
+        """Start a follower for ``master``, unless it is in backoff after a failed snapshot."""
         holdoff = self._holdoffs[_identify(master), may_resume]
         if trio.current_time() < holdoff.until:
             return
-        # A renewal must not hold up a shard that has no track, and so prolong a gap.
+        # A renewal gets a lock of its own. If it held the shared lock, it could delay the snapshot
+        # of a shard that has no track, and so prolong a gap in the archive.
         turn = self._turn if may_resume else trio.Lock()
         follower = Follower(self._pool, master, spool, self._put, turn)
 
@@ -384,7 +404,8 @@ class Archiver:
                 with self._tolerate(f"stream of {master.name}"):
                     await follower.run(lambda: self._list_unfollowed(spool) if may_resume else [])
                 if follower.lacks_snapshot:
-                    holdoff.note_failure(trio.current_time())  # Each attempt forks the master.
+                    # Back off, because each attempt forks the master.
+                    holdoff.note_failure(trio.current_time())
                     if follower.track is not None:
                         spool.end_track(follower.track)
             finally:
@@ -397,7 +418,7 @@ class Archiver:
         followed = {each.track.name for each in self._followers if each.track is not None}
         return [track for track in spool.tracks if track.name not in followed]
 
-    # Marks.
+    # Setting marks.
 
     async def _mark(self, spool: Spool) -> None:
         """Set marks on time, even while the streams lag behind a burst of writes."""
@@ -420,7 +441,10 @@ class Archiver:
                 await trio.sleep(delay)
 
     async def _read_instant(self, spool: Spool, marker: Marker) -> _Instant | None:
-        """Return the present instant, or None if a master with keys has no usable track yet."""
+        """Read the masters' current positions for a mark.
+
+        Return None if a master that owns or imports slots has no usable track yet.
+        """
         newest = {_identify(each.master): each for each in self._followers if each.usable_track}
         masters = [each for each in self._adopt_masters(spool) if each.slots | each.importing]
         if any(_identify(master) not in newest for master in masters):
@@ -428,7 +452,7 @@ class Archiver:
         return _Instant(*await marker.read(masters), masters, newest)
 
     async def _add_mark(self, spool: Spool, instant: _Instant) -> None:
-        """Add a mark when the streams have reached it, and end the tracks that it replaces."""
+        """Add a mark once the streams have reached its offsets, and end superseded tracks."""
         time, positions, masters, newest = instant
         shards = []
         for master, position in zip(masters, positions, strict=True):
@@ -439,7 +463,8 @@ class Archiver:
             await follower.wait_for(position.offset)
             slots, importing = format_slots(position.slots), format_slots(position.importing)
             shards.append(ShardMark(track.name, position.offset, slots, importing))
-        # Once a follower has ended, its successor may have cut the end off its track.
+        # Drop the mark if a follower has ended meanwhile, since its successor may have truncated
+        # the track.
         if not all(newest[_identify(master)].usable_track for master in masters):
             return
         spool.add_mark(Mark(time, shards))
@@ -450,11 +475,11 @@ class Archiver:
         for track in self._list_unfollowed(spool):
             spool.end_track(track)
 
-    # Faults.
+    # Handling errors.
 
     @contextmanager
     def _tolerate(self, kind: str) -> Iterator[None]:
-        """Show the faults of servers and of the store, instead of raising them."""
+        """Turn errors of the servers and the store into warnings, instead of raising them."""
         try:
             yield
         except Exception as raised:

@@ -1,6 +1,6 @@
 """Copies a track from a master by PSYNC, without counting as one of its replicas.
 
-`sentrio migrate` shares :func:`find_resumption` and :class:`StreamReceiver`.
+`sentrio migrate` also uses :func:`find_resumption` and :class:`StreamReceiver`.
 """
 
 from __future__ import annotations
@@ -28,9 +28,10 @@ GREETING: Final = ("REPLCONF", "archiver", 1, "capa", "eof", "capa", "psync2")
 
 
 def find_resumption(history: str, first: int, last: int, info: Mapping[str, str]) -> int | None:
-    """Return the offset from which the master with this INFO continues a history, or None.
+    """Return the offset at which a partial resync of the replication ID ``history`` can resume.
 
-    The offset is the highest one from ``first`` to ``last``. After a failover, it is before any
+    ``info`` is the master's INFO replication. The result is the highest usable offset from
+    ``first`` to ``last``, or None if there is none. After a failover, the offset precedes any
     writes that the new master does not have.
     """
     if history == info["master_replid"]:
@@ -44,7 +45,7 @@ def find_resumption(history: str, first: int, last: int, info: Mapping[str, str]
 
 
 class StreamReceiver:
-    """Receives a stream, and meanwhile sends a heartbeat at intervals.
+    """Receives a replication stream, and meanwhile sends a heartbeat at intervals.
 
     A Sentrio master sends its stream to an archiver only in answer to a heartbeat.
     """
@@ -63,7 +64,10 @@ class StreamReceiver:
         on_data: Callable[[bytes], None],
         make_heartbeat: Callable[[], Request],
     ) -> None:
-        """Pass on ``data``, and then all that arrives. Ends only by raising Unreachable."""
+        """Call ``on_data`` with ``data``, and then with everything that is received.
+
+        This never returns. Raises Unreachable when the connection fails.
+        """
 
         async def send_heartbeats() -> None:
             while True:
@@ -81,10 +85,11 @@ class StreamReceiver:
 
 
 class Follower:
-    """One connection to a master. ``track`` is set as soon as it has been chosen.
+    """Copies one master's snapshot and replication stream into a track.
 
-    ``upload`` stores a file under a name, however long that takes. Followers with the same ``turn``
-    take their snapshots one at a time, so that TMPDIR needs room for only one.
+    ``track`` is set as soon as the track has been chosen. ``upload`` stores a file under a name,
+    however long that takes. Followers that share the lock ``turn`` take their snapshots one at a
+    time, so that TMPDIR needs room for only one snapshot.
     """
 
     def __init__(
@@ -107,16 +112,19 @@ class Follower:
         self._needs_snapshot = False
         self._is_streaming = False
         self._receiver = StreamReceiver()
-        self._has_changed = trio.Event()  # more has arrived, or the connection has ended
+        self._has_changed = trio.Event()  # set when data arrives or the connection ends
 
     @property
     def usable_track(self) -> Track | None:
-        """The track, if marks may refer to it: its snapshot is stored, and its stream arrives."""
+        """The track if marks may refer to it, or else None.
+
+        That requires that its snapshot is stored and its stream is being received.
+        """
         return self.track if self._is_streaming and self.track and self.track.sha256 else None
 
     @property
     def lacks_snapshot(self) -> bool:
-        """Whether it has set out to take a snapshot that the store does not have."""
+        """Whether this follower needed a new snapshot, and has not stored it yet."""
         return self._needs_snapshot and not (self.track and self.track.sha256)
 
     async def run(self, list_unfollowed: Callable[[], Sequence[Track]]) -> None:
@@ -151,7 +159,8 @@ class Follower:
         await connection.call(*GREETING)
         history, offset = "?", -2
         for track in list_unfollowed():
-            # A replica that has left its shard also descends from the shard's history.
+            # A replica that has left its shard also has the shard's old replication ID. So a master
+            # without slots may resume a track only under its current ID.
             is_heir = self.master.slots or track.history == info["master_replid"]
             resumption = find_resumption(track.history, track.marked, track.end, info)
             if is_heir and resumption is not None:
@@ -165,15 +174,16 @@ class Follower:
             self.track.history, self.track.end = reply[1], offset
             await self._stream(self.track)
         else:
-            # If a partial resync was refused, the master has forked, and cannot wait for its turn.
+            # If a partial resync was refused, the master has already forked, so this snapshot is
+            # taken without waiting for the lock.
             self._needs_snapshot = True
             count = max(map(int, databases[1::2]))
             self.track = self._spool.begin_track(reply[1], int(reply[2]), count)
             await self._copy_all(self.track)
 
     async def _copy_all(self, track: Track) -> None:
-        # The master can fork for nothing else until its child has sent everything, so the snapshot
-        # must not wait for the store.
+        # Buffer the snapshot in a file, so that the transfer never waits for the store. The master
+        # cannot fork again until its child has sent everything.
         with tempfile.TemporaryFile() as file:
             digest = hashlib.sha256()
             while data := await self._snapshot.read():

@@ -1,4 +1,4 @@
-"""What an archiver needs of a listing, in about one bit per segment. This module does no I/O.
+"""A summary of an archive's listing, in about one bit per segment. This module does no I/O.
 
 A week has 600,000 segments, whose names would not fit into the archiver's memory.
 """
@@ -28,12 +28,13 @@ class _Span(NamedTuple):
 class Inventory:
     """A summary of the names of segments, which may come in any order.
 
-    ``ends`` has the last segment of each run.
+    ``ends`` has the last segment that each run of the archiver has written.
     """
 
     def __init__(self, names: Iterable[str]) -> None:
         self.ends: dict[str, SegmentName] = {}
-        self._blocks: dict[int, dict[str, int]] = {}  # the sequences that each run has, as bits
+        # A bitmap of the sequence numbers that are present, by block of sequences and by run.
+        self._blocks: dict[int, dict[str, int]] = {}
         self._spans: dict[tuple[str, int], _Span] = {}
         for segment in filter(None, map(parse_segment_name, names)):
             run = segment.run
@@ -48,14 +49,14 @@ class Inventory:
                     self._spans[run, segment.base] = _Span(min(known), max(known))
 
     def find_newest_time(self) -> int:
-        """Return the time of the newest mark whose log is complete, or 0."""
+        """Return the time of the newest mark that has all the segments it needs, or 0."""
         ends = sorted((span.newest for span in self._spans.values()), reverse=True)
         return next((end.last for end in ends if self._is_complete(end)), 0)
 
     def find_missing(self, start: int, lineage: Sequence[tuple[str, int]]) -> str | None:
-        """Return a pattern for the first missing segment from the sequence ``start`` on, or None.
+        """Return a glob pattern for the first missing segment from sequence ``start`` on, or None.
 
-        ``lineage`` has runs, oldest first, each with its last sequence.
+        ``lineage`` lists the archiver's runs, oldest first, each with its last sequence.
         """
         for run, last in lineage:
             for sequence in range(start, last + 1):
@@ -66,7 +67,10 @@ class Inventory:
         return None
 
     def find_floor(self, cutoff: int) -> int:
-        """Return the first sequence that the times from ``cutoff`` on need, or the newest mark."""
+        """Return the lowest sequence to keep, so that all times from ``cutoff`` on are restorable.
+
+        The newest mark stays restorable even if it is older than ``cutoff``.
+        """
         spans = sorted(span for span in self._spans.values() if self._is_complete(span.oldest))
         older = [span for span in spans if span.oldest.last < cutoff]
         kept = [span for span in spans if span.newest.last >= cutoff] + older[-1:]

@@ -31,7 +31,11 @@ points).
 
 
 class ShardPosition(NamedTuple):
-    """A master's place in its history, and its slots and those moving to it key by key, as bits."""
+    """A master's replication ID (``history``), replication offset and slots.
+
+    ``slots`` is a bitmap of the slots that the master owns, and ``importing`` of the slots that are
+    moving to it key by key.
+    """
 
     history: str
     offset: int
@@ -40,7 +44,10 @@ class ShardPosition(NamedTuple):
 
 
 class Marker:
-    """Reads instants. No pause is longer than ``max_pause`` seconds."""
+    """Reads the positions of all masters at one instant, for a mark.
+
+    Writes are paused for at most ``max_pause`` seconds at a time.
+    """
 
     def __init__(self, pool: NodePool, max_pause: float) -> None:
         self._next_pause_at = trio.current_time()
@@ -55,14 +62,16 @@ class Marker:
         Raises errors of :func:`..backup.attempts.is_transient`, possibly in an exception group.
         """
         while True:
-            # This also keeps a master that does not answer from prolonging the pause of the others.
+            # Read once without a pause. Besides detecting that nothing has changed, this keeps an
+            # unresponsive master from prolonging the pause of the other masters.
             time = read_clock()
             positions = _parse(masters, await gather(self._ask, masters))
             if positions == self._previous or trio.current_time() >= self._next_pause_at:
                 break
             await trio.sleep_until(self._next_pause_at)
         if positions == self._previous:
-            # A deposed master's offset does not change either, while its successor takes writes.
+            # Nothing seems to have changed, but confirm each master. A deposed master's offset also
+            # stays the same, while its successor accepts writes.
             await gather(lambda pair: self._confirm(*pair), zip(masters, positions, strict=True))
         elif masters[0].member is None:
             time = read_clock()
@@ -86,7 +95,7 @@ class Marker:
         return time, _parse(masters, replies)
 
     async def _confirm(self, master: Master, position: ShardPosition) -> None:
-        """Wait until a master has committed a position and has a lease, as any read does."""
+        """Send a read, which waits until the master has committed ``position`` and has a lease."""
         replies = await self._pool.pipeline(master.address, [["DBSIZE"], ["INFO", "replication"]])
         _, info = map(raise_if_error, replies)
         fields = parse_info(info)
@@ -101,7 +110,10 @@ class Marker:
 
 
 def _parse(masters: Sequence[Master], replies: Sequence[list[Reply]]) -> list[ShardPosition]:
-    """Return the positions. Raises Unavailable unless each assigned slot has exactly one."""
+    """Return the masters' positions.
+
+    Raises Unavailable unless each assigned slot is claimed by exactly one master.
+    """
     positions = []
     assigned = claimed = 0
     for master, (replication, *nodes) in zip(masters, replies, strict=True):

@@ -86,7 +86,10 @@ async def rebuild_backup(
 
 
 async def _find_segment(store: Store, time: int | None) -> tuple[Listing, SegmentName]:
-    """Return the segment that has a time. A running archiver may take a moment to store it."""
+    """Return the listing, and the segment that covers ``time``.
+
+    If ``time`` is very recent, wait briefly for a running archiver to store that segment.
+    """
     timeout = 2 * (round(store.upload_interval * 1000) + MAX_MARK_DISTANCE_MS)
     while True:
         listing = await store.scan(LOG_FOLDER, Listing)
@@ -164,7 +167,8 @@ async def _rebuild_shard(
     result = folder / SHARD_NAME.format(number)
     with result.open("wb") as file:
         keys = await replay_track(snapshot, stream, file, track.databases, modules)
-    gc.collect()  # The server of the replay has reference cycles, and a whole shard.
+    # Free the replay's server now. It holds a whole shard, and has reference cycles.
+    gc.collect()
     snapshot.unlink()
     stream.unlink()
     slots, importing = parse_slots(shard.slots), parse_slots(shard.importing)

@@ -1,4 +1,4 @@
-"""Executes a track in a server that is never started, and saves the result as an RDB file.
+"""Replays a track in a server that is never started, and saves the result as an RDB file.
 
 The stream is executed as an append-only file would be: no key expires meanwhile, since the stream
 has the master's deletions. Any command that fails ends the restore.
@@ -35,7 +35,8 @@ from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
 
 READ_BYTES: Final = 128 << 10
-# The requests that change no data. The keys that a slot move brings are ordinary writes.
+# Commands in the stream that change no data. CLUSTER can be skipped, because the keys of a slot
+# move arrive as ordinary writes.
 SKIPPED: Final = frozenset((b"CLUSTER", b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH"))
 
 
@@ -76,7 +77,8 @@ def _compose(databases: int, modules: Sequence[str]) -> tuple[Server, Loading]:
     nodes: list[NodeComponents] = []
 
     def extend(server: Server, node: NodeComponents) -> list[Component]:
-        node.modules.metadata.on_change.clear()  # Search indexes need only their definitions here.
+        # Do not build search indexes. The replay needs only their definitions.
+        node.modules.metadata.on_change.clear()
         nodes.append(node)
         return []
 

@@ -1,10 +1,11 @@
-"""The format of an archive, and what the names of its objects say. This module does no I/O.
+"""The format of an archive, and the names of its objects. This module does no I/O.
 
     snapshots/SEQUENCE-RANDOM.rdb          the beginning of a track: an ordinary RDB file
     log/SEQUENCE-RUN-BASE-FIRST-LAST       a segment
 
 A segment has chunks of the tracks' streams, then an :class:`Index` as JSON, the index's length in 8
-bytes, and the SHA-256 of all that. Its name is enough to find a time, so a listing reads no object.
+bytes, and the SHA-256 of everything before. A segment's name includes the times that it covers, so
+a time can be found from a listing without reading any object.
 """
 
 from __future__ import annotations
@@ -33,13 +34,13 @@ SEQUENCE_PREFIX: Final = re.compile(r"\w+/(\d{12})-")
 class Track(msgspec.Struct):
     """A shard's snapshot, and its replication stream from the offset ``start`` to ``end``.
 
-    name       that of the snapshot's object
-    sequence   the first segment that may have chunks of the stream
-    history    the replication ID, which a failover changes
-    marked     the greatest offset that a mark refers to. A failover may replace what follows
-    began      when the snapshot was taken, in Unix milliseconds
-    size       of the snapshot, in bytes
-    sha256     of the snapshot; "" until the store has it
+    - ``name`` is the name of the snapshot's object in the store.
+    - ``sequence`` is the first segment that may have chunks of the stream.
+    - ``history`` is the replication ID, which a failover changes.
+    - ``marked`` is the greatest offset that a mark refers to. A failover may replace later data.
+    - ``began`` is when the snapshot was taken, in Unix milliseconds.
+    - ``size`` is the snapshot's size in bytes.
+    - ``sha256`` is the snapshot's checksum, or "" until the snapshot has been stored.
     """
 
     name: str
@@ -55,7 +56,7 @@ class Track(msgspec.Struct):
 
 
 class Chunk(msgspec.Struct, array_like=True):
-    """``size`` bytes of a track's stream. They replace all that it had from ``offset`` on."""
+    """``size`` bytes of a track's stream, which replace any earlier data from ``offset`` on."""
 
     track: str
     offset: int
@@ -63,7 +64,11 @@ class Chunk(msgspec.Struct, array_like=True):
 
 
 class ShardMark(msgspec.Struct, array_like=True):
-    """A shard at a mark. Its ``slots``, and those ``importing`` key by key, are like "0-5,7-7"."""
+    """A shard's track, offset and slots at a mark.
+
+    ``slots`` are the slots that it owns, and ``importing`` the slots that are moving to it key by
+    key. Both are ranges such as "0-5,7-7".
+    """
 
     track: str
     offset: int
@@ -72,7 +77,7 @@ class ShardMark(msgspec.Struct, array_like=True):
 
 
 class Mark(msgspec.Struct, array_like=True):
-    """One instant of all shards. ``time`` is the archiver's, in Unix milliseconds."""
+    """A restorable instant of all shards. ``time`` is by the archiver's clock, in Unix ms."""
 
     time: int
     shards: list[ShardMark]
@@ -81,9 +86,10 @@ class Mark(msgspec.Struct, array_like=True):
 class Index(msgspec.Struct):
     """The contents of a segment, and the state from which a restarted archiver continues.
 
-    ``ancestors`` has the earlier runs that this one has continued, oldest first, each with the last
-    sequence that counts. A killed archiver's upload may still arrive after its successor has used
-    the same sequence. ``nodes`` has the IDs of the cluster's nodes, and none for a single server.
+    ``ancestors`` lists the earlier runs of the archiver that this run continues, oldest first, each
+    with its last valid sequence. The sequence is needed because a killed archiver's upload may
+    still arrive after its successor has used the same sequence. ``nodes`` has the IDs of the
+    cluster's nodes, and is empty for a single server.
     """
 
     format: int
@@ -95,11 +101,12 @@ class Index(msgspec.Struct):
 
 
 class SegmentName(NamedTuple):
-    """The name of a segment.
+    """The parts of a segment's name.
 
-    run           identifies the start of the archiver that has written it
-    base          the first sequence that its tracks need
-    first, last   the times of its marks, between which there is no gap; 0 if it has none
+    - ``run`` identifies the run of the archiver that wrote the segment.
+    - ``base`` is the first sequence that the segment's tracks need.
+    - ``first`` and ``last`` are the times of its first and last mark, or 0 if it has no marks.
+      There is no gap between them.
     """
 
     sequence: int
@@ -121,7 +128,7 @@ def parse_segment_name(name: str) -> SegmentName | None:
 
 
 def encode_trailer(index: Index) -> bytes:
-    """Return what follows a segment's chunks, up to its checksum."""
+    """Return the bytes between a segment's chunks and its checksum: the index and its length."""
     encoded = msgspec.json.encode(index)
     return encoded + len(encoded).to_bytes(LENGTH_BYTES)
 
@@ -150,10 +157,10 @@ def iterate_chunks(content: bytes, index: Index) -> Iterator[tuple[Chunk, memory
 
 
 class Listing:
-    """The segments among the names of an archive's objects.
+    """The segments of an archive, parsed from the names of its objects.
 
-    segments     all segments, in order
-    restorable   those that have marks, and of whose predecessors none is missing
+    ``segments`` has all segments, in order. ``restorable`` has the segments that contain marks and
+    whose required earlier segments are all present.
     """
 
     def __init__(self, names: Iterable[str]) -> None:
@@ -178,7 +185,10 @@ class Listing:
         return ranges
 
     def find(self, time: int) -> SegmentName | None:
-        """Return the segment with the last mark up to ``time``, or None if no range has it."""
+        """Return the segment with the last mark up to ``time``.
+
+        Return None if ``time`` is in no period that can be restored.
+        """
         if not any(first <= time <= last for first, last in self.list_ranges()):
             return None
         begun = [each for each in self.restorable if each.first <= time]

@@ -44,7 +44,10 @@ class SpoolFull(Failed):
 
 
 def has_room(share: float = 1.0) -> bool:
-    """Return whether this share of the reserve is free in TMPDIR. Raises OSError."""
+    """Return whether TMPDIR has at least ``share`` times the reserved space free.
+
+    The reserved space is MAX_RESERVE_BYTES, or a tenth of the disk if that is less. Raises OSError.
+    """
     usage = shutil.disk_usage(tempfile.gettempdir())
     return usage.free >= share * min(MAX_RESERVE_BYTES, usage.total // 10)
 
@@ -57,10 +60,11 @@ class Sealed(NamedTuple):
 
 
 class Spool:
-    """The open segment, and the sealed ones that are ``waiting``, oldest first.
+    """Buffers segments in temporary files until they are uploaded.
 
-    ``tracks`` are those that are being followed, or may be continued. ``nodes`` are the IDs in each
-    segment. The methods raise OSError and SpoolFull, after which the spool must be closed.
+    One segment is open for writing. ``waiting`` has the sealed segments, oldest first. ``tracks``
+    are the tracks that are being followed or may be resumed. ``nodes`` are the node IDs to record
+    in each segment. The methods raise OSError and SpoolFull, after which the spool must be closed.
     """
 
     def __init__(
@@ -85,7 +89,7 @@ class Spool:
 
     @property
     def has_marks(self) -> bool:
-        """Whether the open segment would extend the archive's range."""
+        """Whether the open segment has marks, and so would extend the restorable period."""
         return bool(self._marks)
 
     @property
@@ -94,7 +98,7 @@ class Spool:
         return [*self._ancestors, (self.run, self._sequence - len(self.waiting) - 1)]
 
     def begin_track(self, history: str, offset: int, databases: int) -> Track:
-        """Add and return a track whose snapshot is at this position."""
+        """Add and return a track whose snapshot is at this replication ID and offset."""
         name = f"{SNAPSHOT_FOLDER}/{self._sequence:012d}-{os.urandom(6).hex()}.rdb"
         track = Track(
             name, self._sequence, history, offset, offset, offset, read_clock(), databases
@@ -121,7 +125,7 @@ class Spool:
             self.seal()
 
     def add_mark(self, mark: Mark) -> None:
-        """Add a mark, up to whose offsets the tracks have been appended."""
+        """Add a mark. The tracks' streams must already have reached the mark's offsets."""
         if self._marks:
             is_gapless = 0 <= mark.time - self._marks[-1].time <= MAX_MARK_DISTANCE_MS
             if not is_gapless or len(self._marks) >= MAX_SEGMENT_MARKS:
@@ -137,7 +141,8 @@ class Spool:
             raise OSError("an earlier write has failed")
         if len(self.waiting) >= MAX_WAITING_SEGMENTS:
             raise SpoolFull(f"{len(self.waiting)} segments are waiting for the store")
-        # Half, so that a snapshot that has reached the reserve does not take the log with it.
+        # Require only half of the reserved space, so that a snapshot that fills the disk up to the
+        # reserve does not make the log fail too.
         if self.waiting and not has_room(0.5):
             raise SpoolFull("its disk is nearly full")
         base = min((track.sequence for track in self.tracks), default=self._sequence)
@@ -153,7 +158,7 @@ class Spool:
         self._open()
 
     def close(self) -> None:
-        """Discard all that the store does not have yet."""
+        """Discard all segments that have not been uploaded yet."""
         while self.waiting:
             self.waiting.pop().file.close()
         self._file.close()

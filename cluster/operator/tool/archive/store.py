@@ -40,7 +40,7 @@ class StoreError(Failed):
 class Store(ABC):
     """The objects under ``location``, named "folder/file". All methods raise StoreError.
 
-    ``upload_interval`` is the time between two uploads of a quiet archiver, in seconds.
+    ``upload_interval`` is the seconds between two uploads while there are few writes to archive.
     """
 
     upload_interval: float
@@ -50,7 +50,10 @@ class Store(ABC):
         self.location = location
 
     async def scan(self, folder: str, collect: Callable[[Iterator[str]], T]) -> T:
-        """Return what ``collect`` makes of a folder's names, in any order. It runs in a thread."""
+        """Call ``collect`` in a thread with a folder's object names, and return its result.
+
+        The names come in no particular order.
+        """
         return await self._run(f"list {folder}", lambda: collect(self._list(folder)))
 
     async def put(self, name: str, file: IO[bytes]) -> None:
@@ -63,7 +66,7 @@ class Store(ABC):
         await self._run(f"read {name}", lambda: self._get(name, file))
 
     async def delete(self, folder: str, is_chosen: Callable[[str], bool]) -> None:
-        """Delete those objects of a folder whose names are chosen."""
+        """Delete the objects in ``folder`` for whose names ``is_chosen`` returns true."""
 
         def work() -> None:
             names = filter(is_chosen, self._list(folder))
@@ -93,7 +96,7 @@ class Store(ABC):
 
 
 class FolderStore(Store):
-    """A folder. Unlike obstore's local store, it syncs its files and keeps them private."""
+    """A store in a local folder. Unlike obstore's, it fsyncs its files and keeps them private."""
 
     upload_interval = 0.5
 
@@ -112,7 +115,8 @@ class FolderStore(Store):
             self._root.mkdir(FOLDER_MODE, parents=True, exist_ok=True)
             path.parent.mkdir(FOLDER_MODE, exist_ok=True)
             SYSTEM_FILES.sync_folder(str(self._root))
-        # The name begins like the object's, so the retention deletes what a crash leaves behind.
+        # The temporary file's name begins with the object's name, so that pruning also deletes
+        # temporary files left by a crash.
         descriptor, partial = tempfile.mkstemp(PARTIAL_SUFFIX, path.name, path.parent)
         try:
             with os.fdopen(descriptor, "wb") as copy:
@@ -134,7 +138,7 @@ class FolderStore(Store):
 
 
 class S3Store(Store):
-    """A prefix in a bucket. The endpoint and the keys come from the variables AWS_*."""
+    """A store under a prefix in an S3 bucket, configured by the AWS_* environment variables."""
 
     upload_interval = 5.0  # Providers charge for each request.
 
@@ -165,7 +169,8 @@ class S3Store(Store):
         self._bucket.put(name, file, chunk_size=part, max_concurrency=2)
 
     def _get(self, name: str, file: IO[bytes]) -> None:
-        # The timeout applies to a whole response, so a large object needs several.
+        # The timeout applies to a whole response, so fetch a large object with several range
+        # requests.
         first = self._bucket.get(name, options={"range": (0, PART_BYTES)})
         size = first.meta["size"]
         file.write(first.bytes())

@@ -2,17 +2,17 @@
 
 A backup is a folder with one RDB file per shard, the users, and a :mod:`.manifest`.
 
-:mod:`.saving` takes one. :mod:`.instant` pauses writes on all masters (:mod:`.write_pause`), has
-each of them fork (:mod:`.snapshot`), and lets writes continue while the children send their data.
-Every fork happens while every master is paused, so the files show one instant. An attempt that
-cannot prove this is discarded.
+:mod:`.saving` takes a backup. :mod:`.instant` pauses writes on all masters (:mod:`.write_pause`),
+has each of them fork (:mod:`.snapshot`), and lets writes continue while the children send their
+data. Every fork happens while every master is paused, so the files show one instant. An attempt
+that cannot prove this is discarded.
 
-:mod:`.restoring` loads one. It first reads all files to the end (:mod:`.verification`). It then
-reads them again, turns their records into ordinary commands (:mod:`.batching`), and sends these to
-the current owners of the slots (:mod:`.loader`), which replicate and log them like any other write.
-Writing a key again is harmless, so the only recovery needed is to repeat what was not acknowledged:
-within a run after a failover (:mod:`.attempts`), and in the next run from a :mod:`.checkpoint`.
-The values of modules are passed on without being decoded (:mod:`.module_values`).
+:mod:`.restoring` loads a backup. It first reads all files to the end (:mod:`.verification`). It
+then reads them again, turns their records into ordinary commands (:mod:`.batching`), and sends the
+commands to the current owners of the slots (:mod:`.loader`), which replicate and log them like any
+other write. Writing a key is idempotent, so recovery only has to repeat the unacknowledged writes:
+within a run after a failover (:mod:`.attempts`), and in the next run from a :mod:`.checkpoint`. The
+values of modules are passed on without being decoded (:mod:`.module_values`).
 """
 
 from typing import Final

@@ -39,7 +39,7 @@ def is_transient(error: BaseException) -> bool:
 async def retry(attempt: Callable[[], Awaitable[T]], stall_timeout: float, display: Display) -> T:
     """Call ``attempt`` until it raises no transient error, and return its result.
 
-    Raises Failed if it still does ``stall_timeout`` seconds after its first failure.
+    Raises Failed if the errors persist for ``stall_timeout`` seconds after the first failure.
     """
     backoff = None
     shown = ""

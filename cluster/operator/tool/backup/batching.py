@@ -30,16 +30,17 @@ KEY_OVERHEAD_BYTES: Final = 16  # the framing of a key and its value in a reques
 
 
 class KeyFilter:
-    """Decides which records of a file count: those in ``slots`` (as bits), unless superseded.
+    """Selects the records of a file that are restored.
 
-    With ``matcher``, only the keys that it accepts count.
+    A record is selected if its slot is in the bitmap ``slots``, and its key is not in
+    ``superseded``. If ``matcher`` is given, it must also accept the key.
     """
 
     __slots__ = ("superseded", "_accepted", "_matcher")
 
     def __init__(self, slots: int, matcher: Matcher | None = None) -> None:
         self._matcher = matcher
-        self.superseded: set[tuple[int, bytes]] = set()  # database and key
+        self.superseded: set[tuple[int, bytes]] = set()  # (database, key) pairs to skip
         self._accepted = [False] * SLOTS
         for slot in iterate_slots(slots):
             self._accepted[slot] = True
@@ -50,7 +51,7 @@ class KeyFilter:
         return matcher is None or matcher(record.key)
 
     def find_slot(self, record: Record) -> int:
-        """Return the slot of a record that counts, or -1."""
+        """Return a record's slot, or -1 if the filter rejects the record."""
         slot = key_slot(record.key)
         if not self._accepted[slot] or not self.is_wanted(record):
             return -1
@@ -58,15 +59,14 @@ class KeyFilter:
 
 
 class Inventory:
-    """What the records of one file contain, and so demand of a target.
+    """Statistics about the records of one file, which determine what a target must support.
 
-    by_slot            the number of keys in each slot
-    by_database        the same by database
-    strays             the number of wanted records that do not count
-    expired            the number of keys whose deadline is before ``now``, in Unix milliseconds
-    examples           a key of each RDB type in which collections would be saved
-    module_examples    a record of each module type, by the type's name
-    max_string_bytes   the length of the longest string value
+    - ``by_slot`` and ``by_database`` count the keys in each slot and in each database.
+    - ``strays`` counts the records that match the pattern, but are in other slots or superseded.
+    - ``expired`` counts the keys that have expired by ``now``, which is in Unix milliseconds.
+    - ``examples`` has one key for each RDB type in which collections would be saved.
+    - ``module_examples`` has one record of each module type, by the type's name.
+    - ``max_string_bytes`` is the length of the longest string value.
     """
 
     __slots__ = (
@@ -108,7 +108,11 @@ class Inventory:
 
 
 class Write:
-    """Encoded requests for one slot: how many they are, and how many keys they complete."""
+    """Encoded requests for one slot.
+
+    ``wire`` has the bytes, ``requests`` is the number of requests, and ``keys`` is the number of
+    keys that they finish writing.
+    """
 
     __slots__ = ("slot", "wire", "requests", "keys")
 
@@ -122,13 +126,13 @@ class Write:
 class Batch:
     """Consecutive records of one file and one database.
 
-    writes       those of all keys but the large ones. Each may be repeated, in any order
-    large        the records for :func:`split_large_key`
-    names        the names of all its keys
-    persistent   how many of the keys cannot expire
-    end          the number of the file's records up to the end of this batch
-
-    ``has_expiring_elements`` says whether any of the keys is a hash with fields that expire.
+    - ``writes`` restore all keys except the large ones. They are idempotent, and may run in any
+      order.
+    - ``large`` has the records for :func:`split_large_key`.
+    - ``names`` has the names of all keys in the batch.
+    - ``persistent`` is the number of keys that cannot expire.
+    - ``end`` is the number of the file's records up to the end of this batch.
+    - ``has_expiring_elements`` is whether any key is a hash with fields that expire.
     """
 
     __slots__ = (
@@ -148,7 +152,7 @@ class Batch:
 
 
 class _SlotBuffer:
-    """The keys of one slot that are in no write yet."""
+    """The buffered keys of one slot, which have not been flushed into a Write yet."""
 
     __slots__ = ("mset", "requests", "keys", "size")
 
@@ -172,9 +176,9 @@ class BatchBuilder:
         self._types = types
         self._filter = key_filter
         self._start = start
-        self._position = 0  # the number of records so far
+        self._position = 0  # the number of records seen so far
         self._batch = Batch(0)
-        self._size = 0  # of the batch, in bytes
+        self._size = 0  # the size of the current batch, in bytes
         self._buffers: list[_SlotBuffer | None] = [None] * SLOTS
 
     def add(self, records: list[Record]) -> list[Batch]:
@@ -255,7 +259,7 @@ class BatchBuilder:
 
 
 def split_large_key(types: TypeRegistry, record: Record) -> Iterator[Write]:
-    """Yield the writes that replace a large collection. A retry must start from the first."""
+    """Yield the writes that replace a large collection. A retry must begin with the first write."""
     key = record.key
     slot = key_slot(key)
     expiry = [] if record.deadline is None else [[b"PEXPIREAT", key, _format_deadline(record)]]
@@ -273,5 +277,8 @@ def split_large_key(types: TypeRegistry, record: Record) -> Iterator[Write]:
 
 
 def _format_deadline(record: Record) -> bytes:
-    """Return a deadline as RESTORE takes it: 0 for none, and so at least 1 for any other."""
+    """Return a record's expiry time for RESTORE.
+
+    0 means that the key does not expire, so any real expiry time is raised to at least 1.
+    """
     return b"0" if record.deadline is None else b"%d" % max(record.deadline, 1)

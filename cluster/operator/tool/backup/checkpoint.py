@@ -1,8 +1,9 @@
-"""Records how far a restore has come, so that a second run continues it.
+"""Records the progress of a restore, so that a second run can resume it.
 
-Each target has one file in the operator's state folder, never in the backup's. It exists from
-before the first write until the restore is complete. The restore of another backup replaces it,
-since that overwrites the keys that it stands for.
+Each target has one checkpoint file in the operator's state folder, never in the backup's folder.
+The file exists from before the first write until the restore is complete. Restoring another backup
+replaces the file, because that restore overwrites the keys that the old checkpoint counts as
+written.
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ decide again whether to write to it.
 
 @dataclass(slots=True)
 class Checkpoint:
-    """What the target has acknowledged.
+    """The progress of a restore, as acknowledged by the target.
 
-    histories    the replication IDs of the masters that have acknowledged it
-    file         the index of the file in progress; all before it are complete
-    records      the number of that file's records that are complete
-    keys         the number of keys that were written
-    persistent   those of them that cannot expire, and so must still be there
+    - ``histories`` are the replication IDs of the masters that acknowledged the writes.
+    - ``file`` is the index of the file in progress. All earlier files are complete.
+    - ``records`` is the number of that file's records that are complete.
+    - ``keys`` is the number of keys that were written.
+    - ``persistent`` is the number of written keys that cannot expire, and so must still exist.
     """
 
     histories: list[str]

@@ -1,4 +1,7 @@
-"""Has all masters fork at one instant. It touches no file, so the simulation can run it."""
+"""Makes all masters fork at one instant, for a consistent backup.
+
+This module does no file I/O, so that the simulation can run it.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,8 @@ from sentrio.node.client.topology import parse_view
 
 COOLDOWN_FACTOR: Final = 5
 """After a pause, writes run for at least this multiple of its duration before the next pause."""
-# A server has one child at a time. These fields of INFO say what keeps it from forking another.
+# A server can have only one child process at a time. These INFO fields show that a child is
+# running, which prevents another fork.
 CHILDREN: Final = {
     "rdb_bgsave_in_progress": "writing another snapshot",
     "aof_rewrite_in_progress": "rewriting its append-only file",
@@ -27,9 +31,10 @@ CHILDREN: Final = {
 
 
 class Snapshotter:
-    """Takes snapshots of one instant. ``paused_seconds`` is the length of the last pause.
+    """Takes snapshots of all masters at one instant.
 
-    Methods raise errors of :func:`.attempts.is_transient` if another attempt may succeed.
+    ``paused_seconds`` is the length of the last write pause. If a retry may succeed, methods raise
+    an error for which :func:`.attempts.is_transient` is true.
     """
 
     def __init__(self, servers: Servers, max_pause: float) -> None:
@@ -62,12 +67,12 @@ class Snapshotter:
             yield snapshots
 
     async def _fork_alone(self, snapshot: Snapshot) -> None:
-        """Have a single server fork, which needs no pause."""
+        """Make a standalone server fork. One server needs no write pause."""
         async with self._pool.connected(snapshot.master.address) as connection:
             await connection.connect()
             await snapshot.fork()
             # Under synchronous replication, the reply to a read waits until all earlier writes are
-            # committed. A master that has been replaced meanwhile refuses it.
+            # committed. A master that has been replaced in the meantime refuses the read.
             await connection.call("DBSIZE")
 
     async def _fork_together(self, snapshots: Sequence[Snapshot]) -> None:
@@ -82,7 +87,8 @@ class Snapshotter:
                     raise Unavailable(f"{master.name} has offered a snapshot from before the pause")
             await gather(self._check_slots, masters)
 
-        await gather(self._check_ready, masters)  # A pause in vain would still hold up clients.
+        # Check before pausing too, because a pause that fails still delays clients.
+        await gather(self._check_ready, masters)
         pause = WritePause(self._pool, masters, self._max_pause)
         try:
             await pause.run(fork)
@@ -105,7 +111,7 @@ class Snapshotter:
         return int(parse_info(replication)["master_repl_offset"])
 
     async def _check_slots(self, master: Master) -> None:
-        """Raise Unavailable unless a master's slots are still those that the manifest will list."""
+        """Raise Unavailable if a master's slots differ from those that the manifest will list."""
         assert master.member is not None
         before = master.member.me
         now = parse_view(await self._pool.call(master.address, "CLUSTER", "NODES")).own

@@ -37,11 +37,11 @@ class WritesLost(Failed):
 
 
 class Loader:
-    """Follows the target's masters through failovers and slot moves.
+    """Sends writes to the target's masters, and follows failovers and slot moves.
 
     ``histories`` are the replication IDs of the masters that have acknowledged writes so far. All
-    methods raise WritesLost, and Failed if a master refuses a write or none is found for
-    ``stall_timeout`` seconds.
+    methods can raise WritesLost. They raise Failed if a master refuses a write, or if no master is
+    found for ``stall_timeout`` seconds.
     """
 
     def __init__(
@@ -52,11 +52,13 @@ class Loader:
         self._servers = servers
         self._stall_timeout = stall_timeout
         self._display = display
-        self._owners: dict[int, Address] = {}  # by slot
-        self._is_current = False  # `masters` and `_owners` have worked since they were found
-        # For each connection, the request that closes it on the server's side.
+        self._owners: dict[int, Address] = {}  # the master's address, by slot
+        # False if `masters` and `_owners` must be refreshed before the next attempt.
+        self._is_current = False
+        # The fence of each connection: a CLIENT KILL request that closes it on the server.
         self._fences: WeakKeyDictionary[AsyncConnection, Request] = WeakKeyDictionary()
-        self._due_fences: dict[Address, list[Request]] = {}  # of the connections that have failed
+        # The fences of failed connections, to be sent before any further write to that server.
+        self._due_fences: dict[Address, list[Request]] = {}
 
     async def run(self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Call ``attempt`` until it succeeds. After a failure, find the masters again."""
@@ -72,7 +74,7 @@ class Loader:
         return await retry(attempt_with_current_masters, self._stall_timeout, self._display)
 
     async def find_masters(self) -> None:
-        """Update ``masters``. Raises Unavailable and Unreachable, too."""
+        """Refresh ``masters`` and the slot owners. Can also raise Unavailable and Unreachable."""
         self.masters = await self._servers.find_masters()
         self._owners = {
             slot: master.address for master in self.masters for slot in iterate_slots(master.slots)
@@ -84,7 +86,7 @@ class Loader:
         self.histories = {master.history for master in self.masters}
 
     async def send(self, batch: Batch, meter: ProgressMeter | None = None) -> None:
-        """Return when the masters have acknowledged all keys of a batch."""
+        """Write a batch, and return when the masters have acknowledged all its keys."""
         pending = dict.fromkeys(batch.writes)
 
         async def send_share(share: tuple[Address, list[Write]]) -> None:
@@ -111,10 +113,11 @@ class Loader:
     async def exchange(
         self, address: Address, database: int, wire: bytes, count: int
     ) -> list[Reply]:
-        """Send ``count`` encoded requests to a master, once. Raises Unreachable.
+        """Send ``count`` encoded requests to a master, without retrying. Raises Unreachable.
 
-        A server that has stalled may still hold the requests of an exchange that has timed out.
-        That connection is killed first, so that its requests cannot run after newer ones.
+        A stalled server may still hold the requests of an earlier exchange that timed out. The
+        connection of that exchange is killed first, so that its requests cannot run after newer
+        ones.
         """
         async with self._servers.pool.connected(address, database) as connection:
             if due := self._due_fences.get(address):
@@ -138,15 +141,16 @@ class Loader:
         address = self.find_owner(key_slot(record.key))
         for window in _split_windows(split_large_key(TYPES, record)):
             await self._send_window(address, record.db, window)
-        # If the user lacks CLIENT KILL, a server that had stalled may still execute requests of an
-        # earlier attempt, after this one has begun. Only a list takes the same element twice.
+        # If the ACL user may not run CLIENT KILL, a stalled server can still execute requests of an
+        # earlier attempt during this attempt. Only a list is harmed by that, because it can hold
+        # the same element twice.
         if TYPES.of(record.value).name == "list":
             async with self._servers.pool.connected(address, record.db) as connection:
                 if await connection.call("LLEN", record.key) > len(record.value):
                     raise Unavailable(f"The list {format_key(record.key)} has extra elements")
 
     async def _send_window(self, address: Address, database: int, window: Sequence[Write]) -> None:
-        """Send writes to a master. Raises Unavailable and Unreachable if they must be repeated."""
+        """Send writes to a master. Raises Unavailable or Unreachable if they need a retry."""
         wire = b"".join([write.wire for write in window])
         count = sum(write.requests for write in window)
         for index, reply in enumerate(await self.exchange(address, database, wire, count)):
@@ -162,7 +166,7 @@ class Loader:
 
 
 async def _make_fence(connection: AsyncConnection) -> Request:
-    """Return a request that kills this connection and no other, even after a restart."""
+    """Return a request that kills only this connection, even if the server has restarted."""
     (reply,) = await connection.pipeline([["CLIENT", "INFO"]])
     if not isinstance(reply, bytes):
         return ["PING"]

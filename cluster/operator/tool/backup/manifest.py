@@ -1,7 +1,7 @@
 """The manifest of a backup: its files with their checksums, and the slots of each shard.
 
-It is written last, so a folder without one has no complete backup. Its own `sha256` covers all
-other fields, since a wrong slot range would silently drop keys.
+The manifest is written last, so a folder without a manifest has no complete backup. The manifest's
+own `sha256` covers all its other fields, since a wrong slot range would silently drop keys.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ class FileEntry:
 
 @dataclass(frozen=True, slots=True)
 class ShardEntry:
-    """The snapshot of one master.
+    """The manifest's entry for the snapshot of one master.
 
-    ``slots`` are those that it owned, and ``importing`` those that were moving to it key by key,
-    both as bits. Keys of other slots were invisible to clients. The other fields are only for
-    information: ``keys`` is the count in the master's INFO.
+    ``slots`` are the slots that the master owned, and ``importing`` the slots that were moving to
+    it key by key, both as bitmasks. Keys in other slots were invisible to clients. The remaining
+    fields are informational. ``keys`` is the key count from the master's INFO.
     """
 
     file: FileEntry
@@ -55,7 +55,7 @@ class ShardEntry:
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """A complete backup. ``created`` is the instant of its data, in ISO 8601."""
+    """The description of a complete backup. ``created`` is its snapshot time, in ISO 8601."""
 
     created: str
     shards: list[ShardEntry]

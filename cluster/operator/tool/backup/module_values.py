@@ -1,4 +1,4 @@
-"""The values of modules, which the tool passes on without knowing their types."""
+"""Passes on the values of module types as opaque data, without knowing the types."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from sentrio.node.structures.module_value import ModuleValue
 
 
 def make_registry(types: Sequence[DataType]) -> TypeRegistry:
-    """Return a registry of these types, which adds that of any module when it is first read."""
+    """Return a registry of ``types`` that also registers any module type when first read."""
     registry = TypeRegistry(types)
     registry.codecs.on_unknown_module.append(partial(_add_type, registry))
     return registry

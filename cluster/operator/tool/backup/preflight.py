@@ -1,4 +1,4 @@
-"""Finds the reasons why a target could not take a backup, before anything is written."""
+"""Checks that the target can accept a backup, before a restore writes anything."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ from sentrio.node.rdb.format import HASH_METADATA, STREAM_5
 from sentrio.node.rdb.payload import dump
 
 MIN_BULK_LIMIT_BYTES: Final = 1 << 20  # the lowest value of `proto-max-bulk-len`
-# RDB types that not all servers know: a command that came with it, its feature, and who has it.
+# The RDB types that only newer servers support. Each maps to a command that was introduced with the
+# type, a description of the feature, and the server versions that support it.
 NEWER_TYPES: Final = {
     HASH_METADATA: ("HPEXPIREAT", "fields that expire", "Redis 7.4, Valkey 9"),
     STREAM_5: ("XNACK", "idempotent producers or released entries", "Redis 8.8"),
@@ -54,7 +55,10 @@ async def check_target(pool: NodePool, masters: Sequence[Master], contents: Cont
 async def find_conflicting_libraries(
     pool: NodePool, masters: Sequence[Master], libraries: dict[bytes, bytes]
 ) -> list[str]:
-    """Return which of these function libraries (code by name) a master has with other code."""
+    """Return the names of the ``libraries`` that exist on a master with different code.
+
+    ``libraries`` maps the name of each function library to its code.
+    """
     names = set()
     for master in masters if libraries else ():
         async with pool.connected(master.address) as connection:
@@ -64,7 +68,10 @@ async def find_conflicting_libraries(
 
 
 async def check_databases(pool: NodePool, master: Master, last: int, origin: str) -> None:
-    """Raise Refused unless a master has the database ``last``, in which ``origin`` has keys."""
+    """Raise Refused unless a master has the database number ``last``.
+
+    ``origin`` says where the keys come from, such as "backup", for the error message.
+    """
     if not last:
         return
     reply, _ = await pool.pipeline(master.address, [["SELECT", last], ["SELECT", 0]])
@@ -93,8 +100,8 @@ async def _check_types(pool: NodePool, master: Master, contents: Contents) -> No
 async def _check_module_types(pool: NodePool, master: Master, contents: Contents) -> None:
     examples = {n: r for f in contents.files for n, r in f.inventory.module_examples.items()}
     for name, record in examples.items():
-        # No command lists a server's types. With a deadline in the past, RESTORE decodes a value
-        # and stores nothing.
+        # No command lists the module types of a server, so probe with RESTORE. Given an expiry time
+        # in the past, RESTORE decodes the value but stores nothing.
         keys = (b"sentrio:probe:%d" % number for number in count())
         key = next(key for key in keys if master.slots >> key_slot(key) & 1)
         payload = dump(TYPES.codecs, record.value, False)

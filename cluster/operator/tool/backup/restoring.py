@@ -31,9 +31,9 @@ between masters.
 
 @dataclass(frozen=True, slots=True)
 class RestoreRequest:
-    """The options of `restore`. ``journal`` is the folder for its checkpoint.
+    """The options of `restore`. ``journal`` is the folder for the checkpoint file.
 
-    With a glob-style ``pattern``, nothing but the matching keys is restored.
+    With a glob-style ``pattern``, only the matching keys are restored.
     """
 
     paths: Sequence[Path]
@@ -48,14 +48,14 @@ class RestoreRequest:
 async def verify_only(
     paths: Sequence[Path], display: Display, pattern: bytes | None = None
 ) -> dict[str, Any]:
-    """Verify a backup, and return the JSON document. Raises Refused."""
+    """Verify a backup, and return the result for `--json`. Raises Refused."""
     return (await verify(paths, display, pattern)).as_json()
 
 
 async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> dict[str, Any]:
-    """Restore a backup, or continue doing so. Return the JSON document.
+    """Restore a backup, or resume an interrupted restore. Return the result for `--json`.
 
-    Raises Refused or Declined before anything is written, Failed and Unreachable.
+    Raises Refused or Declined before anything is written. Can also raise Failed and Unreachable.
     """
     for path in request.paths:
         if request.journal.resolve().is_relative_to(path.resolve()):
@@ -63,7 +63,8 @@ async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> 
                 f"The progress would be recorded in {request.journal}, within the backup. Choose "
                 "another folder with --journal."
             )
-    servers = await Servers.connect(pool)  # A wrong address or password should show at once.
+    # Connect before the verification, to report a wrong address or password at once.
+    servers = await Servers.connect(pool)
     contents = await verify(request.paths, display, request.pattern)
 
     async def inspect() -> tuple[list[Master], list[str]]:
@@ -95,7 +96,7 @@ async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> 
 
 
 class _Restore:
-    """One run of a restore. ``resumed_at`` is the number of keys that it has taken as written."""
+    """One run of a restore. ``resumed_at`` is the number of keys that earlier runs wrote."""
 
     def __init__(
         self, servers: Servers, contents: Contents, request: RestoreRequest, display: Display
@@ -117,9 +118,10 @@ class _Restore:
         )
 
     def plan(self, masters: Sequence[Master], conflicts: Sequence[str]) -> str:
-        """Decide where to start, and say so. Return the question to confirm, if there is one.
+        """Decide where the restore starts, and print the plan. Return the prompt to confirm.
 
-        ``conflicts`` are the function libraries that would be overwritten. Raises Refused.
+        Returns "" if no confirmation is needed. ``conflicts`` are the function libraries that would
+        be overwritten. Raises Refused.
         """
         request, display = self._request, self._display
         shards = sum(bool(master.slots) for master in masters)
@@ -169,7 +171,8 @@ class _Restore:
     async def _restore_data(self) -> None:
         loader = self._loader
         if self._request.flush:
-            self._journal.clear()  # It must not outlive the keys that it stands for.
+            # The checkpoint must not outlive the keys that it records as written.
+            self._journal.clear()
             await self._broadcast("FLUSHALL", "ASYNC")
             await self._broadcast("FUNCTION", "FLUSH")
         await loader.run(self._save)
@@ -193,7 +196,7 @@ class _Restore:
                 )
 
     async def _restore_metadata(self) -> None:
-        """Give the metadata of modules to one master, which passes them on."""
+        """Send the metadata of modules to one master, which propagates it to the other nodes."""
         master = next(each for each in self._loader.masters if each.slots)
         metadata = self._contents.metadata
         try:
@@ -207,7 +210,7 @@ class _Restore:
             )
 
     async def _broadcast(self, *words: Word) -> None:
-        """Send a request to all masters, also to those that may get slots later."""
+        """Send a request to all masters, including empty ones that may get slots later."""
 
         async def send(master: Master) -> None:
             await self._servers.pool.call(master.address, *words)

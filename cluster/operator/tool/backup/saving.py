@@ -55,10 +55,10 @@ class BackupRequest:
 
 
 async def back_up(pool: NodePool, request: BackupRequest, display: Display) -> dict[str, Any]:
-    """Write a backup to a folder, which is created if needed. Return the JSON document.
+    """Write a backup to a folder, which is created if needed. Return the result for `--json`.
 
-    Raises Refused if the folder already has one, Failed and Unreachable. The folder then has no
-    manifest.
+    Raises Refused if the folder already contains a backup. Can also raise Failed and Unreachable,
+    in which case the folder has no manifest.
     """
     folder = request.folder
     servers = await Servers.connect(pool)
@@ -101,7 +101,7 @@ def _refuse_earlier_backup(folder: Path) -> None:
 
 @contextmanager
 def _claim(folder: Path) -> Iterator[None]:
-    """Create the folder, keep other backups out of it, and report the errors of its files."""
+    """Create the folder and lock it against other backups. Turn file errors into Failed."""
     try:
         folder.mkdir(FOLDER_MODE, parents=True, exist_ok=True)
         descriptor = SYSTEM_FILES.open(str(folder))
@@ -126,7 +126,7 @@ def _claim(folder: Path) -> Iterator[None]:
 async def _attempt(
     pool: NodePool, snapshotter: Snapshotter, request: BackupRequest, display: Display
 ) -> Manifest:
-    """Take the whole backup, or leave no file of it."""
+    """Make one attempt at the whole backup. If it fails, remove the partial files."""
     folder = request.folder
     masters = await snapshotter.find_masters()
     users = None
@@ -147,7 +147,8 @@ async def _attempt(
     if users is not None:
         replace_file(str(folder / USERS_NAME), users, FILE_MODE)
     manifest = Manifest(created, shards, FileEntry.of(USERS_NAME, users) if users else None)
-    SYSTEM_FILES.sync_folder(str(folder))  # The manifest must not reach the disk first.
+    # The other files must reach the disk before the manifest does.
+    SYSTEM_FILES.sync_folder(str(folder))
     content = json.dumps(manifest.as_json(), indent=2) + "\n"
     replace_file(str(folder / MANIFEST_NAME), content.encode(), FILE_MODE)
     return manifest

@@ -25,7 +25,8 @@ from sentrio.node.protocol.slots import ALL_SLOTS, iterate_slots
 
 MAX_RANGES_SHOWN: Final = 5
 NO_HISTORY: Final = "0" * 40  # `master_replid2` of a server that was never promoted
-# By INFO field, in this order: Sentrio and Valkey also report a `redis_version`.
+# The product names by INFO field. The order matters, because Sentrio and Valkey also report a
+# `redis_version`.
 PRODUCTS: Final = {
     "sentrio_version": "Sentrio",
     "valkey_version": "Valkey",
@@ -43,43 +44,43 @@ class Master:
 
     @property
     def name(self) -> str:
-        """Its display name."""
+        """The server's display name."""
         return self.member.name if self.member else str(self.address)
 
     @property
     def node_id(self) -> str:
-        """Its ID in the cluster, or ""."""
+        """The server's node ID, or "" outside a cluster."""
         return self.member.id if self.member else ""
 
     @property
     def slots(self) -> int:
-        """The slots that it owns, as bits."""
+        """The slots that the server owns, as a bitmask."""
         return self.member.me.slots if self.member else ALL_SLOTS
 
     @property
     def importing(self) -> int:
-        """The slots that are moving to it key by key, as bits."""
+        """The slots that are moving to the server key by key, as a bitmask."""
         return sum(1 << slot for slot in self.member.me.importing) if self.member else 0
 
     @property
     def keys(self) -> int:
-        """The number of keys in all its databases."""
+        """The number of keys in all databases."""
         return sum(count_keys(self.info).values())
 
     @property
     def persistent_keys(self) -> int:
-        """The number of those keys that have no TTL."""
+        """The number of keys without a TTL."""
         databases = [parse_subfields(self.info[f"db{number}"]) for number in count_keys(self.info)]
         return self.keys - sum(int(fields.get("expires", 0)) for fields in databases)
 
     @property
     def evicted_keys(self) -> int:
-        """The number of keys that it has evicted since it started."""
+        """The number of keys that the server has evicted since it started."""
         return int(self.info.get("evicted_keys", 0))
 
     @property
     def history(self) -> str:
-        """Its replication ID, which a promotion and a restart replace."""
+        """The server's replication ID, which changes on a promotion or a restart."""
         return self.info.get("master_replid", "")
 
     @property
@@ -88,30 +89,30 @@ class Master:
 
     @property
     def is_replica(self) -> bool:
-        """True only for a single server that the operator has named although it is a replica."""
+        """Whether this is a replica, which is possible only if the operator named it directly."""
         return self.info.get("role") != "master"
 
     @property
     def has_all_acknowledged_writes(self) -> bool:
-        """Whether synchronous replication vouches for the writes of its predecessors."""
+        """Whether sync replication guarantees that no write of an earlier master was lost."""
         report = read_sync_report(self.info)
         return report.guarantee in (REPLICAS, DISK) and not report.last_loss
 
     @property
     def product(self) -> str:
-        """Its program and version, such as "Valkey 9.1.0"."""
+        """The server's product name and version, such as "Valkey 9.1.0"."""
         names = (f"{name} {self.info[key]}" for key, name in PRODUCTS.items() if key in self.info)
         return next(names, "unknown")
 
 
 class Servers:
-    """The servers behind the pool's entry address. Create it with :meth:`connect`.
+    """The servers behind the pool's entry address. Create an instance with :meth:`connect`.
 
-    The attributes are as of the last :meth:`find_masters`:
+    :meth:`find_masters` updates these attributes:
 
-    reachable   the addresses of all masters and replicas that may answer
-    absent      the names of a cluster's nodes that do not
-    ids         what identifies the deployment across failovers: node IDs, or replication IDs
+    - ``reachable``: the addresses of all masters and replicas that may answer.
+    - ``absent``: the names of the cluster nodes that do not answer.
+    - ``ids``: the node IDs or replication IDs that identify the deployment across failovers.
     """
 
     def __init__(self, pool: NodePool, entry: Master) -> None:
@@ -121,11 +122,11 @@ class Servers:
         self.absent: list[str] = []
         self.ids: set[str] = set()
         self.entry = entry
-        self._current = entry  # outside a cluster
+        self._current = entry  # the master that was found last; used only outside a cluster
 
     @classmethod
     async def connect(cls, pool: NodePool) -> Servers:
-        """Ask the entry what it is. Raises Unreachable, and Refused for a sentinel."""
+        """Read INFO from the entry address. Raises Unreachable, or Refused for a sentinel."""
         try:
             info = parse_info(await pool.call(pool.entry, "INFO"))
         except ErrorReply as error:
@@ -135,9 +136,10 @@ class Servers:
         return cls(pool, Master(pool.entry, info))
 
     async def find_masters(self) -> list[Master]:
-        """Return all masters, also those without slots, in the order of their slots.
+        """Return all masters, including those without slots, ordered by their first slot.
 
-        Raises Unavailable unless each assigned slot has exactly one, and Unreachable.
+        Raises Unavailable unless each assigned slot has exactly one master. Can also raise
+        Unreachable.
         """
         if not self.is_cluster:
             return [await self._find_single_master()]
@@ -160,7 +162,8 @@ class Servers:
         unchanged = [each for each in candidates if each.history == self._current.history]
         promoted = [each for each in candidates if each.info.get("master_replid2") in self.ids]
         restarted = [each for each in candidates if each.address == self._current.address]
-        # After two failovers, only the name of its shard tells that a master is the successor.
+        # After two failovers, the replication IDs no longer match, and only the shard name
+        # identifies the successor.
         shard = self._current.info.get("sync_shard")
         recorded = [each for each in candidates if shard and each.info.get("sync_shard") == shard]
         found = next(iter(unchanged + promoted + restarted + recorded), None)
@@ -184,7 +187,7 @@ class Servers:
 
 
 def format_slots(slots: int) -> str:
-    """Format slots, given as bits, for a message."""
+    """Format a bitmask of slots as ranges, for a message."""
     return format_ranges(iterate_slots(slots), MAX_RANGES_SHOWN)
 
 

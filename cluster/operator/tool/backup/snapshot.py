@@ -18,38 +18,41 @@ TRAILER_BYTES: Final = 9  # the opcode END and the checksum
 
 
 class Snapshot:
-    """One master's snapshot. Call the methods in their order.
+    """The download of one master's snapshot.
 
-    They raise Unavailable and Unreachable if another attempt may succeed, and Failed if not.
+    Call :meth:`prepare`, :meth:`fork`, :meth:`read` and :meth:`close` in that order. The methods
+    raise Unavailable or Unreachable if a retry may succeed, and Failed otherwise.
     """
 
     def __init__(self, pool: NodePool, master: Master) -> None:
         self.master = master
         self.connection = pool.open(master.address, pool.timeout)
-        self._received = b""  # what has arrived after the reply to PSYNC
+        self._received = b""  # the bytes received after the reply to PSYNC
         self._payload = Payload()
-        self._head = self._tail = b""  # of the file so far
+        self._head = self._tail = b""  # the first and last bytes of the file so far
 
     @property
     def rest(self) -> bytes:
-        """What has arrived of the replication stream, after the file or after +CONTINUE."""
+        """The bytes of the replication stream received after the file or after +CONTINUE."""
         return self._received or self._payload.rest
 
     async def prepare(self) -> None:
         """Connect, and ask for the data without the replication stream."""
         master = self.master
         requests: list[Request] = [["REPLCONF", "rdb-only", "1"]]
-        # Before Redis and Valkey stream a snapshot, they wait for more replicas. That would prolong
-        # a cluster's pause, so there they write it to their disk, for which they fork at once.
+        # Before a diskless transfer (`capa eof`), Redis and Valkey wait for more replicas, which
+        # would prolong a cluster's write pause. So in a cluster they are left to write the snapshot
+        # to disk, for which they fork at once.
         if master.is_sentrio or master.member is None:
             requests.append(["REPLCONF", "capa", "eof"])
         # For a replica of unknown version, Valkey cannot save hashes with fields that expire.
         if not master.is_sentrio and "valkey_version" in master.info:
             requests.append(["REPLCONF", "version", master.info["valkey_version"]])
-        await self.connection.pipeline(requests)  # Old servers refuse these, and work without.
+        # Errors are ignored: old servers refuse these options, and the transfer works anyway.
+        await self.connection.pipeline(requests)
 
     async def fork(self) -> int:
-        """Have the master fork. Return the replication offset of the data that its child has."""
+        """Make the master fork for a snapshot. Return the snapshot's replication offset."""
         return int((await self.psync("?", -1))[2])
 
     async def psync(self, history: str, offset: int) -> list[str]:
@@ -63,13 +66,13 @@ class Snapshot:
         text = line.decode(errors="replace").strip()
         if text.startswith(("+FULLRESYNC ", "+CONTINUE")):
             return text.split()
-        # A fork can fail for a moment's lack of memory.
+        # "BGSAVE failed" is worth a retry, because a brief memory shortage can make a fork fail.
         is_final = text.startswith(("-NOPERM", "-NOAUTH", "-ERR")) and "BGSAVE failed" not in text
         kind = Failed if is_final else Unavailable
         raise kind(f"{self.master.name} refuses PSYNC: {text.removeprefix('-')}")
 
     async def read(self) -> bytes:
-        """Return about CHUNK_BYTES of the RDB file, or its rest. After that, return no bytes."""
+        """Return the next chunk of the RDB file (about CHUNK_BYTES), or b"" at its end."""
         data = bytearray()
         while len(data) < CHUNK_BYTES and not self._payload.complete:
             received, self._received = self._received or await self._receive(), b""

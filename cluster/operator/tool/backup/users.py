@@ -1,6 +1,6 @@
-"""Saves and restores ACL users, as the lines of ACL LIST. These have passwords only as hashes.
+"""Saves and restores ACL users as the lines of ACL LIST, which contain only password hashes.
 
-A restore creates the users that the target lacks, and never changes one that it has. So it cannot
+A restore creates the users that the target lacks, and never changes an existing user. So it cannot
 lock out the operator, or the replicas, sentinels and routers that log in with the target's own
 passwords.
 """
@@ -42,7 +42,11 @@ def format_users(users: Users) -> bytes:
 
 
 async def list_users(pool: NodePool, address: Address) -> Users:
-    """Return a server's users. Raises Refused if it does not tell, ErrorReply and Unreachable."""
+    """Return a server's users.
+
+    Raises Refused if the server rejects ACL LIST, and ErrorReply or Unreachable for a transient
+    failure.
+    """
     try:
         return parse_users(await pool.call(address, "ACL", "LIST"))
     except ErrorReply as error:
@@ -55,7 +59,7 @@ async def list_users(pool: NodePool, address: Address) -> Users:
 
 
 async def collect_users(pool: NodePool, masters: Sequence[Master], display: Display) -> Users:
-    """Return the users of all masters. Where these differ, the first master's rules count."""
+    """Return the users of all masters. If a user's rules differ, the first master wins."""
     users: Users = {}
     differing = set()
     for own in await gather(lambda master: list_users(pool, master.address), masters):
@@ -84,7 +88,8 @@ async def restore_users(servers: Servers, master: Master, users: Users, display:
     is_shared = False
     if missing and master.is_sentrio and servers.is_cluster:
         is_shared = await _share(pool, master.address, missing)
-    # An earlier attempt may have reached this master, and not the other servers.
+    # Include the users that this master already has with the same rules, because an earlier attempt
+    # may have created them here but not on the other servers.
     wanted = {name: rules for name, rules in users.items() if name not in kept}
     absent = list(servers.absent)
     for address in servers.reachable if wanted.keys() - {b"default"} else []:
@@ -106,9 +111,9 @@ def _make_request(name: bytes, rules: list[bytes]) -> Request:
 
 
 async def _share(pool: NodePool, address: Address, users: Users) -> bool:
-    """Enter users in the catalog as a router does. Return whether it has stored them all.
+    """Add users to the cluster's catalog, as a router does. Return whether all were stored.
 
-    Errors are left to :func:`_create`, which meets them again if they matter.
+    Errors are ignored here, because :func:`_create` gets the same errors if they matter.
     """
     with closing(pool.open(address, pool.timeout)) as connection, suppress(ErrorReply):
         await connection.call("HELLO", 2, "PROXY")
@@ -135,7 +140,7 @@ async def _create(pool: NodePool, address: Address, users: Users) -> None:
 
 
 async def _save(pool: NodePool, address: Address) -> str:
-    """Write a server's users to its `aclfile`, or else to its config file. Return the error."""
+    """Save a server's users to its `aclfile`, or else its config file. Return any error text."""
     (reply,) = await pool.pipeline(address, [["ACL", "SAVE"]])
     if isinstance(reply, ErrorReply) and "not configured" in reply.text:
         (reply,) = await pool.pipeline(address, [["CONFIG", "REWRITE"]])

@@ -1,4 +1,4 @@
-"""Reads a backup, or plain RDB files, to the end: is it intact, and what does it contain?
+"""Reads a whole backup, or plain RDB files, to verify the data and summarize the contents.
 
 Files are only ever opened for reading.
 """
@@ -48,10 +48,11 @@ READ_BYTES: Final = 128 << 10
 
 
 class RdbFile:
-    """One RDB file. ``shard`` is its entry in the manifest, if there is one.
+    """One RDB file. ``shard`` is its entry in the manifest, if there is a manifest.
 
-    With a glob-style ``pattern``, only the matching keys count, and no libraries or metadata.
-    ``sha256``, ``inventory``, ``libraries`` and ``metadata`` are complete after :meth:`verify`.
+    With a glob-style ``pattern``, only the matching keys are included, and libraries and metadata
+    are left out. ``sha256``, ``inventory``, ``libraries`` and ``metadata`` are complete after
+    :meth:`verify`.
     """
 
     def __init__(self, path: Path, shard: ShardEntry | None, pattern: bytes | None) -> None:
@@ -62,8 +63,8 @@ class RdbFile:
         self.filter = KeyFilter(shard.slots | shard.importing if shard else ALL_SLOTS, self.matcher)
         self.sha256 = ""
         self.inventory = Inventory(TYPES, self.filter, int(time.time() * 1000))
-        self.libraries: dict[bytes, bytes] = {}  # their code by name
-        self.metadata = INITIAL  # of modules
+        self.libraries: dict[bytes, bytes] = {}  # the code of each function library, by name
+        self.metadata = INITIAL  # the metadata of modules
 
     @property
     def keys(self) -> int:
@@ -72,7 +73,7 @@ class RdbFile:
 
     @property
     def used_slots(self) -> int:
-        """The slots in which it has keys, as bits."""
+        """The slots in which the file has keys, as a bitmask."""
         return sum(1 << slot for slot, count in enumerate(self.inventory.by_slot) if count)
 
     async def verify(self, meter: ProgressMeter) -> None:
@@ -84,7 +85,7 @@ class RdbFile:
             await trio.lowlevel.checkpoint()
 
     def read(self) -> Iterator[list[Record]]:
-        """Yield all records, some at a time, also those that do not count. Raises Refused."""
+        """Yield all records in batches, without applying the filter. Raises Refused."""
         reader = RdbReader(TYPES.codecs, Limits())
         with _reading(self.path), self.path.open("rb") as file:
             while not reader.finished and (data := file.read(READ_BYTES)):
@@ -94,7 +95,8 @@ class RdbFile:
             if self.pattern is None:
                 self.libraries = {parse_library_shebang(code)[0]: code for code in reader.functions}
                 self.metadata = parse_revision(reader.aux.get(LOG_NAME, b""))
-        # `redis-cli --rdb -` leaves the mark that ends the transfer. More may be lost writes.
+        # `redis-cli --rdb -` leaves the transfer's EOF mark at the end of the file. Any other
+        # trailing data may be writes that a restore would lose.
         if len(rest) not in (0, MARK_LENGTH):
             raise Refused(
                 f"{self.path} has more data after its snapshot. If it is an append-only file, "
@@ -112,7 +114,7 @@ class Contents:
 
     @property
     def keys(self) -> int:
-        """The number of keys, including those that have expired since."""
+        """The number of keys, including keys that have expired since the backup was taken."""
         return sum(file.keys for file in self.files)
 
     @property
@@ -133,12 +135,12 @@ class Contents:
 
     @property
     def libraries(self) -> dict[bytes, bytes]:
-        """The code of each function library by name. Where files differ, the first one counts."""
+        """The code of each function library, by name. If files differ, the first file wins."""
         return {name: code for file in self.files[::-1] for name, code in file.libraries.items()}
 
     @property
     def digest(self) -> str:
-        """Identifies the data, wherever the files are."""
+        """A hash that identifies the data to restore, independent of the files' paths."""
         parts = [file.sha256 for file in self.files] + ["manifest" if self.manifest else "plain"]
         parts += [file.pattern.hex() for file in self.files if file.pattern is not None]
         return hashlib.sha256(" ".join(parts).encode()).hexdigest()
@@ -238,7 +240,7 @@ def _reading(path: Path) -> Iterator[None]:
 
 
 def _check_file(path: Path, expected: FileEntry | None) -> str:
-    """Return a file's SHA-256. Raises Refused if the manifest expects another file."""
+    """Return a file's SHA-256. Raises Refused if it does not match the manifest's entry."""
     with _reading(path), path.open("rb") as file:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
         size = file.tell()
@@ -251,10 +253,11 @@ def _check_file(path: Path, expected: FileEntry | None) -> str:
 
 
 def _resolve_duplicates(files: Sequence[RdbFile]) -> None:
-    """Find the keys that are in two files. Raises Refused unless the manifest says which counts.
+    """Keep only the slot owner's copy of each key that is in two files.
 
     While a slot moves key by key, the target has a key before the source deletes it. Clients use
-    the source's copy for as long as that exists.
+    the source's copy for as long as it exists. Raises Refused for a duplicate if there is no
+    manifest to name the owner.
     """
     seen = shared = 0
     for file in files:

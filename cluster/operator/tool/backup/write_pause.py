@@ -1,16 +1,19 @@
 """Stops all writes in a cluster for a moment. Reads continue.
 
 On a Sentrio node, the tool takes a shared lock on the whole shard, as a transaction over several
-slots would. The lock is granted only when no transaction that writes is open or prepared there, so
-once all masters are locked, each transaction is complete on all its shards or on none. CLIENT PAUSE
-could not ensure that: it would also hold up the commit of a prepared transaction. Under synchronous
-replication, the node's replies wait for its in-sync replicas, so the reply to the release also
-proves that it is still the master, and that a failover cannot roll back what it had.
+slots would. The lock is granted only when no writing transaction is open or prepared on that node.
+So once all masters are locked, each transaction is complete on all its shards or on none. CLIENT
+PAUSE could not ensure that, because it would also hold up the commit of a prepared transaction.
 
-Redis and Valkey have neither such transactions nor locks. They get CLIENT PAUSE WRITE.
+Under synchronous replication, the node's replies wait for its in-sync replicas. So the reply to the
+lock's release also proves that the node is still the master, and that a failover cannot roll back
+its data.
 
-Either pause ends by itself if the tool dies: a lock when the connection closes or has been silent
-for a second, CLIENT PAUSE at its timeout.
+Redis and Valkey have neither such transactions nor locks, so they are paused with CLIENT PAUSE
+WRITE.
+
+Both kinds of pause end by themselves if the tool dies. A lock ends when the connection closes or
+has been silent for a second, and CLIENT PAUSE ends at its timeout.
 """
 
 from __future__ import annotations
@@ -40,7 +43,7 @@ POLL_INTERVAL_SECONDS: Final = 0.001
 
 
 class WritePause:
-    """One pause of at most ``max_seconds``. Afterwards, ``seconds`` is how long it has lasted."""
+    """One write pause of at most ``max_seconds``. Afterwards, ``seconds`` is its duration."""
 
     def __init__(self, pool: NodePool, masters: Sequence[Master], max_seconds: float) -> None:
         self.seconds = 0.0
@@ -66,13 +69,15 @@ class WritePause:
             began = trio.current_time()
             with trio.move_on_after(self._max_seconds) as limit:
                 result = await self._hold(work)
-            # A cancellation may come too late to interrupt anything, so the clock decides.
+            # The timeout may have passed too late to cancel anything, so check the clock instead of
+            # the cancel scope.
             if trio.current_time() >= limit.deadline:
                 raise Unavailable(
                     f"The masters did not all pause and answer within {self._max_seconds:g} s. "
                     "If this persists, raise --max-pause."
                 )
-            # The replies may wait for a slow replica, but the masters accept writes at once.
+            # The pause ends here: the masters accept writes at once, even if their replies wait for
+            # a slow replica.
             released = trio.current_time()
             await gather(lambda pause: pause.end(), self._pauses)
             return result
@@ -94,11 +99,11 @@ class WritePause:
 
 
 def _rank(master: Master) -> tuple[bool, bool, str]:
-    """Return a master's place in the order of pausing.
+    """Return the sort key for the order in which masters are paused.
 
-    Locks are taken in the order of the node IDs, as routers do, so there is no deadlock. Among the
-    other servers, the target of a slot move comes last: MIGRATE blocks its source until the target
-    has replied, which a paused one does not.
+    Sentrio nodes are locked in the order of their IDs, as routers lock them, so there is no
+    deadlock. Among Redis and Valkey servers, the target of a slot move comes last, because MIGRATE
+    blocks the source until the target replies, and a paused target does not reply.
     """
     return not master.is_sentrio, not master.is_sentrio and bool(master.importing), master.node_id
 
@@ -122,7 +127,7 @@ class _ShardLock:
         request = make_request(self._txid, WAIT, {WHOLE_SHARD: False}, KEEP, [], is_logged=False)
         status = await self._send(request)
         while status == b"QUEUED":
-            # Asking again keeps the place in the queue, which a silent connection would lose.
+            # Poll, because a silent connection would lose its place in the lock queue.
             await trio.sleep(POLL_INTERVAL_SECONDS)
             status = await self._send(request)
         if status != b"DONE":
@@ -139,9 +144,9 @@ class _ShardLock:
         self.connection.close()
 
     async def _send(self, request: Request) -> bytes:
-        """Return the status in the node's reply."""
+        """Send a lock request, and return the status from the node's reply."""
         reply = await self.connection.call(*request)
-        if reply[0] == b"granted":  # a push message, which only says to ask again
+        if reply[0] == b"granted":  # a push message that only tells the client to ask again
             reply = raise_if_error(await self.connection.read())
         return bytes(reply[0])
 
@@ -155,7 +160,7 @@ class _ClientPause:
         self._is_paused = False
 
     async def begin(self) -> None:
-        self._is_paused = True  # even if the reply is lost
+        self._is_paused = True  # set first, since the pause may begin even if the reply is lost
         await self.connection.call("CLIENT", "PAUSE", self._timeout_ms, "WRITE")
 
     async def end(self) -> None:

@@ -1,4 +1,4 @@
-"""Decides what each command of a replication stream means for the target. It does no I/O."""
+"""Translates the commands of a replication stream into changes of single keys, without I/O."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ IGNORED: Final = frozenset(
 FIELD_EXPIRY: Final = frozenset(b"HPEXPIREAT HPERSIST HSETEX HGETEX".split())
 LIST_REMOVALS: Final = frozenset(b"LPOP RPOP LREM LTRIM".split())
 NO_DEADLINE: Final = -1
-NO_SUCH_KEY: Final = -2  # also "no such field"
+NO_SUCH_KEY: Final = -2  # the reply for a missing key or a missing hash field
 EXPIRY_MARGIN_MS: Final = 1000
 """A key that expires this soon may have expired on the target while its command ran."""
 
 
 class CopyAgain(Failed):
-    """The target cannot be brought up to date key by key. The text gives the reason."""
+    """The migration must copy everything again. The message gives the reason."""
 
 
 @dataclass(slots=True)
@@ -99,7 +99,10 @@ def _trims_by_references(words: list[bytes]) -> bool:
 
 
 def _split_move(database: int, argv: list[bytes]) -> list[Change]:
-    """Split the move of one element, so that a long queue is not fetched for each of its jobs."""
+    """Split SMOVE, LMOVE or RPOPLPUSH into a change of each of the two keys.
+
+    The removal is replayed, so that a long job queue is not fetched again for each popped job.
+    """
     name, origin, destination = argv[:3]
     if name == b"SMOVE":
         return [
@@ -127,7 +130,7 @@ def list_written_keys(database: int, argv: list[bytes], keys: Reply) -> list[Cha
 
 
 def is_absolute(command: list[bytes]) -> bool:
-    """Return whether a command has the same result whatever its key held before."""
+    """Return whether a command's result is independent of the key's previous value."""
     if command[0] == b"SET":
         return len(command) == 3 or (len(command) == 5 and command[3].upper() == b"PXAT")
     return command[0] == b"UNLINK"
@@ -136,11 +139,13 @@ def is_absolute(command: list[bytes]) -> bool:
 def is_exact(
     command: list[bytes], deadline: Reply, reply: Reply, now: int, fields_expire: bool
 ) -> bool:
-    """Return whether a command that is not absolute had the same effect as on the source.
+    """Return whether a replayed command had the same effect on the target as on the source.
 
-    That is not so if the target had already expired the key or one of its fields. ``deadline`` is
-    the target's reply to PEXPIRETIME just before the command, and ``now`` the target's Unix time in
-    milliseconds after it. ``fields_expire`` says whether any hash may have fields that expire.
+    This is for commands that depend on the key's previous value (see :func:`is_absolute`). Their
+    effect may differ if the target had already expired the key or one of its fields. ``deadline``
+    is the target's reply to PEXPIRETIME just before the command, and ``now`` is the target's Unix
+    time in milliseconds after the command. ``fields_expire`` says whether any hash may have fields
+    that expire.
     """
     if isinstance(reply, ErrorReply) or not isinstance(deadline, int):
         return False

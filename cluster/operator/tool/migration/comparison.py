@@ -1,4 +1,4 @@
-"""Verifies a mirror while the source's clients write."""
+"""Compares the target's keys with the source's, while clients keep writing to the source."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ from sentrio.node.structures.module_value import ModuleValue
 
 SAMPLE_KEYS: Final = 10_000
 """How many keys of each shard are compared, unless a full comparison is requested."""
-EXPIRING_HASHES: Final = ("subexpiry", "keys_with_volatile_items")  # in Redis and in Valkey
+# The INFO keyspace fields that count hashes with expiring fields, in Redis and in Valkey.
+EXPIRING_HASHES: Final = ("subexpiry", "keys_with_volatile_items")
 
 
 class Comparison(NamedTuple):
@@ -35,10 +36,10 @@ class Comparison(NamedTuple):
 
 
 async def compare(mirror: Mirror, compares_all: bool, display: Display) -> Comparison:
-    """Compare values and deadlines, and repair differences.
+    """Compare the values and expiry times of source and target, and repair differences.
 
-    A difference in the sample extends the comparison to all keys. Raises Failed if a key differs
-    after its repair.
+    Only a sample is compared, unless ``compares_all`` is set or the sample has a difference. Raises
+    Failed if a key still differs after its repair.
     """
     limit = math.inf if compares_all else SAMPLE_KEYS
     repaired = 0
@@ -53,9 +54,9 @@ async def compare(mirror: Mirror, compares_all: bool, display: Display) -> Compa
 
 
 def check_counts(sources: Sequence[Master], targets: Sequence[Master], display: Display) -> None:
-    """Raise Failed if the target has fewer keys than a source whose writes have stopped.
+    """Raise Failed if the target has fewer keys than the source, whose writes have stopped.
 
-    Only keys that cannot expire count, since each side removes the others at its own pace.
+    Only keys that cannot expire are counted, since each side removes expired keys at its own pace.
     """
     wanted = sum(master.persistent_keys for master in sources)
     present = sum(master.persistent_keys for master in targets)
@@ -97,7 +98,7 @@ async def _compare_shard(
 async def _find_differences(
     mirror: Mirror, feed: Feed, database: int, keys: Sequence[bytes]
 ) -> set[Name]:
-    """Return the keys that differ, although the source has not changed them meanwhile."""
+    """Return the keys that differ, ignoring keys that change during the comparison."""
     feed.watched = {(database, key) for key in keys}
     await mirror.catch_up([feed])
     different = set()
@@ -113,7 +114,11 @@ async def _find_differences(
 
 
 def _is_equal(original: Record, copy: Record | None) -> bool:
-    """Compare a key on both sides. What expires may be gone on one side only, and is accepted."""
+    """Return whether the target's copy of a key matches the source's original.
+
+    A key that is about to expire may be missing on the target. Values with expiring elements are
+    not compared.
+    """
     value = original.value
     if isinstance(value, Collection) and value.has_expiring_elements():
         return True
@@ -122,6 +127,7 @@ def _is_equal(original: Record, copy: Record | None) -> bool:
         return deadline is not None and deadline <= time.time() * 1000 + EXPIRY_MARGIN_MS
     if original.deadline != copy.deadline:
         return False
-    if isinstance(value, ModuleValue):  # Two servers may serialize the same value differently.
+    # Compare only the type, since two servers may serialize the same value differently.
+    if isinstance(value, ModuleValue):
         return isinstance(copy.value, ModuleValue) and copy.value.type_name == value.type_name
     return TYPES.value_digest(value) == TYPES.value_digest(copy.value)

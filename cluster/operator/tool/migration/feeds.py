@@ -46,13 +46,13 @@ CHANNELS: Final = b"__keyevent@*__:*"
 
 
 class DiskQueue:
-    """A queue of bytes in files without names. ``size`` is the number of unread bytes."""
+    """A queue of bytes in anonymous temporary files. ``size`` is the number of unread bytes."""
 
     def __init__(self, folder: Path) -> None:
         self.size = 0
         self._folder = folder
         self._files: deque[IO[bytes]] = deque()
-        self._position = 0  # of the next unread byte in the first file
+        self._position = 0  # the offset of the next unread byte in the first file
 
     def append(self, data: bytes) -> None:
         """Add bytes. Raises OSError."""
@@ -107,7 +107,10 @@ class Feed(ABC):
 
     @abstractmethod
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
-        """Receive changes. The task has started once none can be missed. Raises CopyAgain."""
+        """Receive changes until cancelled. Raises CopyAgain.
+
+        Calls ``task_status.started()`` as soon as no later change can be missed.
+        """
 
     @abstractmethod
     async def mark(self) -> int:
@@ -131,7 +134,10 @@ class Feed(ABC):
 
 
 class ReplicationFeed(Feed):
-    """The replication stream, after a snapshot in the file ``snapshot``. Positions are offsets."""
+    """A feed from the replication stream. Positions are replication offsets.
+
+    The snapshot that precedes the stream is saved to the file ``snapshot``.
+    """
 
     has_offsets = True
 
@@ -169,12 +175,13 @@ class ReplicationFeed(Feed):
         requests: list[Request] = [["REPLCONF", "capa", "eof", "capa", "psync2"]]
         if link.master.is_sentrio:
             requests.append(["REPLCONF", "archiver", 1])
-        elif "valkey_version" in info:  # for the reason given in `Snapshot.prepare`
+        elif "valkey_version" in info:
+            # Without a replica's version, Valkey cannot save hashes with fields that expire.
             requests.append(["REPLCONF", "version", info["valkey_version"]])
         await link.connection.pipeline(requests)
 
     async def _resume(self, link: Snapshot) -> bool:
-        """Continue the stream by a partial resync. Return False if that has to wait."""
+        """Resume the stream with a partial resync. Return False if the caller should retry."""
         name = link.master.name
         try:
             info = parse_info(await link.connection.call("INFO", "replication"))
@@ -190,8 +197,9 @@ class ReplicationFeed(Feed):
             return False
         if reply[0] != "+CONTINUE":
             raise CopyAgain(f"{name} cannot continue its replication stream")
-        # The target must have nothing that a new master lacks, not even from a fetch. Fetches from
-        # the former master count until `master` changes, so nothing may be awaited from here on.
+        # The target must not have any write that the new master lacks, even from a fetch. Fetches
+        # from the former master are accepted until `self.master` changes, so there must be no await
+        # between this check and the assignment.
         if reply[1] != self._history and self.horizon >= int(info["second_repl_offset"]):
             raise CopyAgain(f"{name} has become a master, and lacks the last writes")
         self.master, self._history = link.master, reply[1]
@@ -207,7 +215,8 @@ class ReplicationFeed(Feed):
         def acknowledge() -> Request:
             if self.candidate.history != self._history:
                 raise Unreachable(f"{self.master.name} has been replaced")
-            # Redis takes this connection for a replica. With 0, neither WAIT nor FAILOVER count it.
+            # Redis treats this connection as a replica. Acknowledging offset 0 keeps WAIT and
+            # FAILOVER from counting it.
             return ["REPLCONF", "ACK", self._received if self.master.is_sentrio else 0]
 
         try:
@@ -229,7 +238,8 @@ class ReplicationFeed(Feed):
             self._requests = self._parser.feed(self.queue.take(ROUND_BYTES))
         requests = self._requests
         ends = list(accumulate(wire_size([argv]) for argv in requests))
-        if ends and ends[-1] != self._parser.used:  # not all requests have the canonical form
+        # Some requests are not in canonical RESP, so ask the parser where each one ends.
+        if ends and ends[-1] != self._parser.used:
             ends = [self._parser.end_of(count + 1, requests) for count in range(len(requests))]
         database = self._database
         commands: list[tuple[int, int, list[bytes], list[Change] | None]] = []
@@ -247,10 +257,11 @@ class ReplicationFeed(Feed):
             for _, _, argv, known in commands
             if known is None
         ]
-        # This may fail, so the feed's state changes only afterwards.
+        # This request may fail, so update the feed's state only afterwards.
         replies = await self._source.pool.pipeline(self.master.address, questions)
         for reply in replies:
-            if isinstance(reply, ErrorReply) and reply.code != "ERR":  # ERR: it has no keys
+            # ERR only means that the command has no keys.
+            if isinstance(reply, ErrorReply) and reply.code != "ERR":
                 raise reply
         answers = iter(replies)
         self._requests, self._database = None, database
@@ -265,7 +276,10 @@ class ReplicationFeed(Feed):
 
 
 class NotificationFeed(Feed):
-    """Keyspace notifications. Positions are the numbers of the PINGs that are sent among them."""
+    """A feed from keyspace notifications.
+
+    Notifications have no offsets, so numbered PINGs on the same connection serve as positions.
+    """
 
     def __init__(self, source: Source, master: Master, folder: Path) -> None:
         super().__init__(source, master, folder)
@@ -276,7 +290,7 @@ class NotificationFeed(Feed):
         with closing(pool.open(self.master.address, pool.timeout)) as connection:
             await connection.send("PSUBSCRIBE", CHANNELS)
             data = b""
-            while b":1\r\n" not in data:  # the end of the confirmation
+            while b":1\r\n" not in data:  # the end of the reply to PSUBSCRIBE
                 data += await connection.receive()
                 if data.startswith(b"-"):
                     raise ErrorReply(data[1:].decode(errors="replace").strip())

@@ -1,7 +1,7 @@
-"""Records on disk which keys a migration has written, so that it never removes another one.
+"""Records on disk which keys a migration has written, so that it never removes any other key.
 
-A key enters the ledger before it is written. It stays there until the migration ends, even if it
-is deleted, because a failover or a restart of the target may undo the deletion.
+A key is added to the ledger before it is written. It stays there until the migration ends, even if
+it is deleted, because a failover or a restart of the target may undo the deletion.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from sentrio.cluster.operator.tool.migration.changes import Name
 LIBRARIES: Final = -1
 """The pseudo database number under which the names of function libraries are recorded."""
 CHUNK_KEYS: Final = 50_000
-# Indexing each key would slow the copy down, so its keys are first appended in whole batches.
+# Indexing each key would slow down the initial copy. So its keys are first appended to `batches`,
+# many per row, and moved to the indexed table `names` later.
 SCHEMA: Final = """
     PRAGMA locking_mode = EXCLUSIVE;
     PRAGMA journal_mode = WAL;
@@ -31,9 +32,10 @@ SCHEMA: Final = """
 
 
 class Ledger:
-    """One file, which one process at a time can use. All methods raise sqlite3.Error.
+    """An SQLite file with the keys that a migration has written to the target.
 
-    The constructor raises Refused if another process has the file.
+    Only one process can use the file at a time. The constructor raises Refused if another process
+    has it open. All methods can raise sqlite3.Error.
     """
 
     def __init__(self, path: Path) -> None:
@@ -47,17 +49,17 @@ class Ledger:
             raise Refused(f"This migration is already running, and uses {path}.") from None
 
     def knows(self, ids: set[str]) -> bool:
-        """Return whether one of these IDs was recorded for the target."""
+        """Return whether any of these node or replication IDs was recorded for the target."""
         return not ids.isdisjoint(row[0] for row in self._file.execute("SELECT id FROM targets"))
 
     def add_ids(self, ids: set[str]) -> None:
-        """Record IDs of the target. A failover gives it further ones."""
+        """Record the target's node or replication IDs. A failover can add new IDs."""
         with self._file:
             self._file.executemany("INSERT OR IGNORE INTO targets VALUES (?)", zip(ids))
 
     @property
     def is_empty(self) -> bool:
-        """Whether nothing was written."""
+        """Whether the ledger has no keys or libraries."""
         query = "SELECT 1 FROM batches UNION ALL SELECT 1 FROM names LIMIT 1"
         return self._file.execute(query).fetchone() is None
 
@@ -69,10 +71,10 @@ class Ledger:
             self._file.executemany("INSERT INTO batches VALUES (?, ?)", rows)
 
     def index(self) -> None:
-        """Index the appended keys. This takes long, and may run in another thread.
+        """Index the appended keys. This is slow, and may run in another thread.
 
-        SQLite sorts them in temporary files first, since inserting in random order would write one
-        page for each key.
+        SQLite sorts the keys in temporary files first, since inserting them in random order would
+        write one page for each key.
         """
         with self._file:
             self._file.execute("CREATE TEMP TABLE unsorted (db INTEGER, key BLOB)")
@@ -89,7 +91,7 @@ class Ledger:
         return self._file.execute(query, name).fetchone() is not None
 
     def add(self, names: Iterable[Name]) -> None:
-        """Add keys."""
+        """Add keys directly to the index, so that :meth:`has` sees them at once."""
         with self._file:
             self._file.executemany("INSERT OR IGNORE INTO names VALUES (?, ?)", names)
 
@@ -99,7 +101,7 @@ class Ledger:
         return [row[0] for row in rows]
 
     def read(self) -> Iterator[list[Name]]:
-        """Yield all keys, some at a time. A key may appear twice."""
+        """Yield all keys in chunks. A key may appear twice."""
         for database, names in self._file.execute("SELECT db, names FROM batches"):
             yield [(database, key) for key in marshal.loads(names)]
         rows = self._file.execute("SELECT db, key FROM names WHERE db != ?", [LIBRARIES])

@@ -45,7 +45,10 @@ later run must not remove anything there.
 
 @dataclass(frozen=True, slots=True)
 class MigrationRequest:
-    """The options of `sentrio migrate`. ``name`` tells it from others in the folder ``journal``."""
+    """The options of `sentrio migrate`.
+
+    ``name`` distinguishes this migration from other migrations in the folder ``journal``.
+    """
 
     name: str
     journal: Path
@@ -64,7 +67,7 @@ class MigrationRequest:
 async def migrate(
     source_pool: NodePool, pool: NodePool, request: MigrationRequest, display: Display
 ) -> dict[str, Any]:
-    """Migrate into the deployment of ``pool``, and return the JSON document.
+    """Migrate into the deployment of ``pool``, and return the result for `--json`.
 
     Raises Refused, Declined, Failed and Unreachable.
     """
@@ -101,7 +104,7 @@ async def migrate(
 
 
 class _Migration:
-    """One run. ``document`` is what --json prints."""
+    """One run of `sentrio migrate`. ``document`` is the result that `--json` prints."""
 
     def __init__(
         self,
@@ -121,10 +124,12 @@ class _Migration:
         self._input = _Input()
         self._pause: SourcePause | None = None  # set while the source may be paused
         self._paused_at = 0.0
-        self._is_finishing = False  # Unlike `cutover`, the request `finish` outlasts a new copy.
+        # Set once the operator types `finish`. Unlike `cutover`, that request still applies after
+        # the migration has had to copy everything again.
+        self._is_finishing = False
 
     async def plan(self) -> None:
-        """Show the plan, and have it confirmed. Raises Refused and Declined."""
+        """Show the plan, and ask the operator to confirm it. Raises Refused and Declined."""
         source, request, display = self._source, self._request, self._display
         pool = self._target.servers.pool
         sources = await retry(source.find_masters, request.stall_timeout, display)
@@ -146,7 +151,9 @@ class _Migration:
                     "the letters E and A, and keeps them. Otherwise changes are missed."
                 )
             display.warn(report.WEAKER_GUARANTEE)
-        if display.dry_run or not self._uses_psync:  # Otherwise the snapshots show it sooner.
+        # A real run with PSYNC skips this scan, because the snapshots reveal unreadable types
+        # sooner.
+        if display.dry_run or not self._uses_psync:
             await report.check_types(source, sources, pool, targets)
         self._plan_overwriting(targets, await find_conflicting_libraries(pool, targets, libraries))
         self.document |= {
@@ -162,11 +169,14 @@ class _Migration:
         keys = sum(master.keys for master in targets)
         ledger, servers = self._target.ledger, self._target.servers
         is_known = ledger.knows(servers.ids)
-        if not is_known and servers.is_cluster:  # Node IDs outlast a restart, so it is another one.
+        # Node IDs survive a restart, so unknown IDs mean that this is a different cluster.
+        if not is_known and servers.is_cluster:
             ledger.clear()
         if is_known and not ledger.is_empty:
             self._display.say("The keys that an interrupted run has written will be copied again.")
-            keys = 0  # Only their removal shows whether the target has others.
+            # Whether the target has keys of its own is known only after the earlier run's keys are
+            # removed.
+            keys = 0
             conflicts = [name for name in conflicts if name.encode() not in ledger.list_libraries()]
         elif keys and not ledger.is_empty:
             self._display.warn(
@@ -179,7 +189,7 @@ class _Migration:
             self._display.say(f"The target has {has}. The source's will overwrite their namesakes.")
 
     async def run(self) -> None:
-        """Migrate, and copy again whenever that is necessary."""
+        """Run the migration, and restart the copy whenever that is necessary."""
         request, display = self._request, self._display
         backoff = Backoff(request.stall_timeout)
         while True:
@@ -203,7 +213,10 @@ class _Migration:
         display.good("The migration is complete.")
 
     async def _mirror(self, mirror: Mirror, backoff: Backoff) -> None:
-        """Return when the target is complete. After a cutover, the source is then still paused."""
+        """Copy, follow and verify until the target is complete.
+
+        After a cutover, the source is still paused when this method returns.
+        """
         request, display = self._request, self._display
         self.document["copies"] += 1
         began = trio.current_time()
@@ -225,7 +238,7 @@ class _Migration:
             await self._finish_on_request(mirror)
 
     async def _check_notifications(self, mirror: Mirror) -> None:
-        """Raise Failed if the setting was lost, as by a failover or a restart of the source."""
+        """Raise Failed if the source has lost `notify-keyspace-events`, as in a failover."""
         if self._request.follow and not self._uses_psync:
             masters = [feed.master for feed in mirror.feeds]
             await mirror.retry(partial(report.check_notifications, self._source, masters, Failed))
@@ -278,7 +291,8 @@ class _Migration:
 
     async def _pause_and_drain(self, mirror: Mirror) -> None:
         seconds = self._request.max_pause
-        await mirror.catch_up()  # The pause then covers only the last moment's writes.
+        # Catch up first, so that the pause only has to cover the latest writes.
+        await mirror.catch_up()
         masters = await mirror.survey()
         pause = self._pause = SourcePause(self._source, masters)
         self._paused_at = trio.current_time()
@@ -291,7 +305,7 @@ class _Migration:
             raise PauseBroken(f"The target did not catch up within {seconds:g} s (--max-pause)")
 
     async def _drain(self, mirror: Mirror) -> None:
-        """Complete the target after the source's writes have stopped."""
+        """Apply and check the last changes, after the source's writes have stopped."""
         sources = await mirror.survey()
         await mirror.catch_up()
         if [feed.master.history for feed in mirror.feeds] != [each.history for each in sources]:
@@ -307,7 +321,8 @@ class _Migration:
         try:
             (self._folder / CUTOVER_MARKER).touch()
         except OSError:
-            await self._release()  # No client has been told to move yet.
+            # It is safe to end the pause, since no client has been told to move yet.
+            await self._release()
             raise
         try:
             self._display.step("The source is paused, and the target has all its writes.")
@@ -372,7 +387,7 @@ class _Migration:
 
 
 class _Input:
-    """The lines of standard input. A cancelled :meth:`read` loses none."""
+    """Reads lines from standard input. Cancelling :meth:`read` loses no input."""
 
     def __init__(self) -> None:
         self._buffer = b""
@@ -384,7 +399,8 @@ class _Input:
                 line, _, self._buffer = self._buffer.partition(b"\n")
                 if (word := line.decode(errors="replace").strip()) in words:
                     return word
-            with suppress(PermissionError):  # Files cannot be polled, and never block.
+            # Regular files cannot be polled, but reading them never blocks.
+            with suppress(PermissionError):
                 await trio.lowlevel.wait_readable(0)
             data = os.read(0, 4096)
             if not data and not self._buffer:

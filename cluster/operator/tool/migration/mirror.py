@@ -1,4 +1,4 @@
-"""One copy of the source in the target, and the work that keeps it current."""
+"""Copies the source into the target, and keeps that copy up to date."""
 
 from __future__ import annotations
 
@@ -46,10 +46,11 @@ SILENT_COMMANDS: Final = ("flushall", "flushdb", "swapdb")
 
 
 class Mirror:
-    """Raises CopyAgain and WritesLost when it cannot go on, and Failed when no other one could.
+    """One attempt to copy the source into the target and then follow its changes.
 
-    ``copied`` counts the keys of the first copy, ``replayed`` the commands that were sent after it,
-    and ``refetched`` the keys that were read again.
+    Methods raise CopyAgain or WritesLost if the migration must start over with a new mirror, and
+    Failed if that would not help. ``copied`` counts the keys of the initial copy, ``replayed`` the
+    commands that were sent after it, and ``refetched`` the keys that were read again.
     """
 
     def __init__(
@@ -67,7 +68,7 @@ class Mirror:
 
     @asynccontextmanager
     async def receive(self, folder: Path, uses_psync: bool) -> AsyncIterator[trio.Nursery]:
-        """Start a feed for each master. All tasks of the yielded nursery end with the block."""
+        """Start a feed for each master. Yield a nursery that is cancelled when the block ends."""
         masters = await self.retry(self._find_settled_masters)
         self.feeds = [
             ReplicationFeed(self.source, master, folder / f"snapshot-{number}.rdb")
@@ -88,11 +89,11 @@ class Mirror:
             _remove_snapshots(folder)
 
     async def retry(self, attempt: Callable[[], Awaitable[T]]) -> T:
-        """Call ``attempt`` until it raises no transient error."""
+        """Call ``attempt``, and retry it after transient errors."""
         return await retry(attempt, self._stall_timeout, self._display)
 
     async def copy(self) -> None:
-        """Replace what the migration has written by the source's keys and function libraries."""
+        """Remove the keys of earlier attempts, then copy the source's keys and libraries."""
         files = await self._verify_snapshots()
         self.target.accept_masters()
         await self.target.survey()
@@ -113,14 +114,14 @@ class Mirror:
         self.copied = meter.keys_done
 
     async def copy_libraries(self) -> None:
-        """Give the target the source's current function libraries."""
+        """Copy the source's current function libraries to the target."""
         libraries = await self.retry(
             lambda: self.source.read_libraries([feed.master for feed in self.feeds])
         )
         await self.target.set_libraries(libraries)
 
     async def follow(self) -> None:
-        """Apply the feeds, without end."""
+        """Apply the changes from all feeds to the target, until cancelled."""
         await self.target.index_ledger()
         while True:
             has_data = trio.Event()
@@ -148,7 +149,7 @@ class Mirror:
         await gather(lambda feed: self.retry(partial(wait, feed)), feeds or self.feeds)
 
     async def repair(self, feed: Feed, names: set[Name]) -> None:
-        """Fetch keys that differ."""
+        """Copy these keys from the source to the target again."""
         async with self._lock:
             await self._refetch(feed, names)
 
@@ -164,7 +165,7 @@ class Mirror:
         return masters
 
     async def scan(self, feed: Feed) -> AsyncGenerator[tuple[int, list[bytes]], None]:
-        """Yield a shard's keys, some at a time and with their database."""
+        """Yield a shard's keys in batches, as (database, keys)."""
         pool = self.source.pool
         reply = await self.retry(lambda: pool.call(feed.master.address, "INFO", "keyspace"))
         info = parse_info(reply)
@@ -214,7 +215,7 @@ class Mirror:
                     raise CopyAgain("The source has executed FLUSHALL, FLUSHDB or SWAPDB")
 
     async def _verify_snapshots(self) -> dict[Feed, RdbFile]:
-        """Read the snapshots to their end. Raises Refused if the target cannot take them."""
+        """Read and check the downloaded snapshots. Raises Refused if the target can't load them."""
         files: dict[Feed, RdbFile] = {
             feed: RdbFile(feed.snapshot, None, None)
             for feed in self.feeds
@@ -233,13 +234,17 @@ class Mirror:
                         file.inventory.add(records)
                         meter.add(keys=len(records))
         except Refused as error:
-            await check_types(self.source, sources, pool, masters)  # It names the keys and types.
+            # Prefer the error of this check, which names the unreadable keys and their types.
+            await check_types(self.source, sources, pool, masters)
             raise Refused(f"{error}. With --scan, only the keys are read.") from None
         await self.retry(partial(check_target, pool, masters, Contents(None, [*files.values()])))
         return files
 
     async def _read_snapshot(self, file: RdbFile) -> AsyncIterator[list[Record]]:
-        """Yield a file's records. While many changes arrive, the feeds get half of the time."""
+        """Yield a file's records in batches.
+
+        While the feeds receive many changes, sleep between batches to leave them half of the time.
+        """
         spooled = 0
         began = trio.current_time()
         for records in file.read():

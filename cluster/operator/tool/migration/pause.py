@@ -1,8 +1,8 @@
 """Pauses the writes of the source for a cutover, and proves that the pause has held.
 
 CLIENT PAUSE can end unnoticed: by its timeout, by CLIENT UNPAUSE or by a restart. So each master is
-sent a *canary*, a PUBLISH that changes no data and that the pause holds back like any write. While
-the master lists the canary's connection as blocked, the pause has never ended.
+sent a *canary*, a PUBLISH that changes no data and that the pause holds back like any write. As
+long as the master lists the canary's connection as blocked, the pause has not been interrupted.
 """
 
 from __future__ import annotations
@@ -32,22 +32,25 @@ CANARY: Final = ("PUBLISH", "sentrio:migrate", "The pause has ended.")
 
 
 class PauseBroken(Failed):
-    """A master of the source may have accepted writes."""
+    """The pause has not held, so a master of the source may have accepted writes."""
 
 
 class SourcePause:
-    """One pause of these masters. The methods raise PauseBroken, ErrorReply and Unreachable."""
+    """A write pause of the source's masters.
+
+    The methods can raise PauseBroken, ErrorReply and Unreachable.
+    """
 
     def __init__(self, source: Source, masters: Sequence[Master]) -> None:
         self._source = source
         self._pool = source.pool
         self._masters = masters
         self._canaries: list[AsyncConnection] = []
-        self._ids: dict[Address, int] = {}  # of the canaries' connections
-        self._replicas: list[Address] = []  # those that were paused
+        self._ids: dict[Address, int] = {}  # the client ID of each master's canary connection
+        self._replicas: list[Address] = []  # the replicas that `hold` has paused
 
     async def begin(self, seconds: float) -> None:
-        """Pause all masters for a time."""
+        """Pause the writes of all masters for ``seconds``, and send each master its canary."""
 
         async def pause(master: Master) -> None:
             canary = self._pool.open(master.address, self._pool.timeout)
@@ -67,7 +70,7 @@ class SourcePause:
         await gather(pause, self._masters)
 
     async def hold(self) -> None:
-        """Extend the pause, also to the replicas, so that a failover does not end it."""
+        """Extend the pause to HOLD_SECONDS. Pause the replicas too, in case of a failover."""
         masters = [master.address for master in self._masters]
         self._replicas = [each for each in self._source.addresses if each not in masters]
         request = _make_pause(HOLD_SECONDS)
@@ -84,10 +87,10 @@ class SourcePause:
             raise PauseBroken("The source has failed over or moved slots during the pause")
 
     async def unblock_sentinels(self) -> None:
-        """Disconnect the sentinels that wait at a paused server, so that they start no failover.
+        """Disconnect the sentinels that the pause blocks, so that they do not start a failover.
 
-        The pause holds back a sentinel's hello message, and with it all its later PINGs. A new
-        connection begins with a PING.
+        The pause holds back a sentinel's hello message, and with it all later PINGs on that
+        connection. A new connection begins with a PING.
         """
 
         async def unblock(address: Address) -> None:
@@ -101,7 +104,7 @@ class SourcePause:
             await gather(unblock, [self._masters[0].address, *self._replicas])
 
     async def end(self, *, disconnect: bool = False) -> list[Address]:
-        """Let the source write again. Return the servers that could not be told.
+        """End the pause. Return the servers that may still be paused because a request failed.
 
         With ``disconnect``, the masters first close the connections of their clients. Otherwise
         they would execute and acknowledge the writes that have been waiting.
@@ -119,7 +122,7 @@ class SourcePause:
         return [address for address, is_done in zip(addresses, done, strict=True) if not is_done]
 
     def close(self) -> None:
-        """Close the canaries. The pause goes on."""
+        """Close the canary connections. This does not end the pause."""
         for canary in self._canaries:
             canary.close()
 
@@ -129,7 +132,7 @@ class SourcePause:
         return b"b" in _parse(raise_if_error(reply)).get(b"flags", b"")
 
     async def _try(self, address: Address, requests: Sequence[Request]) -> bool:
-        """Send requests up to the first that fails. Return whether all have succeeded."""
+        """Send requests one by one until one fails. Return whether all succeeded."""
         with suppress(ErrorReply, Unreachable):
             for request in requests:
                 raise_if_error(*await self._pool.send_repeatable(address, [request]))

@@ -19,8 +19,9 @@ from sentrio.node.protocol.slots import ALL_SLOTS, SLOTS
 
 FIRST_VERSION: Final = 7
 MAX_CLOCK_DIFFERENCE_SECONDS: Final = 1.0
-EVENT_CLASSES: Final = frozenset(b"g$lshzxet")  # those of `A` that concern Sentrio's own types
-MODULE_EVENT_CLASS: Final = frozenset(b"d")  # such as the events of JSON.SET
+# The classes in `notify-keyspace-events A` that apply to Sentrio's built-in types.
+EVENT_CLASSES: Final = frozenset(b"g$lshzxet")
+MODULE_EVENT_CLASS: Final = frozenset(b"d")  # events of module types, such as JSON.SET
 # Commands that only replicas and operators send.
 INTERNAL_COMMANDS: Final = frozenset(("psync", "sync", "replconf"))
 WEAKER_GUARANTEE: Final = (
@@ -31,7 +32,7 @@ WEAKER_GUARANTEE: Final = (
 
 
 def check_pair(sources: Sequence[Master], targets: Sequence[Master]) -> None:
-    """Raise Refused unless these masters can be the two sides of a migration."""
+    """Raise Refused unless a migration from ``sources`` to ``targets`` is possible."""
     if {master.history for master in sources} & {master.history for master in targets}:
         raise Refused("SOURCE and TARGET have the same data: they are one deployment.")
     if targets[0].is_replica:
@@ -52,7 +53,7 @@ def check_pair(sources: Sequence[Master], targets: Sequence[Master]) -> None:
 async def check_types(
     source: Source, sources: Sequence[Master], pool: NodePool, targets: Sequence[Master]
 ) -> None:
-    """Scan the source if it may have keys that the target cannot read. Raises Refused."""
+    """Raise Refused if the source has keys that the target cannot read. May scan the source."""
     checks = set()
     for master in targets:
         async with pool.connected(master.address) as connection:
@@ -67,9 +68,9 @@ async def check_types(
 async def check_notifications(
     source: Source, sources: Sequence[Master], failure: type[Failed | Refused]
 ) -> list[Master]:
-    """Raise ``failure`` if a master does not publish all events of keys.
+    """Raise ``failure`` if a master does not publish all key event notifications.
 
-    Returns the masters that do not show their setting.
+    Returns the masters whose `notify-keyspace-events` cannot be read.
     """
     hidden = []
     for master in sources:
@@ -96,7 +97,7 @@ async def report(
     targets: Sequence[Master],
     display: Display,
 ) -> list[str]:
-    """Show and return what stays behind. Raises Refused if the target lacks a database."""
+    """Print and return what will not be migrated. Raises Refused if a database is missing."""
     last = max((number for master in sources for number in count_keys(master.info)), default=0)
     for master in targets:
         await check_databases(pool, master, last, "source")

@@ -33,7 +33,7 @@ DUMP_TIMEOUT_SECONDS: Final = 60.0
 
 
 class Fetched(NamedTuple):
-    """A key as of an offset of its master. ``record`` is None if the key does not exist."""
+    """A key as read at a replication offset. ``record`` is None if the key does not exist."""
 
     key: bytes
     record: Record | None
@@ -41,22 +41,22 @@ class Fetched(NamedTuple):
 
 
 class Source:
-    """A single server, a master that sentinels monitor, or a cluster.
+    """The deployment to migrate: a single server, a master with sentinels, or a cluster.
 
-    The methods raise Unavailable, Unreachable and ErrorReply.
+    The methods can raise Unavailable, Unreachable and ErrorReply.
     """
 
     def __init__(self, pool: NodePool, servers: Servers, sentinels: _Sentinels | None) -> None:
         self.pool = pool
         self._servers = servers
         self._sentinels = sentinels
-        self._masters: dict[int, Master] = {}  # of the last survey, by their slots
+        self._masters: dict[int, Master] = {}  # the masters of the last survey, by slot bitmask
 
     @classmethod
     async def connect(cls, pool: NodePool, name: str, sentinel_password: str) -> Source:
-        """Ask the pool's entry what it is. ``name`` chooses among a sentinel's masters.
+        """Detect the kind of deployment at the pool's entry address, and return the source.
 
-        Raises Refused, too.
+        If the entry is a sentinel, ``name`` selects one of its masters. Can also raise Refused.
         """
         sentinels = await _Sentinels.find(pool, name, sentinel_password)
         pool.entry = await (sentinels.ask() if sentinels else find_entry(pool, [pool.entry]))
@@ -75,9 +75,10 @@ class Source:
         return self._servers.reachable
 
     async def find_masters(self) -> list[Master]:
-        """Return the masters that have slots, in the order of their slots. Raises Failed, too."""
+        """Return the masters that have slots, ordered by slot. Can also raise Failed."""
         if self._sentinels and not self._servers.is_cluster:
-            # After a failover, the former master may call itself a master for some time.
+            # Ask the sentinels, because after a failover the former master may still report itself
+            # as a master for some time.
             self.pool.entry = await self._sentinels.ask()
             self._servers = await Servers.connect(self.pool)
         masters = [master for master in await self._servers.find_masters() if master.slots]
@@ -89,7 +90,7 @@ class Source:
         return masters
 
     async def read_libraries(self, masters: Sequence[Master]) -> dict[bytes, bytes]:
-        """Return the code of the function libraries by name. The first master's version counts."""
+        """Return the code of the function libraries by name. The first master's version wins."""
         libraries: dict[bytes, bytes] = {}
         for master in reversed(masters):
             async with self.pool.connected(master.address) as connection:
@@ -105,7 +106,7 @@ class Source:
         )
 
     async def allows_psync(self, master: Master) -> bool:
-        """Return whether this user may replicate. The probe is invalid, so nothing forks."""
+        """Return whether the user may run PSYNC. The probe is invalid, so it causes no fork."""
         with closing(self.pool.open(master.address, self.pool.timeout)) as connection:
             (reply,) = await connection.pipeline([["PSYNC", "?", "probe"]])
         return isinstance(reply, ErrorReply) and "not an integer" in reply.text
@@ -113,7 +114,7 @@ class Source:
     async def scan(
         self, address: Address, database: int, cursor: bytes
     ) -> tuple[bytes, list[bytes]]:
-        """Return the next cursor, and some keys."""
+        """Send one SCAN, and return the next cursor and the keys."""
         request: Request = ["SCAN", cursor, "COUNT", SCAN_COUNT]
         (reply,) = await self.pool.pipeline(address, [request], database)
         cursor, keys = raise_if_error(reply)
@@ -147,7 +148,10 @@ class Source:
 
 
 def decode(database: int, key: bytes, payload: Reply, deadline: Reply) -> Record | None:
-    """Return a key, given the replies to DUMP and PEXPIRETIME. Raises ErrorReply and Failed."""
+    """Build a key's record from the replies to DUMP and PEXPIRETIME.
+
+    Returns None if the key does not exist. Raises ErrorReply and Failed.
+    """
     if raise_if_error(payload) is None:
         return None
     try:
@@ -167,7 +171,10 @@ def is_resharding(masters: Sequence[Master]) -> bool:
 
 
 def _check_successor(former: Master, master: Master) -> None:
-    """Raise Failed if a master has come back without its data, which the target may still have."""
+    """Raise Failed if a restarted or replaced master has lost most of its keys.
+
+    Copying again would delete the target's keys, which may be the only copy left.
+    """
     if former.info.get("run_id") != master.info.get("run_id") and master.keys < former.keys // 2:
         raise Failed(
             f"{master.name} has restarted or replaced a master, and has only {master.keys} of its "
@@ -187,7 +194,10 @@ class _Sentinels:
 
     @classmethod
     async def find(cls, pool: NodePool, name: str, password: str) -> _Sentinels | None:
-        """Return the sentinels if the pool's entry is one. Raises Refused and Unreachable."""
+        """Return the sentinels, or None if the pool's entry address is not a sentinel.
+
+        Raises Refused and Unreachable.
+        """
         sentinels = cls(pool, Credentials(), name)
         (reply,) = await sentinels._send(pool.entry, [["INFO", "sentinel"]])
         if isinstance(reply, ErrorReply):

@@ -1,4 +1,4 @@
-"""The target of a migration: all writes to it, and the ledger's account of them."""
+"""The target of a migration: performs all writes to it, and records them in the ledger."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ MIN_ROUND_TRIPS: Final = 8
 
 
 class Target:
-    """Writes to the current masters. The methods raise what those of :class:`Loader` do.
+    """Writes to the target's current masters. Methods raise the same errors as :class:`Loader`.
 
     ``may_replace`` says whether the operator accepts a target with data of its own, and
     ``fields_expire`` whether any hash may have fields that expire.
@@ -60,9 +60,9 @@ class Target:
         self.fields_expire = False
         self._loader = Loader(servers, (), stall_timeout, display)
         self._builder = BatchBuilder(TYPES, KeyFilter(ALL_SLOTS), 0)
-        self._lock = trio.Lock()  # The loader and the ledger serve one task at a time.
-        self._evicted: dict[str, int] = {}  # the last count of each master, by run ID
-        self._evictions: int | None = None  # since this copy has begun
+        self._lock = trio.Lock()  # Only one task at a time may use the loader and the ledger.
+        self._evicted: dict[str, int] = {}  # each master's last `evicted_keys`, by run ID
+        self._evictions: int | None = None  # keys evicted since the current copy began
         # The last deadlines of keys that the source may have deleted or emptied. Until such a
         # deadline, the key's absence from the target does not mean that it has expired there.
         self._deadlines: OrderedDict[Name, int] = OrderedDict()
@@ -74,7 +74,8 @@ class Target:
             await self._loader.run(self._loader.find_masters)
             self.ledger.add_ids(self.servers.ids)
         for master in self._loader.masters:
-            # A new master may have evicted keys before this first look at it, so all its own count.
+            # For a master that is seen for the first time, count all its evictions, since they may
+            # have happened during the migration.
             run_id = master.info.get("run_id", master.name)
             count = master.evicted_keys - self._evicted.get(run_id, 0)
             self._evicted[run_id] = master.evicted_keys
@@ -92,7 +93,7 @@ class Target:
             )
 
     def check_consent(self, has: str) -> None:
-        """Raise Refused unless data of the target, which ``has`` describes, may be overwritten."""
+        """Raise Refused unless `--replace` was given. ``has`` describes the target's data."""
         if not self._may_replace:
             raise Refused(
                 f"The target already has {has}. Use --replace to overwrite what the source has "
@@ -100,18 +101,18 @@ class Target:
             )
 
     async def index_ledger(self) -> None:
-        """Prepare the ledger for :meth:`replay` and :meth:`replace`, while the feeds go on."""
+        """Index the ledger for :meth:`replay` and :meth:`replace`, without blocking the feeds."""
         async with self._lock:
             await trio.to_thread.run_sync(self.ledger.index)
 
     def accept_masters(self) -> None:
-        """Take the current masters as they are, since everything will be written again."""
+        """Stop reporting earlier failovers as WritesLost, since all keys will be rewritten."""
         self._loader.histories.clear()
 
     async def clear(self) -> None:
-        """Begin a copy: remove all keys that the migration has written.
+        """Remove all keys that the migration has written, in preparation for a new copy.
 
-        Raises Refused if others remain and must not be overwritten.
+        Raises Refused if the target has other keys and `--replace` was not given.
         """
         self._deadlines.clear()
         for names in self.ledger.read():
@@ -121,12 +122,12 @@ class Target:
         self._evictions = 0
 
     async def load(self, batch: Batch, meter: ProgressMeter) -> None:
-        """Write a batch of the first copy."""
+        """Write a batch of the initial copy."""
         self.ledger.append(batch.database, batch.names)
         await self._send(batch, meter)
 
     async def replace(self, records: list[Record], deleted: Sequence[Name]) -> None:
-        """Write whole keys, and delete others if the migration has written them."""
+        """Write ``records``, and delete the ``deleted`` keys that the migration has written."""
         self.ledger.add([(record.db, record.key) for record in records])
         for record in records:
             self._deadlines.pop((record.db, record.key), None)
@@ -149,7 +150,7 @@ class Target:
             name = change.database, change.key
             if name not in waiting and not self.ledger.has(name):
                 if change.command[0] == b"UNLINK":
-                    continue  # DEL names keys that the source did not have, too.
+                    continue  # A replicated DEL also lists keys that did not exist on the source.
                 new.add(name)
             waiting.setdefault(name, deque()).append(change)
         self.ledger.add(new)
@@ -193,7 +194,7 @@ class Target:
         for change, creates in work:
             assert change.command is not None
             if not is_absolute(change.command):
-                # Under a new key's name, the target may have a key of its own.
+                # The target may have an unrelated key with the new key's name, so unlink it first.
                 requests.append([b"UNLINK" if creates else b"PEXPIRETIME", change.key])
             requests.append(change.command)
         requests.append([b"TIME"])
@@ -231,7 +232,7 @@ class Target:
             self._deadlines.popitem(last=False)
 
     async def read(self, database: int, keys: Sequence[bytes]) -> dict[bytes, Record | None]:
-        """Return keys with their values and deadlines."""
+        """Read keys from the target, with their values and expiry times."""
         found: dict[bytes, Record | None] = {}
 
         async def read_share(share: tuple[tuple[Address, int], list[Name]]) -> None:
@@ -248,7 +249,7 @@ class Target:
         return found
 
     async def set_libraries(self, libraries: dict[bytes, bytes]) -> None:
-        """Load function libraries, and delete those that the migration loaded earlier."""
+        """Load ``libraries``, and delete other libraries that the migration loaded earlier."""
 
         async def update(master: Master) -> None:
             async with self.servers.pool.connected(master.address) as connection:
@@ -262,7 +263,8 @@ class Target:
                 await self._change_library(master, name, "LOAD", "REPLACE", libraries[name])
 
         async def update_all() -> None:
-            # The masters of a Sentrio cluster pass libraries on, so these calls must not race.
+            # Update one master at a time. The masters of a Sentrio cluster propagate libraries to
+            # each other, so concurrent calls would race.
             for master in self._loader.masters:
                 await update(master)
 

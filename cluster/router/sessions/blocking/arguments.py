@@ -1,4 +1,4 @@
-"""What a blocking command waits for, found with the parsers of the nodes' own handlers."""
+"""Parses what a blocking command waits for, using the same parsers as the nodes."""
 
 from __future__ import annotations
 
@@ -12,27 +12,31 @@ from sentrio.node.types.list.commands import ENDS, ListMoveOptions
 from sentrio.node.types.stream.read_commands import ReadOptions
 from sentrio.node.types.zset.pops import SCORE_ENDS
 
-# What a command waits for in a key.
-LIST: Final = 0  # elements
-SORTED_SET: Final = 1  # members
-STREAM: Final = 2  # entries after an ID
+# The kinds of data that a blocking command can wait for in a key.
+LIST: Final = 0  # list elements
+SORTED_SET: Final = 1  # sorted set members
+STREAM: Final = 2  # stream entries after an ID
 GROUP: Final = 3  # entries that have not been delivered to a consumer group
-CLAIM: Final = 4  # the same, or pending entries that have been idle for long enough
+CLAIM: Final = 4  # undelivered entries, or pending entries that have been idle long enough
 
-# Added to a client's timeout while a node may still answer for it.
+# The extra time that the router waits after a client's timeout, because a node's reply may still be
+# on its way.
 GRACE_MS: Final = 1000
-NO_WAIT: Final = b"%.3f" % (NO_WAIT_MS / 1000)  # in seconds
+# The timeout, in seconds, that tells a node not to block.
+NO_WAIT: Final = b"%.3f" % (NO_WAIT_MS / 1000)
 
 
 class BlockingArguments:
-    """The arguments of a command that has the flag BLOCKING, and keys.
+    """The parsed arguments of a blocking command with keys.
 
-    - ``argv``: the request. XREAD's is a copy, in which relative IDs may be replaced.
-    - ``keys``: all its keys. ``awaited``: those whose changes can end the wait, by priority.
-    - ``kind``: what it waits for. ``group``: its consumer group, if it has one.
-    - ``timeout_ms``: 0 for none, or -1 if it is an XREAD or XREADGROUP without BLOCK.
-    - ``minimum``: how many elements it needs. ``demand``: how many it takes at most.
-    - ``is_pop``: it takes from the first of its keys that has anything, and ignores the others.
+    - ``argv``: the request. For XREAD it is a copy, in which relative IDs may be replaced.
+    - ``keys``: all its keys.
+    - ``awaited``: the keys whose changes can end the wait, in order of priority.
+    - ``kind``: what it waits for: LIST, SORTED_SET, STREAM, GROUP or CLAIM.
+    - ``group``: its consumer group, or empty.
+    - ``timeout_ms``: 0 for no timeout, or -1 for an XREAD or XREADGROUP without BLOCK.
+    - ``minimum``, ``demand``: how many elements it needs at least, and how many it takes at most.
+    - ``is_pop``: it takes from the first non-empty key, and ignores the other keys.
     - ``ids_at``: the position of the first stream ID, or 0.
     """
 
@@ -51,7 +55,10 @@ class BlockingArguments:
     )
 
     def __init__(self, command: Command, argv: list[bytes], now: int) -> None:
-        """``now`` is the Unix time in milliseconds. Raises the ReplyError that a node would."""
+        """Parse a request, or raise the same ReplyError as a node would.
+
+        ``now`` is the Unix time in milliseconds.
+        """
         name = command.name
         self.argv = argv
         self.kind = SORTED_SET if name.startswith(b"bz") else LIST
@@ -95,12 +102,12 @@ class BlockingArguments:
         self.demand = options.count if has_group else 0
 
     def make_attempt(self, depth: int) -> list[bytes]:
-        """Return the request with which a node does not wait. A pop gets its first ``depth`` keys.
+        """Return the non-blocking form of the request. A pop keeps its first ``depth`` keys.
 
-        If such a pop finds something, the whole command would have taken the same.
+        If the shortened pop finds an element, the full command would have taken the same element.
         """
         if self.ids_at:
-            return self.argv  # only for transactions, in which no command waits
+            return self.argv  # stream reads are attempted in transactions, which never block
         argv = list(self.argv)
         argv[self._timeout_at] = NO_WAIT
         if self.is_pop and self._timeout_at == 1:

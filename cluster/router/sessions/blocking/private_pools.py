@@ -1,4 +1,4 @@
-"""The connections on which a command may block at a node, since no other client shares them."""
+"""Connections that belong to one client, so that its commands can block at a node."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.pool import Pool
 
-MAX_IDLE_POOLS: Final = 64  # for each identity
+MAX_IDLE_POOLS: Final = 64  # the limit for each identity (login, protocol and database)
 
 
 class PrivatePools:
@@ -20,7 +20,7 @@ class PrivatePools:
         self._idle: dict[tuple[bytes, bytes, int, int], list[Pool]] = {}
 
     def borrow(self, client: Client) -> Pool:
-        """Return the client's pool."""
+        """Return the client's private pool, after lending it one for its identity if needed."""
         identity = client.identity
         if client.blocking_pool is None or client.blocking_pool.identity.key != identity.key:
             self.release(client)

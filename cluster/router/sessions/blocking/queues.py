@@ -1,17 +1,18 @@
 """The clients that wait in the router because their keys are on several shards.
 
-Each awaited key has a queue, in the order of the clients' arrival. For the whole queue, the router
-*reads* how much the key has to offer, over a connection with CLIENT TRACKING. So the node reports
-the key's next change, upon which the router reads again. It then wakes only as many clients as the
-key can serve, from the head of the queue. A woken client makes an attempt, which decides what it
-gets: a reading is only a hint.
+Each awaited key has a queue, in the order of the clients' arrival. Once for the whole queue, the
+router takes a *reading* of the key, such as its LLEN. The result is the key's *offer*: how much
+there is to take. Readings use a connection with CLIENT TRACKING, so the node reports the key's next
+change, and the router then reads again. It wakes only as many clients as the offer can serve, from
+the head of the queue. A woken client makes an *attempt*, a non-blocking run of its command, which
+decides what it gets. A reading is only a hint.
 
-Other routers may have clients for the key, too. With each reading, the router learns how many of
-them have one that has waited longer, and leaves an element to each for a moment
-(`cluster/mode/commands/waiters.py`).
+Other routers may have clients that wait for the key, too. With each reading, the router learns how
+many routers have a client that has waited longer. It briefly leaves one element to each of these
+routers (`cluster/mode/commands/waiters.py`).
 
-Nodes do not report everything: not changes of consumer groups, and not a slot that moves away while
-the key does not exist. So a reading is also repeated when it is a second old, at a bounded rate.
+Nodes do not report changes of consumer groups, or that the slot of a missing key has moved away. So
+a reading is also repeated when it is a second old, at a bounded rate.
 """
 
 from __future__ import annotations
@@ -39,11 +40,13 @@ from sentrio.node.protocol.slots import key_slot
 from sentrio.node.types.stream.entry_id import parse_id
 
 MAX_READING_AGE_NS: Final = 1_000_000_000
-MAX_REPEATED_READINGS: Final = 10  # in one tick
-MAX_UNUSED_NS: Final = 10_000_000_000  # then the tracking connections are closed
-# After this long without a member that spans shards, new commands block at the key's node again.
+MAX_REPEATED_READINGS: Final = 10  # how many stale readings one tick may repeat
+MAX_UNUSED_NS: Final = 10_000_000_000  # the tracking connections are closed after this idle time
+# Once a queue has had no cross-shard member for this long, new single-node commands block at the
+# key's node again.
 MAX_SPANNING_AGE_NS: Final = 5_000_000_000
-# For this long, and until the next tick, elements are left to other routers, which may be frozen.
+# How long elements are left to other routers, rounded up to the next tick. The limit is needed
+# because those routers may be frozen.
 MAX_DEFERRAL_NS: Final = 50_000_000
 UNLIMITED: Final = 1 << 200  # an offer that wakes all members of a queue
 TRACKING: Final = [b"CLIENT", b"TRACKING", b"ON"]
@@ -57,11 +60,12 @@ QueueName = tuple[int, bytes, int, bytes]
 class QueueMember:
     """A blocked command, as its queues see it.
 
-    - ``serial``: increases with the time of arrival.
-    - ``began_ns``: that time, in monotonic nanoseconds.
-    - ``demand``: how much of a key's offer it takes at most.
-    - ``is_idle``: it is in its queues, and is not making an attempt.
-    - ``spans_shards``: its keys are on several shards. Otherwise it only keeps its place here.
+    - ``serial``: a sequence number, in the order of arrival.
+    - ``began_ns``: the time of arrival, in monotonic nanoseconds.
+    - ``demand``: the maximum number of elements that the command takes.
+    - ``is_idle``: the command is in its queues, and is not making an attempt.
+    - ``spans_shards``: its keys are on several shards. Other commands are queued only so that they
+      do not overtake the commands that wait here.
     """
 
     __slots__ = ("serial", "began_ns", "demand", "is_idle", "spans_shards")
@@ -74,11 +78,11 @@ class QueueMember:
         self.spans_shards = False
 
     def wake(self, queue: KeyQueue) -> None:
-        """Make an attempt, and call :meth:`KeyQueue.end_attempt` afterwards."""
+        """Try the command without blocking, and call :meth:`KeyQueue.end_attempt` afterwards."""
         raise NotImplementedError
 
     def note_reading(self, queue: KeyQueue) -> None:
-        """Continue after the reading that :meth:`KeyQueue.read_for` has asked for."""
+        """Handle the arrival of a reading that was requested with :meth:`KeyQueue.read_for`."""
         raise NotImplementedError
 
     def finish(self, wire: bytes) -> None:
@@ -87,12 +91,14 @@ class QueueMember:
 
 
 class KeyQueue:
-    """The commands that wait for the same thing in one key.
+    """The blocked commands that wait for the same kind of data in one key.
 
-    - ``members``: in the order of their serials, each with the least offer that serves it.
+    A *reading* is a request, such as LLEN, that finds out how much the key has to *offer*.
+
+    - ``members``: the commands in order of arrival, each with the smallest offer that can serve it.
     - ``is_current``: the last reading has arrived, and the key is not known to have changed since.
-    - ``is_wrong_type``: that reading has found a value of another type.
-    - ``covered``: the serial of the last command that had arrived when that reading was sent. A
+    - ``is_wrong_type``: the last reading has found a value of another type.
+    - ``covered``: the serial of the newest command at the time when the last reading was sent. A
       reading that leaves elements to other routers does not count.
     - ``version``: increases whenever the key may have changed.
     - ``read_ns``: when the last reading was sent, in monotonic nanoseconds.
@@ -108,22 +114,29 @@ class KeyQueue:
         self.version = 0
         self.read_ns = 0
         self._table = table
-        self._last_serial = 0  # the greatest among all members so far
-        self._spanning = 0  # members that span shards
-        self._spanned_ns = 0  # when the last of them left
-        # The number of elements, or a stream's last ID. 0 from the end of an attempt until a later
-        # reading arrives, because the attempt may have taken what an earlier one has counted.
+        self._last_serial = 0  # the highest serial of any member so far
+        self._spanning = 0  # the number of members with keys on several shards
+        self._spanned_ns = 0  # when a member with keys on several shards last left
+        # The key's number of elements, or a stream's last ID. It is reset to 0 when an attempt
+        # ends, until a newer reading arrives, because the attempt may have taken the elements that
+        # the older reading counted.
         self._offer = 0
-        self._earlier_routers = 0  # those with a client that has waited longer than all members
-        self._has_entry = False  # the node ranks this queue, and must be told when it ends
-        self._claimed = 0  # the demand of the woken members whose attempts have not ended
-        self._futile_version = -1  # at which an attempt has found nothing, despite the offer
+        # The number of other routers with a client that has waited longer than all members.
+        self._earlier_routers = 0
+        # Whether the node has a WAIT_RANK entry for this queue, which must be removed when the
+        # queue ends.
+        self._has_entry = False
+        self._claimed = 0  # the total demand of the members whose attempts are in progress
+        # The last `version` at which an attempt found nothing despite the offer. No member is woken
+        # again until the version changes.
+        self._futile_version = -1
         self._last_wire = b""
         self._is_reading = False
         self._must_read = False  # another reading follows the one in flight
         self._is_outdated = False  # an attempt has ended since the reading in flight was sent
         self._reading_serial = 0  # becomes `covered` when the reading in flight arrives
-        # The members to tell of the reading in flight, and of the next one.
+        # The members to notify when the reading in flight arrives, and when the next reading
+        # arrives.
         self._notified: list[QueueMember] = []
         self._notified_next: list[QueueMember] = []
 
@@ -132,16 +145,20 @@ class KeyQueue:
         return any(member.is_idle for member in self.members)
 
     def takes_all_commands(self) -> bool:
-        """Return whether even a command whose keys are on one node has to wait here.
+        """Return whether even a command whose keys are on one node has to wait in this queue.
 
-        At the node it would be served first, and the members might never be. But waiting there is
-        cheaper, so commands do not keep each other here for ever.
+        If it blocked at the node, it would be served first and could starve the members. But
+        blocking at the node is cheaper, so this applies only while the queue has a cross-shard
+        member, or has had one recently.
         """
         is_recent = self._table.now_ns - self._spanned_ns < MAX_SPANNING_AGE_NS
         return (self._spanning > 0 or is_recent) and self.has_idle_member
 
     def add(self, member: QueueMember, minimum: int) -> None:
-        """Put a command in its place. A later one may have ended its first attempt sooner."""
+        """Insert a command in order of arrival.
+
+        Commands may be added out of order, since a later one may finish its first attempt sooner.
+        """
         if member.spans_shards and member not in self.members:
             self._spanning += 1
         self.members[member] = min(minimum, self.members.get(member, minimum))
@@ -150,7 +167,7 @@ class KeyQueue:
         self._last_serial = max(self._last_serial, member.serial)
 
     def remove(self, member: QueueMember) -> None:
-        """Remove a command. An empty queue ends, as soon as it has no reading in flight."""
+        """Remove a command. An empty queue is discarded once it has no reading in flight."""
         del self.members[member]
         if member.spans_shards:
             self._spanning -= 1
@@ -165,7 +182,7 @@ class KeyQueue:
         if self._has_entry:
             self._announce(0)
 
-    # Waking.
+    # Waking members.
 
     def wake_members(self) -> None:
         """Wake as many idle members as the last reading can serve, in their order."""
@@ -185,7 +202,7 @@ class KeyQueue:
                 offer -= member.demand
                 chosen.append(member)
         for member in chosen:
-            if member.is_idle:  # an earlier one's attempt may have ended at once, and woken it
+            if member.is_idle:  # a nested call may have woken it, if an attempt ended at once
                 self.wake(member)
 
     def stop_deferring(self) -> None:
@@ -195,14 +212,15 @@ class KeyQueue:
         self.wake_members()
 
     def wake(self, member: QueueMember) -> None:
-        """Let an idle member make an attempt."""
+        """Wake an idle member, and reserve the elements that its attempt may take."""
         self._claimed += member.demand
         member.wake(self)
 
     def end_attempt(self, member: QueueMember, futile_version: int) -> None:
         """Note the end of a woken member's attempt.
 
-        If it has found nothing, ``futile_version`` is the version at which it was woken, else -1.
+        If the attempt found nothing, ``futile_version`` is the queue's version at the time when the
+        member was woken. Otherwise it is -1.
         """
         self._claimed -= member.demand
         assert self._claimed >= 0
@@ -211,7 +229,7 @@ class KeyQueue:
         self._is_outdated = True
         self.refresh()
 
-    # Readings.
+    # Reading how much the key has to offer.
 
     def note_change(self) -> None:
         """Read the key again, because it may have changed."""
@@ -219,7 +237,10 @@ class KeyQueue:
         self.refresh()
 
     def refresh(self) -> None:
-        """Read the key again if a member is idle. Otherwise the next one to be idle asks for it."""
+        """Mark the last reading as stale, and read the key again if a member is idle.
+
+        Otherwise the key is read when a member next becomes idle.
+        """
         self.is_current = False
         if self.has_idle_member:
             self.read()
@@ -230,7 +251,7 @@ class KeyQueue:
         self.read()
 
     def read(self) -> None:
-        """Send a reading, at once or after the one in flight."""
+        """Read the key now, or as soon as the reading in flight has arrived."""
         self.is_current = False
         if self._is_reading:
             self._must_read = True
@@ -239,12 +260,15 @@ class KeyQueue:
         self._must_read = self._is_outdated = False
         self._notified, self._notified_next = self._notified_next, []
         self._reading_serial = self._table.serial
-        if self.name[2] in (LIST, SORTED_SET, GROUP):  # the kinds in which an element serves one
+        if self.name[2] in (LIST, SORTED_SET, GROUP):  # for these, each element goes to one client
             self._announce(self._find_max_wait())
         self._table.send_reading(self, _make_reading(self.key, self.name[2]), self._take_reading)
 
     def _find_max_wait(self) -> int:
-        """Return the microseconds of the longest wait that one element can end, or 0 if none."""
+        """Return the longest wait, in microseconds, of a member that needs only one element.
+
+        Return 0 if there is no such member.
+        """
         for member, minimum in self.members.items():
             if minimum == 1:
                 return (self._table.now_ns - member.began_ns) // 1000 + 1
@@ -271,11 +295,13 @@ class KeyQueue:
             self._fail(wire)
             return
         if wire != self._last_wire:
-            self.version += 1  # also after a change that the node has not reported
+            self.version += 1  # this also catches changes that the node has not reported
         self._last_wire = wire
         self._offer = 0 if self._is_outdated else offer
         self.is_wrong_type = wire.startswith(WRONG_TYPE)
-        if not (offer and self._earlier_routers):  # their clients may never take the elements
+        # A reading that leaves elements to other routers does not show the key to be empty, since
+        # their clients may never take the elements.
+        if not (offer and self._earlier_routers):
             self.covered = self._reading_serial
         self.is_current = not (self._must_read or self._is_outdated)
         if self._is_outdated:
@@ -289,7 +315,7 @@ class KeyQueue:
                 self.read()
 
     def _fail(self, wire: bytes) -> None:
-        """Pass the error of a reading on to the idle members, unless the next reading may work."""
+        """Fail the idle members with the error of a reading, unless the error is transient."""
         if wire.startswith((retries.BUSY, retries.UNCONFIRMED)):
             return
         for member in list(self.members):
@@ -301,14 +327,16 @@ class QueueTable:
     """All queues, and the connections on which the router reads their keys with its own login."""
 
     def __init__(self, dispatcher: Dispatcher) -> None:
-        self.serial = 0  # that of the last command that has arrived
+        self.serial = 0  # the serial of the newest blocking command
         self.queues: dict[QueueName, KeyQueue] = {}  # in the order of their last readings
-        self.deferring: dict[KeyQueue, int] = {}  # since when they leave elements to other routers
+        # The queues that are leaving elements to other routers, with the time when each began to do
+        # so.
+        self.deferring: dict[KeyQueue, int] = {}
         self._dispatcher = dispatcher
         self._by_key: dict[bytes, list[KeyQueue]] = {}  # invalidations do not name a database
         self._pools: dict[int, Pool] = {}  # by database
         self._user = self._password = b""
-        self._used_ns = 0  # when a request was last sent over one of them
+        self._used_ns = 0  # when a request was last sent over a tracking connection
         self._moved_ns = -1
 
     @property
@@ -322,7 +350,7 @@ class QueueTable:
             pool.identity = Identity(self._user, self._password, 3, db)
 
     def find(self, name: QueueName) -> KeyQueue:
-        """Return a queue. If it is new, the caller must add a member."""
+        """Return the named queue, creating it if needed. The caller must then add a member."""
         queue = self.queues.get(name)
         if queue is None:
             queue = self.queues[name] = KeyQueue(self, name)
@@ -375,7 +403,8 @@ class QueueTable:
             if now_ns - queue.read_ns >= MAX_READING_AGE_NS and queue.name in self.queues:
                 self._note_reading(queue)
                 if queue.name[2] == CLAIM:
-                    queue.version += 1  # entries become idle without any change
+                    # Pending entries can become claimable without any change of the key.
+                    queue.version += 1
                 queue.refresh()
         if self._pools and not self.queues and now_ns - self._used_ns > MAX_UNUSED_NS:
             if not any(pool.is_busy for pool in self._pools.values()):
@@ -400,20 +429,23 @@ class QueueTable:
 
     def _note_move(self, slot: int) -> None:
         now_ns = self._dispatcher.engine.ended_ns
-        if now_ns != self._moved_ns:  # thousands of slots may move at once
+        if now_ns != self._moved_ns:  # invalidate only once if thousands of slots move together
             self._moved_ns = now_ns
             self._invalidate_all()
 
 
 def explain_denial(wire: bytes) -> bytes:
-    """Return a client's error for that of a request which the router has sent as itself."""
+    """Translate an error for a request that used the router's own login, for the client.
+
+    An ACL denial is reworded to say that the router lacks the right. Other errors are unchanged.
+    """
     if wire.startswith(retries.DENIALS):
         return encode_error(refusals.ROUTER_LACKS_RIGHTS % wire[1:-2])
     return wire
 
 
 def make_last_entry_request(key: bytes) -> list[bytes]:
-    """Return the request whose reply :func:`read_last_id` takes."""
+    """Return the request for a stream's last entry. :func:`read_last_id` parses its reply."""
     return [b"XREVRANGE", key, b"+", b"-", b"COUNT", b"1"]
 
 
@@ -432,9 +464,10 @@ def _make_reading(key: bytes, kind: int) -> list[bytes]:
 
 
 def _read_offer(wire: bytes, kind: int, group: bytes) -> int:
-    """Return what a key has to offer, given the reply to a reading, or -1 if that has failed.
+    """Return a key's offer from the reply to a reading, or -1 if the reading has failed.
 
-    The members of a consumer group are all woken to get their error if the group is gone.
+    The offer is the number of available elements, or the last ID for a plain stream read. If a
+    consumer group no longer exists, it is UNLIMITED, so that all members wake up and get the error.
     """
     has_group = kind in (GROUP, CLAIM)
     if wire[0] == ERROR:
@@ -448,7 +481,8 @@ def _read_offer(wire: bytes, kind: int, group: bytes) -> int:
     for item in read_items(wire):
         fields = read_pairs(item)
         if read_text(fields[b"name"]) == group:
-            # The lag is unknown after deletions, and does not count what can be claimed.
+            # The lag is null after deletions, and does not count the entries that can be claimed.
+            # In both cases, offer at least one entry.
             lag = fields[b"lag"]
             return 1 if lag in NULLS else max(read_number(lag), int(kind == CLAIM))
     return UNLIMITED

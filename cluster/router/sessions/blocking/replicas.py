@@ -29,13 +29,14 @@ LOSS_POLL_INTERVAL_SECONDS: Final = 0.1  # how often a WAIT checks whether a mas
 # WAIT fails if a master that acknowledged a write of the client within this time is lost.
 RECENT_WRITE_NS: Final = 60_000_000_000
 LOST_MASTER: Final = encode_error(refusals.WAIT_LOST_MASTER)
-IS_REPLICA: Final = b"cannot be used with replica instances"  # in the errors of WAIT and WAITAOF
+IS_REPLICA: Final = b"cannot be used with replica instances"  # a part of a replica's error reply
 
 
 class ReplicaPoll:
     """Polls the masters until enough replicas have acknowledged all writes.
 
-    A node waits for all its writes so far, so any private connection can ask it.
+    A Sentrio node's WAIT covers all its writes so far, whichever connection made them. So the poll
+    can use any private connection.
     """
 
     def __init__(self, pools: PrivatePools, client: Client, wait: Wait) -> None:
@@ -82,7 +83,7 @@ class ReplicaPoll:
         return replies[0]
 
     def _abandon_questions(self) -> None:
-        """End unanswered WAITs, so that the client's next blocking command need not follow them."""
+        """Close the connections with unanswered WAITs, which would delay the next command."""
         pool = self._client.blocking_pool
         if pool is not None and pool.is_busy:
             self._pools.release(self._client)
@@ -116,7 +117,7 @@ class ReplicaPoll:
         request.is_optional = True
         wire = await self._await(request)
         if IS_REPLICA in wire:
-            self._dispatcher.refresh_soon()  # the next round asks its successor
+            self._dispatcher.refresh_soon()  # the next round then asks the new master
         elif wire != SKIPPED:
             replies.append(wire)
 
@@ -136,11 +137,13 @@ class ReplicaPoll:
                 return
             least = merge_min(replies)
             found = map(read_number, [least] if len(argv) == 3 else read_items(least))
-            # A later round also waits for later writes, so it may count fewer replicas.
+            # Keep the highest count. A later round also waits for later writes, so it may count
+            # fewer replicas.
             counts = [max(pair) for pair in zip(counts, found, strict=True)]
             enough = all(count >= int(word) for count, word in zip(counts, argv[1:-1], strict=True))
             reply = encode(counts[0] if len(argv) == 3 else counts, 2)
-            # A new connection or a new master knows nothing of these writes, and would confirm.
+            # After a broken connection or a failover, the master may not have the client's writes,
+            # and would still confirm the WAIT.
             is_lost = self._is_lost()
             if is_lost and any(map(int, argv[1:-1])):
                 reply = LOST_MASTER

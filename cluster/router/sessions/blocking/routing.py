@@ -18,7 +18,7 @@ from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, ReplyError
 
 
 class BlockingRouter:
-    """The handlers of blocking commands. ``start`` begins a task."""
+    """The handlers of blocking commands. ``start`` spawns a task."""
 
     def __init__(
         self,
@@ -37,7 +37,7 @@ class BlockingRouter:
     def route(self, client: Client, call: Call) -> Reply:
         """Route a command that may wait for keys. The client has no unanswered request."""
         if call.slot == NO_SLOT:
-            return client.forward(call, NO_SLOT)  # the node says what is wrong
+            return client.forward(call, NO_SLOT)  # malformed, so a node reports the error
         try:
             now = self._dispatcher.engine.keyspace.now
             arguments = BlockingArguments(call.command, call.argv, now)
@@ -49,7 +49,10 @@ class BlockingRouter:
         return NO_REPLY
 
     def forward_alone(self, client: Client, call: Call) -> Reply:
-        """Route a module's command without keys, which may use any key and wait for all shards."""
+        """Route a keyless module command over a private connection.
+
+        Such a command may use any key, and may block while it waits for all shards.
+        """
         if client.try_fence(call, False):
             is_read = bool(call.command.flags & READONLY)
             request = self._dispatcher.make(call.argv, client.home_slot, is_read, client)

@@ -1,15 +1,17 @@
 """One blocking command of a client, from its first attempt to its reply.
 
-An *attempt* executes the command without waiting: at a node over the shared connection if that node
-has all keys of the attempt, and otherwise as a transaction. A pop attempts only its leading keys,
-up to the one that probably has something.
+An *attempt* executes the command without waiting: over the shared connection if one node has all
+keys of the attempt, and otherwise as a transaction. A pop attempts only its leading keys, up to the
+key that probably has an element.
 
 If there is nothing to take and **one node has all keys**, the command blocks at that node, on a
-private connection. If the node fails, its shard's records tell whether the command was served.
-Without records it is resent, because it was most likely still blocked.
+private connection. If the node fails, its shard's completion records tell whether the command was
+served. If the shard keeps no records, the command is resent, because it was most likely still
+blocked.
 
-With **keys on several shards**, it waits in the router's queues (:mod:`.queues`), and holds no lock
-and no connection meanwhile. A pop or move for one node waits there, too, if such commands do.
+With **keys on several shards**, the command waits in the router's queues (:mod:`.queues`), and
+holds no lock and no connection meanwhile. A pop or move whose keys are on one node also waits there
+if cross-shard commands are queued for the same key.
 """
 
 from __future__ import annotations
@@ -43,19 +45,20 @@ from sentrio.node.protocol.retries import NOT_EXECUTED
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.types.stream.entry_id import parse_id
 
-# A client whose attempt at a node has found nothing blocks there at once for this many commands.
+# After a client's non-blocking attempt at a node has found nothing, this many of its next commands
+# skip the attempt and block at the node at once.
 SKIPPED_ATTEMPTS: Final = 7
 
-# The states.
+# The states of a Waiter.
 STARTING: Final = 0  # XREAD's relative IDs are being resolved, or the next state is being chosen
 ATTEMPTING: Final = 1
 AT_NODE: Final = 2  # `_request` is blocked at a node, or on its way there
-QUEUED: Final = 3  # idle in `_queues`
+QUEUED: Final = 3  # the command is idle in the router's queues
 ENDED: Final = 4
 
 
 class BlockingContext:
-    """What all waiters use."""
+    """The router components that all waiters share."""
 
     __slots__ = ("cross_slot", "pools", "table")
 
@@ -81,14 +84,14 @@ class Waiter(QueueMember):
         self._arguments = arguments
         self._wait = client.block(call, 0, NULL_ARRAY)
         self._state = STARTING
-        self._is_distributed = False  # it waits in the router, and never again at a node
-        self._is_expired = False  # its timeout has passed, but a node's answer is missing
-        self._is_withdrawn = False  # the node has been told to end it
+        self._is_distributed = False  # the command waits in the router, and never again at a node
+        self._is_expired = False  # the timeout has passed, but a node has yet to answer
+        self._is_withdrawn = False  # the node has been told to end the blocked command
         self._depth = 0  # how many keys the last attempt had
         self._request: Request | None = None
         self._job: Job | None = None  # the attempt in progress, if it is a transaction
-        self._queues: list[KeyQueue] = []  # empty until it has joined them
-        self._woken_by: KeyQueue | None = None  # for the attempt in progress
+        self._queues: list[KeyQueue] = []  # empty until the command has joined its queues
+        self._woken_by: KeyQueue | None = None  # the queue that caused the current attempt
         self._woken_version = 0
         self._missing_readings = 0
 
@@ -105,7 +108,7 @@ class Waiter(QueueMember):
         elif self._must_join_others():
             self._is_distributed = True
             self._set_alarm(0)
-            self._attempt_at_node(count)  # which checks the user's rights
+            self._attempt_at_node(count)  # the attempt also checks the user's rights
         elif client.skipped_attempts:
             client.skipped_attempts -= 1
             self._block_at_node()
@@ -122,15 +125,18 @@ class Waiter(QueueMember):
         return count
 
     def _resolve_ids(self, start: int) -> None:
-        """Replace XREAD's relative IDs from the key number ``start`` on, and then continue.
+        """Replace XREAD's relative IDs, from key number ``start`` on, then attempt or block.
 
-        In a later attempt, or after a failover, ``$`` would skip the entries added in between.
+        If it were not replaced, ``$`` would skip the entries that are added before a later attempt
+        or during a failover.
         """
         arguments, client = self._arguments, self._client
         for number in range(start, len(arguments.keys) if arguments.kind == STREAM else 0):
             if arguments.argv[arguments.ids_at + number] in (b"$", b"+"):
                 key = arguments.keys[number]
-                # A node resolves the IDs itself if the user may not. The router has no such resort.
+                # A command that blocks at a node uses the client's login: if the lookup is denied,
+                # the node resolves the ID itself. A command that waits in the router has no such
+                # fallback, so it uses the router's login.
                 table = self._context.table
                 pool = table.find_pool(self._wait.db.index) if self._is_distributed else client.pool
                 take = partial(self._take_last_entry, number)
@@ -154,7 +160,7 @@ class Waiter(QueueMember):
             return
         self._resolve_ids(number + 1)
 
-    # Attempts.
+    # Non-blocking attempts.
 
     def _attempt(self, depth: int) -> None:
         """Execute the command without waiting. A pop needs only its first ``depth`` keys."""
@@ -173,7 +179,7 @@ class Waiter(QueueMember):
         client, arguments = self._client, self._arguments
         slot = key_slot(arguments.keys[0])
         request = client.dispatcher.make(arguments.make_attempt(depth), slot, False, client)
-        request.pinned = True  # a retry could outlast the client, or its timeout
+        request.pinned = True  # no retries: they could outlast the client or its timeout
         request.receiver = Callback(self._take_node_attempt)
         client.dispatcher.send(client.pool, request)
 
@@ -182,7 +188,7 @@ class Waiter(QueueMember):
             return
         self._wait.unblockable = True
         if self._client.connection.is_throttled:
-            self._client.connection.wake()  # the hub reads on behind such a wait
+            self._client.connection.wake()  # the hub resumes reading while a wait is unblockable
         is_refused = wire[0] == ERROR and wire.startswith(NOT_EXECUTED)
         if not is_refused and wire not in NULLS:
             self._succeed(wire)
@@ -202,7 +208,7 @@ class Waiter(QueueMember):
         make_plan = cross_slot.planner.bind(self._command, self._arguments.make_attempt(depth))
         self._job = None
         job = cross_slot.coordination.submit(self._client, make_plan, self._take_transaction)
-        if self._state == ATTEMPTING and self._job is None:  # it has not ended at once
+        if self._state == ATTEMPTING and self._job is None:  # unless the job has already finished
             self._job = job
 
     def _take_transaction(self, wire: bytes) -> None:
@@ -215,7 +221,10 @@ class Waiter(QueueMember):
             self._succeed(wire)
 
     def _succeed(self, wire: bytes) -> None:
-        """Reply, and expect the client's next pop to be served by the key at the same place."""
+        """Reply to the client. For a cross-shard pop, remember which key has served it.
+
+        The client's next pop then starts by attempting the keys up to that position.
+        """
         if self._is_distributed and self._arguments.is_pop:
             for number, key in enumerate(self._arguments.keys):
                 if wire.startswith(b"$%d\r\n%b" % (len(key), key), len(b"*2\r\n")):
@@ -251,9 +260,10 @@ class Waiter(QueueMember):
             self.finish(wire)
 
     def _expire_at_node(self, request: Request) -> None:
-        """End a command that no node has ended, unless a node may have taken an element for it.
+        """Time out a command that is blocked at a node, unless it may have taken an element.
 
-        In that case its connection is given up, and the shard's records decide.
+        If it may have, its connection is closed, and the shard's completion records decide the
+        reply.
         """
         self._is_expired = True
         pool = self._client.blocking_pool
@@ -263,7 +273,7 @@ class Waiter(QueueMember):
                     upstream.fail()
             hold = pool.holds.get(request.slot)
             if hold is not None and hold.recoveries:
-                request.pinned = True  # so that it is not sent again
+                request.pinned = True  # so that the recovery does not resend the request
                 return
         self._time_out()
 
@@ -304,7 +314,7 @@ class Waiter(QueueMember):
         return False
 
     def _wait_in_queues(self) -> None:
-        """Become idle, because there seems to be nothing to take."""
+        """Wait in the keys' queues, because there seems to be nothing to take."""
         is_new = not self._queues
         if self._is_expired and (not is_new or self._depth == len(self._arguments.keys)):
             self._end_attempt(self._woken_version)
@@ -313,7 +323,7 @@ class Waiter(QueueMember):
         if is_new:
             self._join_queues()
             if self._is_expired:
-                self._set_alarm(GRACE_MS)  # it may have passed during the attempt
+                self._set_alarm(GRACE_MS)  # the grace period may have run out during the attempt
         self._end_attempt(self._woken_version)
         self._state, self.is_idle = QUEUED, True
         for queue in self._queues:
@@ -324,7 +334,7 @@ class Waiter(QueueMember):
             elif not queue.is_current:
                 queue.read()
             elif is_new and queue.is_wrong_type and self.is_idle:
-                queue.wake(self)  # only a command that is already blocked ignores such a key
+                queue.wake(self)  # a new command must get the WRONGTYPE error; blocked ones wait on
             else:
                 queue.wake_members()
 
@@ -346,7 +356,7 @@ class Waiter(QueueMember):
     def note_reading(self, queue: KeyQueue) -> None:
         self._missing_readings -= 1
         if self.is_idle and self._is_expired:
-            queue.stop_deferring()  # null would be wrong if the other routers are frozen
+            queue.stop_deferring()  # do not time out while elements wait for a frozen router
         if self.is_idle and queue.is_wrong_type and not self._is_expired:
             queue.wake(self)
         elif self.is_idle and self._is_expired and not self._missing_readings:
@@ -363,7 +373,7 @@ class Waiter(QueueMember):
         if queue is not None:
             queue.end_attempt(self, futile_version)
 
-    # The timeout.
+    # Handling the timeout.
 
     def _set_alarm(self, grace_ms: int) -> None:
         timeout_ms = self._arguments.timeout_ms
@@ -380,8 +390,9 @@ class Waiter(QueueMember):
         elif self._is_distributed and not self._is_expired:
             self._expire_in_router()
         elif self._state != ATTEMPTING or (self._job is not None and self._job.cancel()):
-            self._time_out()  # a shard does not answer, but it has taken nothing
-        self._client.dispatcher.flush()  # no batch of the hub is running, which would do it
+            self._time_out()  # a shard does not answer, but the command has taken nothing
+        # Timers run outside the hub's batches, which normally do the flushing.
+        self._client.dispatcher.flush()
 
     def _expire_in_router(self) -> None:
         """Reply null once each key has been found empty at some time since the command arrived."""
@@ -396,10 +407,10 @@ class Waiter(QueueMember):
     def _time_out(self) -> None:
         self.finish(encode(NULL_ARRAY, self._client.session.protocol))
 
-    # The drain.
+    # Withdrawing the command when the router drains its clients.
 
     def _withdraw(self) -> None:
-        """End the command if it has taken nothing. If that is not known yet, find out."""
+        """End the command if it has taken nothing. If that is unknown, ask its node to end it."""
         request, pool = self._request, self._client.blocking_pool
         if request is not None and pool is not None and self._command.flags & WRITE:
             hold = pool.holds.get(request.slot)
@@ -417,7 +428,8 @@ class Waiter(QueueMember):
     def _end_unexecuted(self) -> None:
         """Leave the command unanswered, so that the client sends it to another router.
 
-        The client would also resend the executed part of a pipeline, so there it times out.
+        In the middle of a pipeline, reply with a timeout instead. The client would otherwise resend
+        the part of the pipeline that has been executed.
         """
         if self._client.connection.is_blocked_mid_pipeline:
             self._time_out()
@@ -427,7 +439,7 @@ class Waiter(QueueMember):
             self._client.session.engine.blocking.cancel(self._wait)
             self._client.connection.wake()
 
-    # The end.
+    # Replying and cleaning up.
 
     def finish(self, wire: bytes) -> None:
         if self._state != ENDED:
@@ -442,7 +454,7 @@ class Waiter(QueueMember):
             job.cancel()
         if self._request is not None:
             self._request = None
-            self._context.pools.release(self._client)  # so that the node forgets the command
+            self._context.pools.release(self._client)  # closing the connection unblocks the node
         for queue in self._queues:
             queue.remove(self)
         self._end_attempt(-1)

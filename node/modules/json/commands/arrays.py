@@ -1,4 +1,4 @@
-"""The writes to arrays."""
+"""The commands that change arrays."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ NOT_AN_ARRAY: Final = "not an array"
 
 
 def clamp_index(index: int, array: list[Json]) -> int:
-    """Return the nearest index of an element, or 0 without any. -1 stands for the last one."""
+    """Clamp an index to an array's bounds, or return 0 if the array is empty.
+
+    Negative indexes count from the end.
+    """
     return max(0, index + len(array) if index < 0 else min(index, len(array) - 1))
 
 

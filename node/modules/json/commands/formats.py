@@ -1,4 +1,4 @@
-"""The ways to reply with a JSON value other than as text: JSON.RESP, and the option FORMAT."""
+"""Converts JSON values to nested RESP replies, for JSON.RESP and the FORMAT option."""
 
 from __future__ import annotations
 

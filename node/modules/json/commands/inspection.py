@@ -1,4 +1,4 @@
-"""The reads that describe values: their types, lengths, names, indexes and memory."""
+"""The commands that describe values: their types, lengths, names, indexes and memory."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ TYPE_NAMES: Final = {
     dict: "object",
 }
 NOT_AN_OBJECT: Final = f"{NO_PATH} or not an object"
-CHILD_NS: Final = 100  # to list or compare one
+CHILD_NS: Final = 100  # the estimated time to list or compare one child of a container
 
 
 def get_type(ctx: Context, key: bytes, path: bytes) -> Reply:
@@ -92,7 +92,10 @@ def get_memory(ctx: Context, key: bytes, path: bytes) -> Reply:
 
 
 def _read(ctx: Context, key: bytes, path: bytes, error: str = NO_KEY) -> list[Json] | None:
-    """Return the values at a path. A missing key gives None if it is legacy, or else the error."""
+    """Return the values at a path.
+
+    If the key is missing, return None for a legacy path, and raise ``error`` for a JSONPath.
+    """
     document = ctx.get(key, DOCUMENT)
     if document is not None:
         return read_values(ctx, document, path)
@@ -108,7 +111,10 @@ def _describe(
     describe: Callable[[Json], Reply],
     error: str = "",
 ) -> Reply:
-    """Return the reply about the values of one type. ``error`` is for a legacy path to another."""
+    """Apply ``describe`` to the values of type ``kind``, and return the command's reply.
+
+    If a legacy path leads to a value of another type, raise ``error``, or WRONGTYPE by default.
+    """
     if values is None:
         return None
     if not is_legacy(path):

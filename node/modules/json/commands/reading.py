@@ -24,7 +24,9 @@ from sentrio.node.modules.json.text import serialize
 from sentrio.node.modules.json.tree import Json
 
 LAYOUT_OPTIONS: Final = (b"indent", b"newline", b"space")
-MAX_LAYOUT_BYTES: Final = 32  # they are repeated for each value, and INDENT for each level as well
+# The maximum length of INDENT, NEWLINE and SPACE. These strings are repeated for each value, and
+# INDENT also for each level.
+MAX_LAYOUT_BYTES: Final = 32
 WRONG_ARITY: Final = b"ERR wrong number of arguments for 'json.get' command"
 
 
@@ -58,7 +60,7 @@ def get_resp(ctx: Context, key: bytes, path: bytes) -> Reply:
 
 
 def _find_document(ctx: Context, key: bytes) -> Document:
-    """Return a key's document, or no bytes if it is missing or has another type."""
+    """Return a key's document, or empty bytes if the key is missing or has another type."""
     try:
         return ctx.get(key, DOCUMENT) or b""
     except ReplyError:
@@ -113,13 +115,13 @@ def _take_options(ctx: Context, args: Arguments) -> tuple[list[bytes], Layout, b
             layout[keyword.decode()] = args.take(WRONG_ARITY)
         elif keyword == b"format":
             expansion = take_format(ctx, args, b"STRING")
-        elif keyword != b"noescape":  # has been the default since RedisJSON 2
+        elif keyword != b"noescape":  # NOESCAPE is ignored: it is the default since RedisJSON 2
             paths.append(args.previous())
     return paths or [b"."], Layout(**layout), expansion
 
 
 def _read_paths(ctx: Context, document: Document, paths: list[bytes]) -> list[Json]:
-    """Return the list of values for each path. All paths share one limit."""
+    """Return the list of values for each path. All paths share one limit on evaluation steps."""
     queries = [compile_path(path) for path in paths]
     evaluation = Evaluation(load_for_paths(ctx, document, queries))
     results = []

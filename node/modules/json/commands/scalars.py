@@ -1,4 +1,4 @@
-"""The writes to numbers, strings and booleans."""
+"""The commands that change numbers, strings and booleans."""
 
 from __future__ import annotations
 
@@ -44,11 +44,12 @@ def calculate(
     numbers = update.replace(lambda number: _apply(OPERATIONS[symbol], number, operand))
     if ctx.protocol == 3:
         return update.align(numbers)
-    return serialize(update.make_reply(numbers, "does not contains a number"))  # sic
+    # The grammatical error in this message is deliberate.
+    return serialize(update.make_reply(numbers, "does not contains a number"))
 
 
 def _apply(operation: Callable[[Json, Json], Json], left: Json, right: Json) -> Json:
-    """Calculate with signed integers if both numbers are such, and otherwise with floats."""
+    """Use integer arithmetic if both numbers are signed 64-bit integers, and floats otherwise."""
     if isinstance(left, int) and isinstance(right, int) and max(left, right) <= MAX_SIGNED:
         result = operation(left, right)
         if not MIN_SIGNED <= result <= MAX_SIGNED:
@@ -68,7 +69,8 @@ def append_string(ctx: Context, key: bytes, path: bytes, text: bytes) -> Reply:
     suffix = parse(text) if update.targets else ""
     if not isinstance(suffix, str):
         raise ReplyError(WRONG_TYPE.format("string"))
-    # A string that is matched again is copied again, with all that has been appended to it.
+    # A path can match the same string repeatedly. Each match copies the string with all suffixes
+    # appended so far, so the cost is quadratic.
     repeats = Counter(target.place for target in update.targets).values()
     check_copies(suffix, sum(count * (count + 1) // 2 for count in repeats))
     strings = update.replace(lambda string: string + suffix)

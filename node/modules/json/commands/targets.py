@@ -17,15 +17,15 @@ NO_KEY: Final = "ERR could not perform this operation on a key that doesn't exis
 NO_PATH: Final = "ERR Path does not exist"
 WRONG_TYPE: Final = "WRONGTYPE wrong type of path value - expected {}"
 
-# Estimates for offloading.
+# Cost estimates, which decide whether a read is offloaded to a forked child.
 SEARCH_NS_PER_BYTE: Final = 50
 SERIALIZE_NS_PER_BYTE: Final = 5
-CONVERT_NS_PER_BYTE: Final = 200  # Python code handles each value
+CONVERT_NS_PER_BYTE: Final = 200  # slow, because Python code handles each value
 MIN_LARGE_RESULT_VALUES: Final = 10_000
 
 
 def load_for_paths(ctx: Context, document: Document, paths: list[Path]) -> Json:
-    """Return the tree for a read, which is offloaded if its paths search a large document."""
+    """Return a document's tree, and offload the read if its paths search a large document."""
     tree = load_tree(ctx, document)
     searches = sum([not path.is_static for path in paths])
     ctx.offload(searches * len(document) * SEARCH_NS_PER_BYTE)
@@ -33,7 +33,7 @@ def load_for_paths(ctx: Context, document: Document, paths: list[Path]) -> Json:
 
 
 def offload_result(ctx: Context, document: Document, result: Json, ns_per_byte: int) -> None:
-    """Offload a read that processes all of ``result``, unless that is a small part of it."""
+    """Offload a read to a forked child if its ``result`` contains many values."""
     limit = MIN_LARGE_RESULT_VALUES
     if len(document) > limit and count_values(result, limit) >= limit:
         ctx.offload(len(document) * ns_per_byte)
@@ -46,14 +46,14 @@ def read_values(ctx: Context, document: Document, path: bytes) -> list[Json]:
 
 
 def get_first(values: list[Json]) -> Json:
-    """Return the value that a legacy path stands for in a read. Raises ReplyError without one."""
+    """Return the first value, which a read uses for a legacy path. Raises ReplyError if empty."""
     if not values:
         raise ReplyError(NO_PATH)
     return values[0]
 
 
 def open_editor(ctx: Context, key: bytes) -> Editor:
-    """Return the editor of a document. Raises ReplyError if there is none."""
+    """Return an editor for a key's document. Raises ReplyError if the key does not exist."""
     document = ctx.get(key, DOCUMENT)
     if document is None:
         raise ReplyError(NO_KEY)
@@ -61,7 +61,7 @@ def open_editor(ctx: Context, key: bytes) -> Editor:
 
 
 class Update:
-    """A write to the matches of a path that have certain types: its ``targets``."""
+    """A write to the values at a path. ``targets`` are the matches that have one of ``types``."""
 
     def __init__(self, ctx: Context, key: bytes, path: bytes, *types: type) -> None:
         self.editor = open_editor(ctx, key)
@@ -73,7 +73,7 @@ class Update:
 
     def replace(self, compute: Callable[[Json], Json]) -> list[Json]:
         """Replace each scalar target, and return the new values. ``compute`` may raise an error."""
-        latest: dict[object, Json] = {}  # a path can match a place twice
+        latest: dict[object, Json] = {}  # the newest value at each location, which may match twice
         values = []
         for target in self.targets:
             place = target.place
@@ -85,21 +85,28 @@ class Update:
         return values
 
     def modify(self, change: Callable[[Json], Reply]) -> list[Reply]:
-        """Call ``change``, which must not fail, for each target's container. Return the results."""
+        """Call ``change`` on each target array or object, and return the results.
+
+        ``change`` must not fail.
+        """
         results: list[Reply] = [None] * len(self.targets)
-        # Inner ones first, because a change to an outer one may remove them from the tree.
+        # Change the deepest targets first, because a change to an outer container may remove them
+        # from the tree.
         for at, target in sorted(enumerate(self.targets), key=lambda pair: -pair[1].depth):
             results[at] = change(target.value)
         self.editor.commit()
         return results
 
     def align(self, results: list[Reply]) -> list[Reply]:
-        """Return the targets' results, with None in the place of each other match."""
+        """Return one result per match, with None for each match that has the wrong type."""
         rest = iter(results)
         return [next(rest) if type(each.value) in self._types else None for each in self._matches]
 
     def make_reply(self, results: list[Reply], fault: str) -> Reply:
-        """Return the usual reply. ``fault`` ends the error for a legacy path without targets."""
+        """Return one result per match for a JSONPath, or the last result for a legacy path.
+
+        A legacy path without targets raises ReplyError, whose message ends with ``fault``.
+        """
         if not self.is_legacy:
             return self.align(results)
         if not results:

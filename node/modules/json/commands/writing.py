@@ -1,4 +1,4 @@
-"""The writes to values of any type: JSON.SET, MSET, MERGE, DEL and CLEAR."""
+"""The commands that change values of any type: JSON.SET, MSET, MERGE, DEL and CLEAR."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from sentrio.node.modules.json.text import canonicalize, deserialize, parse, ser
 from sentrio.node.modules.json.tree import Json
 
 NOT_AT_ROOT: Final = "ERR new objects must be created at the root"
-DELETION_EVENT: Final = b"json.del"  # also of JSON.FORGET
+DELETION_EVENT: Final = b"json.del"  # JSON.FORGET emits this event too
 CLEARED: Final[dict[type, Json]] = {list: [], dict: {}, int: 0, float: 0}
 
 
@@ -42,7 +42,7 @@ def set_value(
 def set_many(ctx: Context, triplets: list[tuple[bytes, bytes, bytes]]) -> Reply:
     checked = [(key, path, _check_triplet(ctx, key, path, text)) for key, path, text in triplets]
     for key, path, text in checked:
-        with suppress(ReplyError):  # an earlier triplet has removed the place of this one
+        with suppress(ReplyError):  # an earlier triplet may have invalidated this path
             _store(ctx, key, path, text)
     return OK
 
@@ -59,7 +59,8 @@ def merge(ctx: Context, key: bytes, path: bytes, text: bytes, args: Arguments) -
     matches = query.find(editor.tree)
     places = matches or query.find_new_member(editor.tree)
     check_insertion(patch, places)
-    # Inner ones first, because a change to an outer one may remove them from the tree.
+    # Patch the deepest matches first, because a change to an outer value may remove them from the
+    # tree.
     for place in sorted({each.place: each for each in places}.values(), key=lambda m: -m.depth):
         if matches:
             _apply_patch(editor, place, patch)
@@ -122,7 +123,7 @@ def _check_triplet(ctx: Context, key: bytes, path: bytes, text: bytes) -> bytes:
 
 
 def _store(ctx: Context, key: bytes, path: bytes, text: bytes, condition: bytes = b"") -> bool:
-    """Put canonical text at a path, and return whether it had a place there."""
+    """Store canonical text at a path. Return False if the path or NX/XX allowed no write."""
     document = ctx.get(key, DOCUMENT)
     if document is None and condition == b"xx":
         return False

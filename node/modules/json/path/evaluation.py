@@ -1,7 +1,7 @@
 """The state and the results of applying paths to a tree.
 
-A short path can ask for exponential work, as ``$..*..*..*..*`` does. The limit on it counts steps
-rather than time, so a write that has succeeded on a master also succeeds on its replicas.
+A short path can require exponential work, as ``$..*..*..*..*`` does. The work is limited in steps
+rather than in time, so a write that has succeeded on a master also succeeds on its replicas.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Match:
 
     @property
     def place(self) -> tuple[int, Any]:
-        """What all matches of the same place in a tree have in common."""
+        """A hashable identity that is equal for all matches of the same location in a tree."""
         return (0 if self.parent is None else id(self.parent.value), self.key)
 
     def list_children(self) -> list[Match]:
@@ -50,7 +50,7 @@ class Match:
 
 
 def keep_outermost(matches: list[Match]) -> list[Match]:
-    """Return the distinct matches that are not inside another one."""
+    """Return the distinct matches that are not nested inside another match."""
     if len(matches) <= 1:
         return matches
     distinct = {match.place: match for match in matches}
@@ -65,16 +65,18 @@ def keep_outermost(matches: list[Match]) -> list[Match]:
 
 
 class Evaluation:
-    """A tree, and the steps that a command may still take in it."""
+    """The evaluation of one command's paths on a tree, with its remaining budget of steps."""
 
     def __init__(self, tree: Json) -> None:
         self.root = Match(tree)
         self.patterns: dict[str, Any] = {}  # the regular expressions compiled so far
         self._steps = BASE_STEPS
-        self._is_measured = False  # measuring takes O(size), so it waits until it matters
+        # Whether the budget has been extended in proportion to the document's size. Measuring takes
+        # O(size), so it is deferred until BASE_STEPS are used up.
+        self._is_measured = False
 
     def charge(self, steps: int) -> None:
-        """Take steps. Raises ReplyError if there are not enough left."""
+        """Deduct steps from the budget. Raises ReplyError if the budget is exhausted."""
         self._steps -= steps
         if self._steps < 0 and not self._is_measured:
             self._is_measured = True
@@ -84,6 +86,6 @@ class Evaluation:
             raise ReplyError(TOO_COMPLEX)
 
     def charge_size(self, value: Json) -> None:
-        """Take the steps for copying or comparing all of a value."""
+        """Deduct the steps for copying or comparing a whole value."""
         size = len(value) if isinstance(value, str) else len(serialize(value))
         self.charge(size // COPIED_BYTES_PER_STEP)

@@ -62,7 +62,7 @@ class Condition(ABC):
 
 
 class Existence(Condition):
-    """An operand on its own, which holds even if its value is ``false``."""
+    """A test that an operand exists. It holds even if the operand's value is ``false``."""
 
     def __init__(self, operand: Operand) -> None:
         self._operand = operand
@@ -73,7 +73,7 @@ class Existence(Condition):
 
 
 class Comparison(Condition):
-    """Two operands and an operator. If one is missing or their types differ, only ``!=`` holds."""
+    """A comparison. If an operand is missing or the types differ, only ``!=`` holds."""
 
     def __init__(self, left: Operand, symbol: str, right: Operand) -> None:
         self._left = left
@@ -102,7 +102,7 @@ def _compare(left: Json, symbol: str, right: Json, evaluation: Evaluation) -> bo
 
 
 class Alternatives(Condition):
-    """``a && b || c``, as the groups ``[[a, b], [c]]``."""
+    """An OR of ANDs. For example, ``a && b || c`` has the groups ``[[a, b], [c]]``."""
 
     def __init__(self, groups: list[list[Condition]]) -> None:
         self._groups = groups
@@ -112,7 +112,10 @@ class Alternatives(Condition):
 
 
 class Filter(Selector):
-    """Selects the children for which a condition holds. As in RedisJSON, a scalar tests itself."""
+    """Selects the children for which a condition holds.
+
+    As in RedisJSON, a filter on a scalar tests the scalar itself.
+    """
 
     def __init__(self, condition: Condition) -> None:
         super().__init__()

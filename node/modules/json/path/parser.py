@@ -50,7 +50,7 @@ MAX_PATH_BYTES: Final = 64 * 1024
 MAX_NESTING: Final = 32
 MAX_CACHED_PATHS: Final = 1024
 MAX_CACHED_PATH_BYTES: Final = 256
-MAX_QUOTED_LENGTH: Final = 100  # on each side of an error
+MAX_QUOTED_LENGTH: Final = 100  # characters of the path to quote on each side of a syntax error
 
 SPACES: Final = re.compile(" *")
 NAME: Final = re.compile(r"[-\w`~+#%$^/:]+")
@@ -68,7 +68,7 @@ def is_legacy(text: bytes) -> bool:
 
 
 def compile_path(text: bytes) -> Path:
-    """Return the path for a text in either syntax. Raises ReplyError.
+    """Parse a JSONPath or a legacy path. Raises ReplyError.
 
     >>> compile_path(b"$.items[?(@.price < 5)].id").find_values({"items": [{"id": 7, "price": 2}]})
     [7]
@@ -94,7 +94,7 @@ _compile_cached: Final = lru_cache(MAX_CACHED_PATHS)(_compile)
 class _Parser:
     def __init__(self, source: str) -> None:
         self._source = source
-        self._position = 0  # never at a space
+        self._position = 0  # the start of the next token, after any spaces
         self._nesting = 0
 
     # Tokens.

@@ -18,7 +18,7 @@ INSTRUCTIONS_PER_STEP: Final = 512
 
 
 def contains_pattern(text: str, pattern: str, evaluation: Evaluation) -> bool:
-    """Return whether a pattern occurs in a text. As in RedisJSON, an invalid one never does."""
+    """Return whether a pattern occurs in ``text``. As in RedisJSON, invalid patterns never do."""
     if pattern not in evaluation.patterns:
         program = evaluation.patterns[pattern] = _compile(pattern)
         evaluation.charge(COMPILATION_STEPS + (program.programsize if program else len(pattern)))

@@ -15,8 +15,8 @@ MAX_UNMEASURED_MATCHES: Final = 4
 class Path:
     """The selectors of a path. Its methods raise ReplyError if they take too many steps.
 
-    is_legacy   commands reply with one result for it, not with an array
-    is_static   it names one place, whatever the document
+    is_legacy   the path has the legacy syntax, so commands reply with one result, not an array
+    is_static   the path names a single location, whatever the document contains
     """
 
     def __init__(self, selectors: list[Selector], is_legacy: bool) -> None:
@@ -26,10 +26,10 @@ class Path:
         self._selectors = selectors
 
     def evaluate(self, evaluation: Evaluation) -> list[Match]:
-        """Return the matches, within a limit that several paths can share."""
+        """Return the matches, and charge the work to an evaluation that several paths can share."""
         matches = follow(self._selectors, evaluation.root, evaluation)
         if self._may_overlap and len(matches) > MAX_UNMEASURED_MATCHES:
-            for match in matches:  # together, they can be far larger than the document
+            for match in matches:  # overlapping matches can be far larger than the document
                 evaluation.charge_size(match.value)
         return matches
 

@@ -1,4 +1,4 @@
-"""The parts of a path. Each leads from one value to any number of others."""
+"""The selectors of which a path consists. Each maps one value to any number of values."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Selector(ABC):
 
 
 def follow(selectors: list[Selector], start: Match, evaluation: Evaluation) -> list[Match]:
-    """Apply each selector to the results of the one before. Raises ReplyError at the limit."""
+    """Apply a chain of selectors to ``start``. Raises ReplyError if that takes too many steps."""
     matches = [start]
     for selector in selectors:
         found: list[Match] = []
@@ -91,7 +91,7 @@ class Wildcard(Selector):
 
 
 class Descent(Selector):
-    """``..``: a value and all that is in it, in the order of the text."""
+    """The selector ``..``, which selects a value and all its descendants in document order."""
 
     def __init__(self) -> None:
         super().__init__(may_overlap=True)

@@ -52,7 +52,10 @@ Clause: TypeAlias = LoadClause | ExpressionClause | SortClause | LimitClause | G
 
 
 def take_clause(clauses: list[Clause], keyword: bytes, args: Arguments) -> bool:
-    """Append the clause that ``keyword`` begins, or return False. Raises ReplyError."""
+    """Parse and append the clause that ``keyword`` begins. Return False for other keywords.
+
+    Raises ReplyError if the clause is invalid.
+    """
     match keyword:
         case b"load":
             clauses.append(LoadClause(None if args.accept(b"*") else _take_fields(args)))
@@ -74,12 +77,12 @@ def take_clause(clauses: list[Clause], keyword: bytes, args: Arguments) -> bool:
 
 
 def reject_unknown(word: bytes, clause: bytes) -> ReplyError:
-    """Return the error for a word that a clause or a command does not have."""
+    """Return the error for an unknown argument of a clause or command."""
     return ReplyError(b"Unknown argument `%b` for %b" % (word, clause.upper()))
 
 
 def take_words(args: Arguments, clause: bytes) -> list[bytes]:
-    """Take a count, which is bounded, and then that many arguments."""
+    """Take a count of at most MAX_CLAUSE_WORDS, and then that many arguments."""
     words = take_list(args, clause)
     _check_limit(b"The number of arguments of " + clause.upper(), len(words), MAX_CLAUSE_WORDS)
     return words

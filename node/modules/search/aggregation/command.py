@@ -43,7 +43,7 @@ _UNSUPPORTED: Final = (b"format", b"withschema", b"withscores", b"withsortkeys",
 
 
 class Request(Struct):
-    """The arguments, in the form in which the shards receive them."""
+    """The parsed arguments of FT.AGGREGATE, which are also sent to the shards."""
 
     index: bytes
     text: bytes
@@ -79,7 +79,7 @@ def _take_request(request: Request, args: Arguments) -> Request:
         elif keyword in _UNSUPPORTED:
             raise refuse(keyword)
         elif not (
-            keyword in (b"withcount", b"withoutcount")  # the total is always exact
+            keyword in (b"withcount", b"withoutcount")  # ignored: the total is always exact
             or take_clause(request.clauses, keyword, args)
             or take_option(request.options, keyword, args)
         ):
@@ -123,14 +123,18 @@ async def _aggregate_cluster(ctx: Context, index: Index, request: Request) -> Re
 
 
 async def aggregate_shard(ctx: Context, message: bytes) -> bytes:
-    """Return one shard's Result. On a single server, that is the final one."""
+    """Run a shard's part of the plan, and return the encoded Result.
+
+    A server that is not sharded runs the whole plan.
+    """
     request = msgpack.decode(message, type=Request)
     index = await open_index(ctx, request.index, partial(_list_fields, ctx, request))
     budget = Budget(ctx, request.options.timeout_ms)
     query, plan = _make_plan(ctx, index, request)
     steps = plan.steps
     if ctx.is_sharded:
-        # With KNN, only the merge can tell which rows belong to the result.
+        # With KNN, the shards run no steps. The nearest rows are known only after the results of
+        # all shards have been merged.
         steps = split_steps(steps)[0] if query.knn is None else []
     matches = Matches(ctx, index, query, request.options, budget)
     docs = _list_needed(matches, steps)
@@ -145,7 +149,7 @@ async def aggregate_shard(ctx: Context, message: bytes) -> bytes:
 
 
 def _list_needed(matches: Matches, steps: list[Step]) -> Sequence[int]:
-    """Return the documents to load. Those beyond an unsorted LIMIT are only counted."""
+    """Return the documents to load. Documents beyond an unsorted LIMIT are only counted."""
     knn = matches.query.knn
     docs: Sequence[int] = (
         matches.docs.to_array() if knn is None else list(matches.distances[knn.alias])
@@ -158,7 +162,7 @@ def _list_needed(matches: Matches, steps: list[Step]) -> Sequence[int]:
 
 
 def _compute(matches: Matches, request: Request) -> dict[bytes, dict[int, float]]:
-    """Return the properties that the query provides, each by document."""
+    """Return the distances and scores that the query computes, by property and document."""
     if not request.adds_scores:
         return matches.distances
     matches.budget.charge(VALUE_NS * len(matches.docs))

@@ -15,9 +15,12 @@ from sentrio.node.modules.search.errors import take_integer
 
 MAX_CURSORS_PER_INDEX: Final = 128
 MAX_TOTAL_BYTES: Final = 1 << 30
-MAX_MEMORY_SHARE: Final = 0.25  # of `maxmemory`, since cursors cause the eviction of keys
+# The share of `maxmemory` that cursors may use. Their memory causes the eviction of keys.
+MAX_MEMORY_SHARE: Final = 0.25
 MAX_IDLE_MS: Final = 300_000
-MAX_ID: Final = 1 << 53  # exact in JavaScript and Lua, and too many for two nodes to pick the same
+# Cursor IDs below this limit are exact in JavaScript and Lua. The range is so large that two nodes
+# practically never pick the same random ID.
+MAX_ID: Final = 1 << 53
 SWEEP_SECONDS: Final = 1.0
 
 
@@ -41,7 +44,7 @@ def take_cursor_options(args: Arguments) -> CursorOptions:
 
 
 class Page(Struct):
-    """Rows of a cursor, and its ID, which is 0 at the end."""
+    """One batch of a cursor's rows, and the cursor's ID, which is 0 after the last batch."""
 
     result: Result
     cursor_id: int
@@ -50,7 +53,7 @@ class Page(Struct):
 @dataclass(slots=True)
 class _Cursor:
     index: bytes
-    unread: Result  # in reverse order
+    unread: Result  # the remaining rows, in reverse order
     count: int
     max_idle_ms: int
     used_at: float
@@ -69,7 +72,11 @@ class Cursors:
         self._timer: Handle | None = None
 
     def open(self, index: bytes, result: Result, options: CursorOptions) -> int:
-        """Take over a result, and return the ID of its cursor. Raises ReplyError at a limit."""
+        """Open a cursor that takes ownership of a result, and return the cursor's ID.
+
+        Raises ReplyError if the index has too many cursors, or if cursors would use too much
+        memory.
+        """
         server = self._server
         if sum(each.index == index for each in self._cursors.values()) >= MAX_CURSORS_PER_INDEX:
             raise ReplyError(
@@ -94,7 +101,7 @@ class Cursors:
     def advance(self, index: bytes, cursor_id: int, count: int | None) -> Page | None:
         """Return the next rows, or None if there is no such cursor.
 
-        A ``count`` of 0 repeats the previous one, and None closes the cursor.
+        A ``count`` of 0 reuses the previous count, and None closes the cursor.
         """
         cursor, now = self._cursors.get(cursor_id), self._server.monotonic()
         if cursor is None or cursor.index != index or cursor.has_expired(now):
@@ -164,6 +171,6 @@ def _advance_here(ctx: Context, name: bytes, cursor_id: int, count: int | None) 
 
 
 def advance_on_shard(ctx: Context, message: bytes) -> bytes:
-    """Return a Page for another node, or nothing if the cursor is not here."""
+    """Advance a cursor for another node. Return an encoded Page, or b"" if it is not here."""
     page = _advance_here(ctx, *msgpack.decode(message, type=tuple[bytes, int, int | None]))
     return b"" if page is None else msgpack.encode(page)

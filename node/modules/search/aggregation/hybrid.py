@@ -38,7 +38,7 @@ from sentrio.node.modules.search.query.statistics import gather_statistics
 
 
 class Hit(Struct, array_like=True, gc=False):
-    """A document in a ranking. As in Redis, its ID breaks ties."""
+    """A document in a ranking. As in Redis, the document ID breaks ties between scores."""
 
     score: float
     doc: int
@@ -89,7 +89,7 @@ def _make_plan(ctx: Context, index: Index, request: HybridRequest) -> Plan:
     return Plan(ctx, index.schema, request.clauses, request.options.params, computed)
 
 
-# On the node that received the command.
+# The part that runs on the node that received the command.
 
 
 async def _gather_rankings(ctx: Context, request: HybridRequest) -> list[Iterator[Hit]]:
@@ -165,7 +165,7 @@ def _omit(stream: Stream, names: set[bytes]) -> Stream:
         yield row and {name: value for name, value in row.items() if name not in names}
 
 
-# On each shard.
+# The part that runs on each shard.
 
 
 async def rank_shard(ctx: Context, message: bytes) -> bytes:

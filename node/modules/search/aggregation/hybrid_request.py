@@ -31,7 +31,7 @@ _SECTIONS: Final = {
 
 
 class VectorSearch(Struct):
-    """VSIM. Without a radius it is KNN."""
+    """The VSIM clause: a range search if it has a radius, and a KNN search otherwise."""
 
     field: bytes
     parameter: bytes
@@ -43,7 +43,11 @@ class VectorSearch(Struct):
 
 
 class Fusion(Struct):
-    """COMBINE. Without weights, for the text and for the vector, it is reciprocal rank fusion."""
+    """The COMBINE clause, which says how the two rankings are fused.
+
+    ``weights`` are the factors of the text score and the vector score. Without weights, reciprocal
+    rank fusion is used.
+    """
 
     weights: tuple[float, float] | None = None
     constant: float = 60.0
@@ -52,7 +56,7 @@ class Fusion(Struct):
 
 
 class HybridRequest(Struct):
-    """The arguments, in the form in which the shards receive them."""
+    """The parsed arguments of FT.HYBRID, which are also sent to the shards."""
 
     index: bytes
     options: QueryOptions
@@ -66,10 +70,10 @@ class HybridRequest(Struct):
 
 
 def take_request(ctx: Context, index: bytes, args: Arguments) -> HybridRequest:
-    """Take all that follows the index. Raises ReplyError."""
+    """Parse the arguments of FT.HYBRID that follow the index name. Raises ReplyError."""
     options = make_options(ctx)
     options.dialect, options.scores_tags = 2, False
-    args.accept(b"2")  # the number of searches
+    args.accept(b"2")  # skip the optional number of searches
     text, alias = _take_text_search(options, args)
     vector = _take_vector_search(args)
     fusion = _take_fusion(args) if args.accept(b"combine") else Fusion()
@@ -84,7 +88,7 @@ def take_request(ctx: Context, index: bytes, args: Arguments) -> HybridRequest:
             raise ReplyError("DIALECT is not supported in FT.HYBRID or any of its subqueries")
         elif keyword in (b"explainscore", b"format"):
             raise refuse(keyword)
-        # NOSORT permits any order, and so also that of the scores.
+        # NOSORT is ignored. It permits any order, including the usual order by score.
         elif keyword != b"nosort" and not take_clause(request.clauses, keyword, args):
             raise reject_unknown(args.previous(), b"ft.hybrid")
     return request
@@ -112,7 +116,7 @@ def _take_vector_search(args: Arguments) -> VectorSearch:
     search = VectorSearch(name[1:], parameter[1:])
     if args.peek().lower() in (b"knn", b"range"):
         _take_method(search, args.take_keyword(), args)
-    has_filter = False  # a second FILTER is a step
+    has_filter = False  # a second FILTER belongs to the aggregation steps, not to VSIM
     while True:
         if args.accept(YIELD):
             search.alias = take_value(args, YIELD)
@@ -165,7 +169,7 @@ def _take_fusion(args: Arguments) -> Fusion:
 
 
 class _Section:
-    """The names and values that follow one of _SECTIONS and a count."""
+    """The name-value pairs of a KNN, RANGE, RRF or LINEAR section, which begins with a count."""
 
     def __init__(self, section: bytes, args: Arguments) -> None:
         self.values: dict[bytes, bytes] = {}

@@ -1,4 +1,4 @@
-"""Makes rows of documents."""
+"""Loads the rows of an aggregation from documents."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ class Loader:
     """The properties that a plan reads from each document.
 
     fields      the field or JSONPath of each property
-    implicit    those that no LOAD names. If they are SORTABLE, they have their normalized values
+    implicit    the properties that a step uses but no LOAD names. A SORTABLE field among them is
+                loaded with its normalized value
     loads_all   whether there is a ``LOAD *``
     """
 
@@ -37,7 +38,7 @@ class Loader:
         computed: Mapping[bytes, Mapping[int, float]],
         budget: Budget,
     ) -> Iterator[Row]:
-        """Yield a row for each document, which begins with its ``computed`` properties."""
+        """Yield a row for each document. The ``computed`` properties come first in each row."""
         for start in range(0, len(docs), BATCH_DOCS):
             yield from self._load_batch(index, docs[start : start + BATCH_DOCS], computed, budget)
 

@@ -1,4 +1,4 @@
-"""The order of values, and a sort that can pause."""
+"""The sort order of values, and an incremental sort during which other clients can be served."""
 
 from __future__ import annotations
 
@@ -42,7 +42,10 @@ def rank(value: Value, is_descending: bool) -> tuple[int, Any]:
 def sort_items(
     items: Iterator[T | None], key: Callable[[T], object], needed: int
 ) -> Iterator[T | None]:
-    """Yield None for each input, and then at least the first ``needed`` items of a stable sort."""
+    """Sort stably, and yield at least the first ``needed`` items.
+
+    While the input is consumed, None is yielded for each input item, so that the caller can pause.
+    """
     runs: list[list[tuple[Any, T]]] = [[]]
     for item in items:
         if item is not None:

@@ -29,13 +29,15 @@ from sentrio.node.modules.search.expressions import compile_expression
 from sentrio.node.modules.search.schema import Schema
 
 OPERATION_NS: Final = 1000
-MAX_OPERATIONS: Final = 8192  # for each row, which is processed without a pause
+# The limit for the operations on one row. A row is processed without serving other clients.
+MAX_OPERATIONS: Final = 8192
 
 
 class Plan:
-    """What to load, and the steps. Creating one raises ReplyError if the clauses are invalid.
+    """The fields that an aggregation loads, and the steps that it runs.
 
-    ``computed`` names the properties that the query provides, such as distances.
+    ``computed`` names the properties that the query provides, such as distances. The constructor
+    raises ReplyError if the clauses are invalid.
     """
 
     def __init__(
@@ -52,7 +54,7 @@ class Plan:
         self._schema = schema
         self._params = params
         self._draw = ctx.server.random.random
-        self._known = set(computed)  # the properties after the steps so far
+        self._known = set(computed)  # the properties that are available to the next step
         self._operations = len(clauses) + 2
         for clause in clauses:
             self._add(clause)
@@ -61,11 +63,14 @@ class Plan:
 
     @property
     def row_ns(self) -> int:
-        """The estimated time for one row."""
+        """The estimated time to process one row, in nanoseconds."""
         return OPERATION_NS * self._operations
 
     def arrange(self) -> Arrange:
-        """Return the step that, as in Redis, all SORTBY and LIMIT since the last GROUPBY share."""
+        """Return the current Arrange step, and append one if necessary.
+
+        As in Redis, all SORTBY and LIMIT clauses since the last GROUPBY share one step.
+        """
         step = find_arrangement(self.steps)
         if step is None:
             self.steps.append(step := Arrange())
@@ -128,7 +133,8 @@ class Plan:
             raise ReplyError(
                 "Multiple SORTBY steps are not allowed. Sort multiple fields in a single step"
             )
-        # An earlier LIMIT has created the step, perhaps before its keys are computed.
+        # Move the step to the end. An earlier LIMIT may have created it ahead of the steps that
+        # compute its sort keys.
         self.steps = [*(each for each in self.steps if each is not step), step]
         step.keys = [(self._require(name), is_descending) for name, is_descending in clause.keys]
         step.count = clause.count or step.count

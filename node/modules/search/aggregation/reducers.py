@@ -1,4 +1,4 @@
-"""The functions of REDUCE. Each can merge the states that it reached on several shards."""
+"""The functions of REDUCE. Each function can merge its partial states from several shards."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Reducer(ABC):
 
     @abstractmethod
     def export(self) -> Value:
-        """Return the state."""
+        """Return the partial state, which :meth:`merge` accepts on another node."""
 
     @abstractmethod
     def merge(self, state: Any) -> None:
@@ -183,7 +183,7 @@ class FirstValue(Reducer):
         super().__init__(name)
         self._by = by
         self._is_descending = is_descending
-        self._first: tuple[Value, ...] = ()  # what it is ordered by, and the value
+        self._first: tuple[Value, ...] = ()  # the sort value and the value of the best row so far
 
     def add(self, row: Row) -> None:
         self.merge((None if self._by is None else row.get(self._by), row.get(self._name)))
@@ -201,7 +201,10 @@ class FirstValue(Reducer):
 
 
 class Sample(Reducer):
-    """Draws a number for each value and keeps the lowest, which is uniform across shards, too."""
+    """A random sample, which is uniform even when it is merged from several shards.
+
+    Each value gets a random number, and the values with the lowest numbers are kept.
+    """
 
     def __init__(self, name: bytes, size: int, draw: Callable[[], float]) -> None:
         super().__init__(name)
@@ -212,7 +215,7 @@ class Sample(Reducer):
     def add(self, row: Row) -> None:
         value = row.get(self._name)
         if tuple in map(type, list_elements(value)):
-            # Each further GROUPBY could multiply the size of a single value.
+            # With nested arrays, each further GROUPBY could multiply the size of a single value.
             raise refuse(b"RANDOM_SAMPLE of nested arrays")
         if value is not None:
             self.merge(((self._draw(), value),))
@@ -230,7 +233,7 @@ class Sample(Reducer):
 
 
 def list_elements(value: Value) -> tuple[Value, ...]:
-    """Return an array, or an array of any other value."""
+    """Return an array unchanged, or wrap any other value in an array of one element."""
     return value if isinstance(value, tuple) else (value,)
 
 
@@ -264,7 +267,8 @@ def take_reducer(
         case b"QUANTILE":
             make = partial(Quantile, take_property(), take_float(args, function, 0, 1))
             if args.remaining():
-                take_integer(args, function, 1)  # the resolution of Redis's estimate
+                # Ignore the resolution of Redis's estimate, because the quantile is exact here.
+                take_integer(args, function, 1)
             return make
         case b"FIRST_VALUE":
             name, by = take_property(), take_property() if args.accept(b"by") else None

@@ -1,4 +1,4 @@
-"""Rows: as they stream through a plan, as they are sent and stored, and in replies."""
+"""The rows of an aggregation: their streams, their encoded form, and their form in replies."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ back, so the consumer can always pause.
 """
 
 MAX_RESULT_BYTES: Final = 512 << 20
-ROW_BYTES: Final = 48  # the header of an encoded row, and the reference to it
+ROW_BYTES: Final = 48  # an encoded row's overhead: its object header and a reference to it
 
 
 class Result(Struct):
@@ -39,7 +39,7 @@ class Result(Struct):
 
 
 def decode_row(encoded: bytes) -> Row:
-    """Return one of a result's rows."""
+    """Decode a row of a Result."""
     return {name: _freeze(value) for name, value in msgpack.decode(encoded).items()}
 
 
@@ -48,7 +48,10 @@ def _freeze(value: Any) -> Value:
 
 
 async def collect(ctx: Context, stream: Stream, budget: Budget) -> Result:
-    """Consume a stream while other clients are served. Raises ReplyError at the timeout."""
+    """Collect a stream's rows, and serve other clients meanwhile.
+
+    Raises ReplyError if the query times out.
+    """
     result = Result()
     for row in stream:
         if row is not None:

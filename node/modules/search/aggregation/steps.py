@@ -1,4 +1,4 @@
-"""The steps of a plan. Each turns a stream of rows into another, and serves one execution."""
+"""The steps of a plan. A step transforms a stream of rows, and can be run only once."""
 
 from __future__ import annotations
 
@@ -17,13 +17,14 @@ from sentrio.node.modules.search.expressions.values import Value
 
 DEFAULT_LIMIT: Final = 10
 MAX_GROUPS: Final = 1_000_000
-# A shard sends its groups after this many rows, so that no state takes long to merge.
+# A shard emits its partial groups after this many rows, so that no reducer state grows large enough
+# to make a merge slow.
 MAX_PARTIAL_ROWS: Final = 8192
 
 
 @dataclass(slots=True)
 class Apply:
-    """APPLY."""
+    """The APPLY step, which stores the value of an expression in each row."""
 
     expression: Expression
     name: bytes
@@ -37,7 +38,7 @@ class Apply:
 
 @dataclass(slots=True)
 class Filter:
-    """FILTER."""
+    """The FILTER step, which drops the rows for which an expression is false."""
 
     expression: Expression
 
@@ -48,7 +49,7 @@ class Filter:
 
 @dataclass(slots=True)
 class Arrange:
-    """SORTBY and LIMIT. ``total`` counts the rows that arrive."""
+    """The step for SORTBY and LIMIT. ``total`` counts its input rows."""
 
     keys: SortKeys = field(default_factory=list)
     offset: int = 0
@@ -60,7 +61,7 @@ class Arrange:
         return self.offset + self.count
 
     def split(self) -> tuple[Step, Step]:
-        """Return the part for each shard, and the part that merges their rows."""
+        """Return the step for each shard, and the step that merges the shards' rows."""
         return Arrange(self.keys, 0, self.end), self
 
     def run(self, stream: Stream) -> Stream:
@@ -85,7 +86,11 @@ _Groups: TypeAlias = dict[tuple[Value, ...], list[Reducer]]
 
 @dataclass(slots=True)
 class Group:
-    """GROUPBY. Between the shards and the merge, rows hold the states of the reducers."""
+    """The GROUPBY step.
+
+    In a cluster, the shards emit rows with partial reducer states (``writes_states``), and the node
+    that received the command merges these states (``reads_states``).
+    """
 
     names: list[bytes]
     reducers: dict[bytes, MakeReducer]
@@ -93,7 +98,7 @@ class Group:
     writes_states: bool = False
 
     def split(self) -> tuple[Step, Step]:
-        """Return the part for each shard, and the part that merges their rows."""
+        """Return the step for each shard, and the step that merges the shards' rows."""
         return replace(self, writes_states=True), replace(self, reads_states=True)
 
     def run(self, stream: Stream) -> Stream:
@@ -111,7 +116,7 @@ class Group:
 
     def _list_keys(self, row: Row) -> Iterable[tuple[Value, ...]]:
         """Return the groups of a row: one for each combination of the elements of its arrays."""
-        # A dict finds NaN only by its identity.
+        # Replace every NaN by the same object, because a dict finds NaN only by its identity.
         key = tuple([value if value == value else nan for value in map(row.get, self.names)])
         if tuple not in map(type, key):
             return [key]
@@ -158,7 +163,7 @@ def run_steps(steps: list[Step], stream: Stream) -> Stream:
 
 
 def split_steps(steps: list[Step]) -> tuple[list[Step], list[Step]]:
-    """Return the steps for each shard, and those for the rows of all shards."""
+    """Return the steps that each shard runs, and the steps that run on the merged rows."""
     for at, step in enumerate(steps):
         if isinstance(step, (Arrange, Group)):
             partial, final = step.split()
@@ -167,7 +172,7 @@ def split_steps(steps: list[Step]) -> tuple[list[Step], list[Step]]:
 
 
 def find_arrangement(steps: list[Step]) -> Arrange | None:
-    """Return the SORTBY or LIMIT that no GROUPBY follows, if there is one."""
+    """Return the SORTBY/LIMIT step after the last GROUPBY, or None if there is no such step."""
     for step in reversed(steps):
         if isinstance(step, (Arrange, Group)):
             return step if isinstance(step, Arrange) else None

@@ -18,7 +18,10 @@ MAX_LATITUDE: Final = 85.05112878
 def make_operator(
     fast: Callable[[float, float], float], total: np.ufunc
 ) -> Callable[[Value, Value], Value]:
-    """Return an operator that uses ``total`` for the operands that ``fast`` rejects."""
+    """Return a binary operator that tries ``fast``, and uses ``total`` if ``fast`` raises.
+
+    ``total`` is the numpy equivalent, which returns infinity or NaN instead of raising.
+    """
 
     def apply(left: Value, right: Value) -> Value:
         left, right = to_number(left), to_number(right)
@@ -34,7 +37,7 @@ def make_operator(
 
 
 def make_function(function: np.ufunc) -> Callable[[Value], Value]:
-    """Return a function of one number, whose result for other values is NaN."""
+    """Wrap a numpy function of one number, so that it returns NaN for non-numeric values."""
 
     def apply(value: Value) -> Value:
         number = to_number(value)

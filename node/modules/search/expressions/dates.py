@@ -12,7 +12,7 @@ from sentrio.node.modules.search.expressions.values import Value, require_string
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 MAX_FORMAT_BYTES: Final = 256
 _DIRECTIVE: Final = re.compile("%.")
-# C's strptime knows these, and Python's does not.
+# Directives that C's strptime supports and Python's does not, with their replacements.
 _SHORTHANDS: Final = {
     "%F": "%Y-%m-%d",
     "%T": "%H:%M:%S",
@@ -49,7 +49,7 @@ def _expand(pattern: bytes, directives: dict[str, str]) -> str:
 
 
 def make_function(part: Callable[[datetime], float]) -> Callable[[Value], Value]:
-    """Return the function that computes one of PARTS."""
+    """Wrap a function from PARTS so that it takes a Unix time and returns null if invalid."""
 
     def apply(value: Value) -> Value:
         date = _to_date(value)
@@ -64,7 +64,7 @@ def format_time(value: Value, pattern: Value = b"%FT%TZ") -> Value:
     if (date := _to_date(value)) is None:
         return None
     try:
-        # The C library would apply the local time zone to %s.
+        # Expand %s here, because the C library would apply the local time zone to it.
         return date.strftime(_expand(pattern, {"%s": f"{date.timestamp():.0f}"})).encode() or None
     except ValueError:
         return None

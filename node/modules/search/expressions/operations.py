@@ -65,7 +65,7 @@ _FUNCTIONS: Final[dict[bytes, Callable[..., Value]]] = {
 
 @dataclass(frozen=True, slots=True)
 class Property:
-    """``@name``. Reading one that the row lacks is an error."""
+    """A reference to a property (``@name``). It raises ReplyError if the row lacks the property."""
 
     name: bytes
 
@@ -99,7 +99,7 @@ def _compile_exists(operand: Evaluate) -> Evaluate:
     return lambda row: float(operand(row) is not None)
 
 
-# These decide for themselves which arguments to evaluate.
+# Functions that decide for themselves which of their arguments to evaluate.
 _SPECIAL_FORMS: Final[dict[bytes, Callable[..., Evaluate]]] = {
     b"case": _compile_case,
     b"exists": _compile_exists,

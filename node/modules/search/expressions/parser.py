@@ -15,7 +15,7 @@ from sentrio.node.modules.search.expressions.operations import (
 )
 from sentrio.node.modules.search.expressions.values import Value
 
-# These bound the recursion of parsing and of evaluation.
+# Limits that bound the recursion depth of parsing and evaluation.
 MAX_DEPTH: Final = 64
 MAX_TOKENS: Final = 1024
 MAX_TEXT_BYTES: Final = 64 * 1024
@@ -40,7 +40,7 @@ _POWERS: Final = {
 
 
 class Expression(NamedTuple):
-    """A function of a row, the names that it reads, and its length in tokens."""
+    """A compiled expression: its evaluator, the properties that it reads, and its token count."""
 
     evaluate: Evaluate
     properties: tuple[bytes, ...]
@@ -48,7 +48,7 @@ class Expression(NamedTuple):
 
 
 def compile_expression(text: bytes, params: Mapping[bytes, bytes]) -> Expression:
-    """Compile an expression. This and its evaluation raise ReplyError."""
+    """Compile an expression. Both compiling and evaluating it can raise ReplyError."""
     if len(text) > MAX_TEXT_BYTES:
         raise ReplyError(f"The expression is longer than {MAX_TEXT_BYTES} bytes")
     return _Parser(text, params).parse()

@@ -15,7 +15,7 @@ from sentrio.node.modules.search.expressions.values import (
 )
 
 MAX_SPLIT_PARTS: Final = 1024
-# Each APPLY could otherwise multiply the length of the previous one's result.
+# Without this limit, each APPLY could multiply the length of the previous APPLY's result.
 MAX_FORMATTED_BYTES: Final = 1 << 20
 MAX_SPECIFIERS: Final = 1024
 MAX_MATCHED_BYTES: Final = 1 << 18  # overlapping occurrences take quadratic time

@@ -19,7 +19,7 @@ def is_true(value: Value) -> bool:
 
 
 def to_number(value: Value) -> float | None:
-    """Return a number, or the one that a string spells, or None."""
+    """Convert a number or a numeric string to a float. Return None for any other value."""
     if isinstance(value, float):
         return value
     return parse_float(value) if isinstance(value, bytes) else None
@@ -35,7 +35,7 @@ def format_number(number: float) -> bytes:
 
 
 def to_string(value: Value) -> bytes:
-    """Return the text of a string or number. That of other values is empty."""
+    """Convert a string or number to bytes. Return empty bytes for any other value."""
     if isinstance(value, float):
         return format_number(value)
     return value if isinstance(value, bytes) else b""
@@ -51,14 +51,17 @@ def require_string(function: str, value: Value) -> bytes:
 
 
 def are_equal(left: Value, right: Value) -> bool:
-    """Compare two values, as numbers if either is one."""
+    """Return whether two values are equal. If either is a number, compare them as numbers."""
     if isinstance(left, float) or isinstance(right, float):
         return to_number(left) == to_number(right)
     return left == right
 
 
 def compare(left: Value, right: Value) -> int:
-    """Return -1, 0 or 1. Null is least. Raises ReplyError for a number and a word."""
+    """Compare two values, and return -1, 0 or 1. Null is less than any other value.
+
+    Raises ReplyError if a number is compared with a value that is not numeric.
+    """
     if left is None or right is None:
         return (left is not None) - (right is not None)
     if isinstance(left, tuple) and isinstance(right, tuple):

@@ -1,1 +1,4 @@
-"""The index of one field, for each type. A document is a small integer, a set of them a bitmap."""
+"""The index structures for each type of field.
+
+A document is identified by a small integer, and a set of documents is a bitmap.
+"""

@@ -1,4 +1,4 @@
-"""What the indexes of all types of fields have in common."""
+"""The base class of all field indexes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ Container: TypeAlias = list[Any] | dict[Any, Any]
 
 
 class FieldIndex(ABC):
-    """The values that the documents have in one field."""
+    """The index of the values that the documents have in one field."""
 
     @abstractmethod
     def put(self, doc: int, values: list[Any]) -> None:
@@ -22,15 +22,15 @@ class FieldIndex(ABC):
     @property
     @abstractmethod
     def memory(self) -> int:
-        """An estimate in bytes, which takes constant time."""
+        """The estimated memory in bytes. Computing it must take constant time."""
 
     def list_containers(self) -> list[Container]:
-        """Return what may hold so many objects that freeing them at once would stall clients."""
+        """Return the containers that may be too large to free at once without stalling clients."""
         return []
 
 
 def require_string(value: object) -> bytes:
-    """Return a value of a hash or a JSON string. Raises ValueError for other JSON values."""
+    """Return a hash value or a JSON string as bytes. Raises ValueError for other JSON values."""
     if isinstance(value, bytes):
         return value
     if isinstance(value, str):

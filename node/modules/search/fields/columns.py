@@ -27,18 +27,22 @@ def to_bitmap(ids: Ids | vec[i32]) -> BitMap:
 
 
 def unite(bitmaps: list[BitMap]) -> BitMap:
-    """Return the union of any number of bitmaps, which may be one of them."""
-    if len(bitmaps) == 2:  # `union` expands sparse bitmaps, which pays only for many
+    """Return the union of any number of bitmaps. A single bitmap is returned without copying."""
+    # `union` expands sparse bitmaps, which pays off only if there are many bitmaps.
+    if len(bitmaps) == 2:
         return bitmaps[0] | bitmaps[1]
     return bitmaps[0] if len(bitmaps) == 1 else BitMap().union(*bitmaps)
 
 
 class Column:
-    """Numbers by document. It takes no memory for as long as all have the default value."""
+    """An array of floats, indexed by document ID.
+
+    It takes no memory as long as all documents have the default value.
+    """
 
     def __init__(self, default: float) -> None:
         self._default = default
-        # The last element always has the default, and stands for all IDs beyond it.
+        # The last element always holds the default value, and represents all higher document IDs.
         self._values = vec[float]([default])
 
     def get(self, doc: int) -> float:
@@ -59,14 +63,15 @@ class Column:
         return np.frombuffer(memoryview(self._values)).take(ids, mode="clip")
 
     def select(self, docs: BitMap, low: float, high: float) -> vec[i32]:
-        """Return those documents whose values lie in a closed interval, in ascending order.
+        """Return the IDs in ``docs`` whose values lie in a closed interval, in ascending order.
 
-        For a few thousand documents, the calls of numpy would cost more than these loops.
+        For a few thousand documents, these compiled loops are faster than calls to numpy.
         """
         ids = vec[i32](array("i", docs.to_array().tobytes()))
         column = self._values
         last: i64 = len(column) - 1
-        # A separate loop has no unpredictable branch, so its cache misses overlap.
+        # Fetch the values in a loop of their own. Without an unpredictable branch, the CPU can
+        # overlap the cache misses.
         values = vec[float]([0.0] * len(ids))
         at: i64
         for at in range(len(ids)):
@@ -85,7 +90,7 @@ class Column:
 
 
 class ObjectColumn(Generic[T]):
-    """Python objects by document."""
+    """An array of Python objects, indexed by document ID."""
 
     def __init__(self, default: T) -> None:
         self._default = default
@@ -102,5 +107,5 @@ class ObjectColumn(Generic[T]):
 
     @property
     def memory(self) -> int:
-        """The bytes of the references alone."""
+        """The bytes of the references, without the objects that they refer to."""
         return 8 * len(self.values)

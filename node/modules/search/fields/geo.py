@@ -22,12 +22,16 @@ DISTANCE_NS: Final = 100
 
 
 class GeoIndex(FieldIndex):
-    """The points of each document. A query measures only those in its band of latitudes."""
+    """The index of a GEO field.
+
+    A query computes distances only for the points in the band of latitudes that its circle covers.
+    """
 
     def __init__(self) -> None:
         self._latitudes = NumericIndex()
         self._longitudes = Column(0)
-        self._extras: dict[int, list[tuple[float, float]]] = {}  # the further points of JSON arrays
+        # The points after the first, for each document whose field is a JSON array.
+        self._extras: dict[int, list[tuple[float, float]]] = {}
         self._extra_count = 0
 
     def put(self, doc: int, values: list[Any]) -> None:
@@ -42,7 +46,7 @@ class GeoIndex(FieldIndex):
     def find(
         self, center: tuple[float, float], meters: float, within: BitMap, budget: Budget
     ) -> BitMap:
-        """Return those of the documents ``within`` that have a point in a circle."""
+        """Return the documents in ``within`` that have a point inside a circle."""
         reach = degrees(meters / EARTH_RADIUS_METERS)
         ids = to_ids(self._latitudes.find(center[1] - reach, center[1] + reach, within, budget))
         budget.charge(DISTANCE_NS * len(ids) + LIST_NS * self._extra_count)
@@ -74,7 +78,7 @@ def _parse_point(text: bytes) -> tuple[float, float]:
 
 
 def _measure(center: tuple[float, float], longitudes: Floats, latitudes: Floats) -> Floats:
-    """Return the meters from a longitude and latitude to many, by the haversine formula."""
+    """Return the haversine distance in meters from ``center`` to each of the given points."""
     x, y = np.radians(center)
     xs, ys = np.radians(longitudes), np.radians(latitudes)
     haversines = np.sin((ys - y) / 2) ** 2 + np.cos(y) * np.cos(ys) * np.sin((xs - x) / 2) ** 2

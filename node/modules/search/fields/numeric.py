@@ -1,4 +1,4 @@
-"""NUMERIC fields: a column of values, and a bitmap index of two levels over it.
+"""NUMERIC fields: a column of values, and a two-level bitmap index over it.
 
 Bounds divide the values into small bins, each with a bitmap of its documents. Some bounds are also
 *marks*, which have a bitmap of all documents below them::
@@ -6,9 +6,9 @@ Bounds divide the values into small bins, each with a bitmap of its documents. S
     marks   0           3           6       8
     bins    | a | b | c | d | e | f | g | h |      b to f  =  below(6) - below(0) - a
 
-So any run of bins is the difference of two marks, corrected by a few bins. Only the documents in
-the two bins at the ends of a range are compared with it. (This is the equality-range encoding of
-Wu, Shoshani and Stockinger, "Analyses of multi-level and multi-component compressed bitmap
+So any run of bins is the difference of two marks, corrected by a few bins. Values have to be
+compared with a query's range only in the two bins at its ends. (This is the equality-range encoding
+of Wu, Shoshani and Stockinger, "Analyses of multi-level and multi-component compressed bitmap
 indexes", TODS 2010.)
 """
 
@@ -31,12 +31,14 @@ from sentrio.node.modules.search.fields.columns import Column, to_bitmap, to_ids
 # Not Final, so that tests can lower them in compiled code.
 MAX_BINS = 2048
 MIN_SPLIT_DOCS = 512
-MAX_MARKS = 192  # each takes at most a bit per document
+MAX_MARKS = 192  # a mark's bitmap takes at most one bit per document
 MAX_BINS_PER_MARK = 12
 FEW_DOCS = 2048
 
-COMPARED_FRACTION: Final = 1 / 256  # the time for combining bitmaps grows with the whole index
-SPARSE_FRACTION: Final = 1 / 16  # below this, a Roaring bitmap consists of arrays
+# Up to this fraction of all documents, comparing their values is faster than combining bitmaps,
+# whose cost grows with the whole index.
+COMPARED_FRACTION: Final = 1 / 256
+SPARSE_FRACTION: Final = 1 / 16  # below this density, a Roaring bitmap consists of arrays
 COMPARE_NS: Final = 20
 LIST_NS: Final = 1000
 BINNED_DOC_BYTES: Final = 4
@@ -44,9 +46,9 @@ EXTRA_VALUE_BYTES: Final = 100
 
 
 class NumericIndex(FieldIndex):
-    """The numbers of each document. ``column`` has the first, or NaN.
+    """The index of a NUMERIC field. ``column`` has each document's first number, or NaN.
 
-    Queries take a closed interval, and consider only the documents ``within``.
+    Queries take a closed interval, and consider only the documents in ``within``.
     """
 
     def __init__(self) -> None:
@@ -54,11 +56,13 @@ class NumericIndex(FieldIndex):
         # _bins[N] has the documents with values from _bounds[N] to before _bounds[N + 1].
         self._bounds: list[float] = [-inf]
         self._bins = [BitMap()]
-        # _below[N] is the union of _bins[: _marks[N]]. The first is empty, and the last has all.
+        # _below[N] is the union of _bins[: _marks[N]]. The first of these bitmaps is empty, and the
+        # last has all documents.
         self._marks = [0, 1]
         self._below = [BitMap(), BitMap()]
-        self._count = 0  # of the documents in bins
-        self._extras: dict[int, list[float]] = {}  # the further values of JSON arrays
+        self._count = 0  # the number of documents in all bins
+        # The values after the first, for each document whose field is a JSON array.
+        self._extras: dict[int, list[float]] = {}
         self._extra_count = 0
 
     def put(self, doc: int, values: list[Any]) -> None:
@@ -74,7 +78,7 @@ class NumericIndex(FieldIndex):
             self._move(doc, before, after)
 
     def _find_bin(self, value: float) -> int:
-        """Return the position of a value's bin. That of NaN is after the last."""
+        """Return the position of a value's bin, or the position after the last bin for NaN."""
         return len(self._bins) if isnan(value) else bisect_right(self._bounds, value) - 1
 
     def _move(self, doc: int, before: int, after: int) -> None:
@@ -94,10 +98,10 @@ class NumericIndex(FieldIndex):
                 self._merge_bins()
                 self._balance_marks()
 
-    # Balancing.
+    # Balancing of bins and marks.
 
     def _is_overfull(self, at: int) -> bool:
-        """Return whether a bin has well over twice its share, and room for different values."""
+        """Return whether a bin has well over twice its share of documents, and can be split."""
         if len(self._bins[at]) <= max(MIN_SPLIT_DOCS, 5 * self._count // (2 * MAX_BINS)):
             return False
         end = self._bounds[at + 1] if at + 1 < len(self._bounds) else inf
@@ -114,7 +118,7 @@ class NumericIndex(FieldIndex):
         self._marks = [mark + 1 if mark > at else mark for mark in self._marks]
 
     def _merge_bins(self) -> None:
-        """Merge the two emptiest neighbors, if there are too many bins."""
+        """Merge the two adjacent bins with the fewest documents, if there are too many bins."""
         if len(self._bins) <= MAX_BINS:
             return
         sizes = np.array([len(docs) for docs in self._bins])
@@ -126,7 +130,10 @@ class NumericIndex(FieldIndex):
         self._marks = [mark - 1 if mark > at else mark for mark in self._marks]
 
     def _balance_marks(self) -> None:
-        """Add a mark in the widest gap if that is too wide, and drop the least useful one."""
+        """Add a mark in the widest gap between marks, if that gap is too wide.
+
+        If there are too many marks, remove the mark whose neighbors are closest together.
+        """
         marks = self._marks
         gap, at = max([(marks[at + 1] - marks[at], at) for at in range(len(marks) - 1)])
         if gap > MAX_BINS_PER_MARK:
@@ -161,7 +168,7 @@ class NumericIndex(FieldIndex):
     def find_first(
         self, low: float, high: float, within: BitMap, limit: int, budget: Budget
     ) -> tuple[BitMap, int]:
-        """Return at least the ``limit`` lowest of the documents in an interval, and their total.
+        """Return at least the ``limit`` lowest IDs in an interval, and the number of all matches.
 
         Counting the members of an intersection is much faster than listing them.
         """
@@ -176,7 +183,7 @@ class NumericIndex(FieldIndex):
         total += len(self._compare_ends(low, high, first, stop, within, budget))
         if not (total and limit):
             return BitMap(), total
-        # That is twice as many candidates as it takes if the matches are evenly spread.
+        # Try twice as many candidates as would be needed if the matches were evenly spread.
         candidates = 2 * limit * len(within) // total
         if self._are_few(candidates):
             ids = self._compare(low, high, within[:candidates], budget)
@@ -185,11 +192,11 @@ class NumericIndex(FieldIndex):
         return self.find(low, high, within, budget), total
 
     def _are_few(self, count: int) -> bool:
-        """Return whether so many documents are compared faster than bitmaps are combined."""
+        """Return whether comparing ``count`` values is faster than combining bitmaps."""
         return count <= FEW_DOCS or count <= self._count * COMPARED_FRACTION
 
     def _narrow(self, low: float, high: float, within: BitMap) -> BitMap | None:
-        """Return a few documents that include all in an interval, or None if that is not cheap."""
+        """Return a small superset of the matches in ``within``, or None if that is not cheap."""
         count = len(within)
         if self._are_few(count):
             return within
@@ -215,7 +222,7 @@ class NumericIndex(FieldIndex):
     def _compare_ends(
         self, low: float, high: float, first: int, stop: int, within: BitMap, budget: Budget
     ) -> vec[i32]:
-        """Return the documents in an interval that are not in its inner bins."""
+        """Return the matching documents from the partly covered bins at the ends of an interval."""
         ends = vec[i32]()
         for at in {self._find_bin(low), self._find_bin(high)}:
             if not first <= at < stop:
@@ -237,7 +244,8 @@ class NumericIndex(FieldIndex):
     def _count_below(self, position: int, within: BitMap) -> int:
         at, bins = self._approach(position)
         count = within.intersection_cardinality
-        # The mark comes first: reading ``within`` in order is the fastest way into the cache.
+        # Count the mark's bitmap first. That reads ``within`` sequentially, which is the fastest
+        # way to load it into the CPU cache.
         total: int = count(self._below[at])
         correction: int = sum([count(docs) for docs in bins])
         return total + correction if self._marks[at] < position else total - correction

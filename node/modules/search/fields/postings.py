@@ -10,16 +10,17 @@ from pyroaring import BitMap
 from sentrio.node.modules.search.fields.base import Container
 from sentrio.node.modules.search.fields.columns import Floats, Ids, to_ids
 
-TERM_BYTES: Final = 80  # an entry of a dict, and the header of its key
+TERM_BYTES: Final = 80  # the overhead of a term: a dict entry and the key's object header
 BITMAP_BYTES: Final = 200
 RECORD_BYTES: Final = 3
 
 
 class Postings:
-    """A set of documents for each term.
+    """An inverted index, which maps each term to the set of documents that contain it.
 
-    terms     most terms occur only once, and have that document's ID instead of a bitmap
-    records   the number of pairs of a term and a document
+    terms     the bitmap of each term. Most terms occur in only one document, and then have its ID
+              instead of a bitmap
+    records   the number of (term, document) pairs
     """
 
     def __init__(self) -> None:
@@ -28,7 +29,7 @@ class Postings:
         self._term_bytes = 0
 
     def add(self, term: bytes, doc: int) -> None:
-        """Add a pair, which must be new."""
+        """Record that a document contains a term. The pair must not be present yet."""
         self.records += 1
         docs = self.terms.get(term)
         if docs is None:
@@ -41,7 +42,7 @@ class Postings:
             docs.add(doc)
 
     def remove(self, term: bytes, doc: int) -> None:
-        """Remove a pair, which must exist."""
+        """Remove a document from a term's set. The pair must be present."""
         self.records -= 1
         docs = self.terms[term]
         if isinstance(docs, int):
@@ -54,7 +55,7 @@ class Postings:
             self._term_bytes -= BITMAP_BYTES
 
     def change(self, term: bytes, doc: int, is_added: bool) -> None:
-        """Add or remove a pair."""
+        """Add or remove a (term, document) pair."""
         if is_added:
             self.add(term, doc)
         else:
@@ -76,10 +77,11 @@ class Postings:
 
 
 class CountingPostings(Postings):
-    """Also knows how often a term occurs in a document.
+    """An inverted index that also stores how often each term occurs in each document.
 
-    The counts are bit-sliced: slice N has the pairs in whose ``count - 1`` bit N is set. So the
-    usual count of 1 takes no memory, and many counts are read with a few bitmap operations.
+    The counts are bit-sliced: slice N has the (term, document) pairs for which bit N of ``count -
+    1`` is set. So the usual count of 1 takes no memory, and many counts are read with a few bitmap
+    operations.
     """
 
     def __init__(self) -> None:
@@ -87,7 +89,7 @@ class CountingPostings(Postings):
         self._slices: list[Postings] = []
 
     def update(self, doc: int, counts: dict[bytes, int], is_added: bool) -> None:
-        """Add the terms of a document, or remove those that were added."""
+        """Add a document's term counts, or remove the same counts that were added before."""
         for term, count in counts.items():
             self.change(term, doc, is_added)
             if count == 1:
@@ -99,7 +101,7 @@ class CountingPostings(Postings):
                     self._slices[bit].change(term, doc, is_added)
 
     def count(self, term: bytes, docs: BitMap, ids: Ids) -> Floats:
-        """Return how often a term occurs in each of ``docs``, whose array is ``ids``."""
+        """Return how often a term occurs in each of ``docs``. ``ids`` is ``docs`` as an array."""
         counts = np.zeros(len(ids))
         parts = [(1, self), *[(1 << bit, each) for bit, each in enumerate(self._slices)]]
         for amount, postings in parts:

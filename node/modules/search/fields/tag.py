@@ -20,7 +20,9 @@ class TagIndex(FieldIndex):
         self.postings = Postings()
         self._field = field
         self._tags: ObjectColumn[tuple[bytes, ...]] = ObjectColumn(())
-        self._list_bytes = 0  # of the documents with several tags, which share no objects
+        # The memory for the tags of documents with several tags. Unlike single tags, these tuples
+        # are not shared between documents.
+        self._list_bytes = 0
 
     def put(self, doc: int, values: list[Any]) -> None:
         old, new = self._tags.get(doc), self._split(values)
@@ -46,7 +48,7 @@ class TagIndex(FieldIndex):
         return tuple(tags)
 
     def _share(self, tags: tuple[bytes, ...]) -> tuple[bytes, ...]:
-        """Return the equal tuple of another document, if one is easy to find, to save memory."""
+        """Return an equal tuple from another document if that is easy to find, to save memory."""
         docs = self.postings.find(tags[0])
         other = self._tags.get(docs.max()) if docs else ()
         return other if other == tags else tags

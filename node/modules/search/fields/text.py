@@ -10,20 +10,23 @@ from sentrio.node.modules.search.fields.postings import CountingPostings
 from sentrio.node.modules.search.schema import Field, Schema
 from sentrio.node.modules.search.words import MIN_STEMMED_BYTES, find_stem, split_words
 
-# No word has a control character.
-STEM_MARK: Final = b"\1"  # begins the term for all words that have a stem and differ from it
+# Control characters can serve as markers, because words never contain them.
+# The prefix of a stem's term. That term covers all words that have the stem but are not equal to
+# it.
+STEM_MARK: Final = b"\1"
 _DELIMITER: Final = b"\0"
 _FILLER: Final = b"\2"
-_GAP: Final = [_FILLER] * 99  # between the strings of an array: Redis's MULTI_TEXT_SLOP
+# Filler positions between the strings of a JSON array, as with Redis's MULTI_TEXT_SLOP.
+_GAP: Final = [_FILLER] * 99
 HEADER_BYTES: Final = 40
 
 
 class TextIndex(FieldIndex):
-    """The documents of each term, and the words of each document.
+    """The index of a TEXT field: the documents of each term, and the words of each document.
 
-    language     of the documents that are put from now on
+    language     the language in which :meth:`put` stems the next documents
     lengths      the number of words in each document, without stop words
-    word_count   their sum
+    word_count   the sum of ``lengths``
     """
 
     def __init__(self, field: Field, schema: Schema) -> None:
@@ -67,7 +70,7 @@ class TextIndex(FieldIndex):
         return words
 
     def count_terms(self, doc: int) -> dict[bytes, int]:
-        """Return how often each word and each marked stem occurs in a document."""
+        """Return how often each word, and each stem (with STEM_MARK), occurs in a document."""
         language, *words = self._records.get(doc).split(_DELIMITER)
         counts: dict[bytes, int] = {}
         for word in words:
@@ -87,7 +90,10 @@ class TextIndex(FieldIndex):
         ]
 
     def locate(self, doc: int, terms: set[bytes], start: int) -> tuple[list[int], int]:
-        """Return where a document has any of the terms, counted from ``start``, and its end."""
+        """Return the positions of the terms in a document, and the position after its last word.
+
+        Positions are counted from ``start``.
+        """
         language, *words = self._records.get(doc).split(_DELIMITER)
         if any(term.startswith(STEM_MARK) and doc in self.postings.find(term) for term in terms):
             stems = self._find_stems(list(set(words)), language)

@@ -11,7 +11,11 @@ from sentrio.node.modules.search.vectors.options import VectorOptions
 
 
 class VectorField(FieldIndex):
-    """A vector index that is left alone when only a document's TTL or other fields change."""
+    """The index of a VECTOR field.
+
+    A digest of each document's vectors avoids reinserting them when only the document's TTL or
+    other fields change.
+    """
 
     def __init__(self, options: VectorOptions) -> None:
         self.index = VectorIndex(options)

@@ -1,5 +1,6 @@
-"""From the text of a query to scored documents.
+"""Parses queries, finds the matching documents, and scores them.
 
-The :mod:`.lexer` and the :mod:`.parser` make a tree of :mod:`.nodes`. :mod:`.matching` finds its
-documents, and :mod:`.scoring` rates them with the :mod:`.statistics` of all shards.
+The :mod:`.lexer` and the :mod:`.parser` build a tree of :mod:`.nodes`. :mod:`.matching` finds the
+documents that match the tree, and :mod:`.scoring` scores them with the :mod:`.statistics` of all
+shards.
 """

@@ -14,7 +14,7 @@ _BOOLEANS: Final = {b"true": True, b"1": True, b"false": False, b"0": False}
 
 
 def take_attributes(tokens: Tokens, node: Node | None) -> None:
-    """Take any lists of attributes, and apply them unless the condition was a stop word."""
+    """Parse any attribute lists, and apply them to ``node``, which is None for a stop word."""
     while tokens.accept("=>"):
         tokens.take("{")
         while tokens.kind != "}":

@@ -1,4 +1,7 @@
-"""Remembers the trees of recent queries. Those for vectors usually differ only in a parameter."""
+"""Caches the parse trees of recent queries.
+
+Vector queries benefit, because they usually differ only in the value of a parameter.
+"""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ NEEDS_INDEXEMPTY: Final = (
 
 
 def take_field(tokens: Tokens, schema: Schema, kind: str = "field") -> Field:
-    """Take the name of a field, which is a token of this kind."""
+    """Take a field name, which must be a token of ``kind``, and return the schema's field."""
     field = schema.fields.get(unescape(tokens.take(kind).removeprefix(b"@")))
     if field is None:
         raise tokens.fail(b"Unknown field", back=1)
@@ -38,7 +38,7 @@ def take_field(tokens: Tokens, schema: Schema, kind: str = "field") -> Field:
 
 
 def require_type(tokens: Tokens, field: Field, expected: str, back: int) -> None:
-    """Check the type of the field whose name was ``back`` tokens ago."""
+    """Raise ReplyError if a field has the wrong type. Its name is ``back`` tokens back."""
     if field.type != expected:
         raise tokens.fail(b"Expected a %b field" % expected.encode(), back)
 
@@ -57,7 +57,7 @@ def take_pattern(tokens: Tokens) -> Pattern:
 
 
 def take_tags(tokens: Tokens, field: Field) -> Node:
-    """Take the braces after ``@field:``."""
+    """Parse the tag list ``{a | b}`` that follows ``@field:``."""
     require_type(tokens, field, "TAG", back=2)
     tokens.take("{")
     tags = [_take_tag(tokens, field)]
@@ -82,7 +82,7 @@ def _take_tag(tokens: Tokens, field: Field) -> bytes | Pattern:
 
 
 def take_brackets(tokens: Tokens, field: Field) -> Node:
-    """Take the brackets after ``@field:``."""
+    """Parse the numeric, geo or vector range in brackets that follows ``@field:``."""
     tokens.take("[")
     node: Node
     if field.type == "NUMERIC":
@@ -102,7 +102,7 @@ def take_brackets(tokens: Tokens, field: Field) -> Node:
 
 
 def take_comparison(tokens: Tokens, field: Field) -> Node:
-    """Take the rest of ``@field >= 1`` and the like."""
+    """Parse the operator and the number of a comparison such as ``@field >= 1``."""
     operator, name = tokens.peek_separator(), field.name
     if tokens.dialect == 1 or operator not in (b"==", b"!=", b"<", b"<=", b">", b">="):
         raise tokens.fail()

@@ -11,12 +11,12 @@ from mypy_extensions import i64
 from sentrio.node.module_api import ReplyError
 from sentrio.node.modules.search.words import unescape
 
-# Parsing cannot pause, so its time is limited.
+# Parsing blocks the server, so these limits bound its duration.
 MAX_QUERY_BYTES: Final = 1 << 20
 MAX_TOKENS: Final = 32_768
 
 _PUNCTUATION: Final = "(){}[]|:;~%"
-# By byte: the kind of the token that it is on its own, if any.
+# For each byte value, the token kind if the byte is a token by itself, and otherwise "".
 _KINDS: Final = [chr(byte) if chr(byte) in _PUNCTUATION else "" for byte in range(256)]
 _LETTER: Final = rb"[\w\x80-\xff]"
 _IS_LETTER: Final = bytes([bool(re.match(_LETTER, bytes([byte]))) for byte in range(256)])
@@ -29,7 +29,10 @@ _SINGLE_QUOTED: Final = rb"(?<!\\)'(?:[^'\\]|\\.)*+'"
 
 
 def _compile(quoted: bytes, extra: bytes) -> re.Pattern[bytes]:
-    """Return the pattern of a token. As in Redis, other punctuation only separates tokens."""
+    """Return the regex that matches one token.
+
+    As in Redis, punctuation that the regex does not match only separates tokens.
+    """
     value = rb"(?>%b|\$%b|%b)" % (_WORD, _TERM, quoted)
     alternatives = [
         b"[%b]" % re.escape(_PUNCTUATION.encode()),
@@ -39,7 +42,8 @@ def _compile(quoted: bytes, extra: bytes) -> re.Pattern[bytes]:
         rb"(?P<affix>\*%b\*?|%b\*)" % (value, value),
         rb"(?P<parameter>\$%b)" % _TERM,
         rb"(?P<quoted>%b)" % quoted,
-        # A quote that is not closed takes the rest, or each further quote would scan that again.
+        # An unclosed quote consumes the rest of the query. Otherwise each later quote would scan
+        # the rest again.
         rb'=>|[-*]|(?P<unclosed>".*)',
     ]
     return re.compile(b"|".join(filter(None, alternatives)), re.DOTALL)
@@ -63,7 +67,7 @@ class _Token:
 
 
 def _split(text: bytes, dialect: int) -> list[_Token]:
-    """Return up to MAX_TOKENS tokens. The most common ones are found without the slow pattern."""
+    """Split a query into at most MAX_TOKENS tokens. Common tokens bypass the slow regex."""
     tokens: list[_Token] = []
     at: i64 = 0
     while at < len(text) and len(tokens) < MAX_TOKENS:
@@ -94,7 +98,7 @@ def _find_plain_end(text: bytes, start: i64) -> i64:
         while at < length and _IS_LETTER[text[at]]:
             at += 1
     if at - start == len(_MISSING) and text[start:at].lower() == _MISSING:
-        return 0  # it may form one token with a parenthesis
+        return 0  # `ismissing(` is a single token, so leave this word to the regex
     is_delimited = at == length or text[at] == ord(" ") or bool(_KINDS[text[at]])
     return at if at > first and is_delimited else 0
 
@@ -108,9 +112,9 @@ def _skip_digits(text: bytes, at: i64) -> i64:
 class Tokens:
     """A cursor over the tokens of a query.
 
-    kind     of the next token: the name of its group in the pattern, its punctuation, or "end"
+    kind     the kind of the next token: the name of its regex group, its punctuation, or "end"
     used     the parameters that have been substituted
-    fields   the names of the fields that have been taken
+    fields   the names of the fields that the query has mentioned so far
     """
 
     def __init__(self, text: bytes, dialect: int, params: dict[bytes, bytes]) -> None:
@@ -123,7 +127,7 @@ class Tokens:
         self._tokens.append(_Token("end", len(text), len(text)))
         self._position = 0
         self._params = params
-        self._size = len(text)  # with the parameters that have been substituted
+        self._size = len(text)  # the length of the query plus all substituted parameters
         self.dialect = dialect
         self.kind = self._tokens[0].kind
         self.used: dict[bytes, bytes] = {}
@@ -159,13 +163,13 @@ class Tokens:
         return self._text[before.end : after.start].strip().removesuffix(b"+").strip()
 
     def take_value(self) -> bytes:
-        """Take a word, a string in quotes or a parameter, and return what it stands for."""
+        """Take a word, a quoted string or a parameter, and return its value."""
         if self.kind in ("parameter", "quoted"):
             return self.resolve(self.take(self.kind))
         return unescape(self.take("word"))
 
     def resolve(self, text: bytes) -> bytes:
-        """Return what a word, a string in quotes or a parameter stands for."""
+        """Return the value of a word, a quoted string or a parameter. Raises ReplyError."""
         if not text.startswith(b"$"):
             return unescape(text[1:-1] if text.startswith((b'"', b"'")) else text)
         if self.dialect == 1:
@@ -193,8 +197,8 @@ class Tokens:
         return sign * bound[0], is_exclusive or bound[1]
 
     def fail(self, problem: bytes = b"Syntax error", back: int = 0) -> ReplyError:
-        """Return an error about the next token, or the one that is ``back`` tokens before it."""
-        position = min(self._position - back, len(self._tokens) - 2)  # never "end"
+        """Return an error that points at the next token, or ``back`` tokens before it."""
+        position = min(self._position - back, len(self._tokens) - 2)  # skip the "end" token
         text = self._read(position).lstrip(b"@$")[:100]
         return ReplyError(
             b"%b at offset %d near %b" % (problem, self._tokens[position].start, text)
@@ -202,7 +206,7 @@ class Tokens:
 
 
 def get_parameter(params: dict[bytes, bytes], name: bytes) -> bytes:
-    """Return a value of PARAMS. Raises ReplyError."""
+    """Return the value of a parameter from PARAMS. Raises ReplyError if it is missing."""
     if name not in params:
         raise ReplyError(b"No such parameter `%b`" % name)
     return params[name]

@@ -37,12 +37,13 @@ from sentrio.node.modules.search.query.terms import find_terms
 NODE_NS: Final = 5000
 SLOT_NS: Final = 300
 WORD_NS: Final = 200
-# An intersection begins with the conditions whose cost does not depend on the candidates.
+# The order in which an intersection evaluates its conditions (default 2). It begins with the
+# conditions whose cost does not depend on the number of candidates.
 _STAGES: Final[dict[type, int]] = {Tags: 0, Text: 0, Missing: 0, Range: 1, VectorRange: 3}
 
 
 def find_visible(ctx: Context, index: Index, budget: Budget) -> BitMap:
-    """Return the documents that this shard answers for: all, except during a slot move."""
+    """Return the documents that this shard must report: all, except during a slot move."""
     if not ctx.is_sharded:
         return index.docs
     slots, keys = ctx.find_exclusions()
@@ -57,11 +58,12 @@ def find_visible(ctx: Context, index: Index, budget: Budget) -> BitMap:
 class Matches:
     """The result of a query. Its bitmaps may belong to the index, and must not be changed.
 
-    docs        the matching documents. Given a ``limit``, perhaps only so many with the lowest IDs,
-                which then cannot be scored
+    docs        the matching documents. With a ``limit``, this may be only that many documents
+                with the lowest IDs, and they cannot be scored
     total       the number of all matching documents
     distances   for each of the query's `distance_names`, the distance by document
-    found       for each node, a set that has those of ``docs`` that matched it and its ancestors
+    found       for each node, a set that includes every document in ``docs`` that matched the
+                node and its ancestors
     terms       for each node of words or tags, the documents of each term
     """
 
@@ -94,7 +96,11 @@ class Matches:
             self.docs, self.total = self._match_first(query.root, within, limit)
 
     def _match_first(self, root: Node, within: BitMap, limit: int) -> tuple[BitMap, int]:
-        """Return at least the first matches, and the total. A final range needs only counting."""
+        """Return at least the ``limit`` matches with the lowest IDs, and the number of all matches.
+
+        If the last condition is a numeric range, its other matches are counted without being
+        listed.
+        """
         conditions = [root]
         if isinstance(root, Intersection) and not _needs_positions(root):
             conditions = _order_children(root)
@@ -109,7 +115,7 @@ class Matches:
         return self.index.numbers[last.field].find_first(low, high, within, limit, self.budget)
 
     def _match(self, node: Node, within: BitMap) -> BitMap:
-        """Return those of the documents ``within`` that match a node."""
+        """Return the documents in ``within`` that match a node."""
         self.budget.charge(NODE_NS + len(within) // 8)
         if isinstance(node, Everything):
             docs = within
@@ -169,14 +175,14 @@ class Matches:
         return BitMap(distances)
 
     def charge_words(self, docs: BitMap, passes: int) -> None:
-        """Announce that all words of some documents will be read several times."""
+        """Charge the budget for reading all words of ``docs``, ``passes`` times."""
         ids = to_ids(docs)
         for text in self.index.texts.values():
             words = int(text.lengths.take(ids).sum())
             self.budget.charge(passes * (NODE_NS * len(ids) + WORD_NS * words))
 
     def locate(self, group: Group, doc: int) -> list[list[int]]:
-        """Return the positions in a document of each child that has matched words in it."""
+        """Return the word positions in a document for each child of ``group`` that has any."""
         return [positions for child in group.children if (positions := self._locate(child, doc))]
 
     def _locate(self, node: Node, doc: int) -> list[int]:
@@ -212,7 +218,7 @@ def _needs_positions(node: Intersection) -> bool:
 
 
 def _close_interval(node: Range) -> tuple[float, float]:
-    """Return the least and the greatest value in a range. The first is greater if it is empty."""
+    """Convert a range to inclusive bounds (low, high). An empty range has low > high."""
     if node.low == node.high and (node.excludes_low or node.excludes_high):
         return inf, -inf
     low = nextafter(node.low, inf) if node.excludes_low else node.low

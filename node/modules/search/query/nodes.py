@@ -1,17 +1,17 @@
-"""The tree of a query. It does not change after parsing, and nodes compare by identity.
+"""The parse tree of a query. It does not change after parsing, and nodes compare by identity.
 
-These are plain classes because compiled code creates and tests those fastest.
+Nodes are plain classes, because compiled code creates those and checks their types fastest.
 """
 
 from __future__ import annotations
 
 from typing import Literal, TypeAlias
 
-Scope: TypeAlias = tuple[bytes, ...] | None  # names of TEXT fields; None stands for all
+Scope: TypeAlias = tuple[bytes, ...] | None  # names of TEXT fields, or None for all of them
 
 
 class Pattern:
-    """Stands for all terms or tags that resemble ``text``."""
+    """A prefix, suffix, infix, wildcard or fuzzy pattern for terms or tags."""
 
     def __init__(
         self,
@@ -31,15 +31,15 @@ class Node:
 
 
 class Everything(Node):
-    """Written as ``*``."""
+    """The condition ``*``, which matches all documents."""
 
 
 class Nothing(Node):
-    """A query of stop words, or a condition on a field with NOINDEX."""
+    """A condition without matches: only stop words, or a condition on a NOINDEX field."""
 
 
 class Text(Node):
-    """A word or a pattern. With a ``stem``, all words that have it match as well."""
+    """A word or a pattern. If ``stem`` is set, all words with that stem match as well."""
 
     def __init__(self, scope: Scope, word: bytes | Pattern, stem: bytes | None = None) -> None:
         self.scope = scope
@@ -48,7 +48,7 @@ class Text(Node):
 
 
 class Tags(Node):
-    """Written as ``@field:{a | b*}``."""
+    """A condition on a TAG field: ``@field:{a | b*}``."""
 
     def __init__(self, field: bytes, tags: list[bytes | Pattern]) -> None:
         self.field = field
@@ -56,7 +56,7 @@ class Tags(Node):
 
 
 class Range(Node):
-    """Written as ``@field:[low (high]``."""
+    """A range of a NUMERIC field: ``@field:[low (high]``."""
 
     def __init__(
         self,
@@ -74,7 +74,7 @@ class Range(Node):
 
 
 class Circle(Node):
-    """Written as ``@field:[longitude latitude radius unit]``."""
+    """A condition on a GEO field: ``@field:[longitude latitude radius unit]``."""
 
     def __init__(
         self, field: bytes, center: tuple[float, float], radius: float, unit: bytes
@@ -86,14 +86,17 @@ class Circle(Node):
 
 
 class Missing(Node):
-    """Written as ``ismissing(@field)``."""
+    """The condition that a document lacks a field: ``ismissing(@field)``."""
 
     def __init__(self, field: bytes) -> None:
         self.field = field
 
 
 class Similarity(Node):
-    """A search for the vector in ``parameter``, whose distances get the name ``alias``, if any."""
+    """A search for vectors near the vector in ``parameter``.
+
+    ``alias``, if not empty, is the name under which the distances are returned.
+    """
 
     def __init__(
         self, field: bytes, parameter: bytes, alias: bytes, attributes: dict[str, bytes]
@@ -105,7 +108,7 @@ class Similarity(Node):
 
 
 class VectorRange(Similarity):
-    """Written as ``@field:[VECTOR_RANGE radius $parameter]``."""
+    """A search for vectors within a radius: ``@field:[VECTOR_RANGE radius $parameter]``."""
 
     def __init__(
         self,
@@ -120,7 +123,7 @@ class VectorRange(Similarity):
 
 
 class Knn(Similarity):
-    """Written as ``=>[KNN count @field $parameter]``."""
+    """A search for the nearest vectors: ``=>[KNN count @field $parameter]``."""
 
     def __init__(
         self, field: bytes, parameter: bytes, alias: bytes, attributes: dict[str, bytes], count: int
@@ -138,7 +141,10 @@ class Group(Node):
 
 
 class Intersection(Group):
-    """``a b``. Unless it is -1, ``slop`` limits the number of other words between them."""
+    """The condition that all children match: ``a b``.
+
+    ``slop`` limits the number of other words between the matched words. -1 means no limit.
+    """
 
     def __init__(
         self, scope: Scope, children: list[Node], slop: int = -1, in_order: bool = False
@@ -149,29 +155,29 @@ class Intersection(Group):
 
 
 class Phrase(Intersection):
-    """Words in quotes."""
+    """A quoted phrase, whose words must be adjacent and in order."""
 
 
 class Union(Group):
-    """Written as ``a | b``."""
+    """The condition that any child matches: ``a | b``."""
 
 
 class Not(Node):
-    """Written as ``-a``."""
+    """A negated condition: ``-a``."""
 
     def __init__(self, child: Node) -> None:
         self.child = child
 
 
 class Optional(Node):
-    """``~a``, which affects only the score."""
+    """An optional condition, ``~a``, which affects only the score."""
 
     def __init__(self, child: Node) -> None:
         self.child = child
 
 
 class Query:
-    """A whole query: the documents of ``root``, or those among them that ``knn`` selects."""
+    """A whole query. It matches the documents of ``root``, narrowed down by ``knn`` if set."""
 
     def __init__(
         self,
@@ -184,5 +190,6 @@ class Query:
         self.root = root
         self.knn = knn
         self.distance_names = distance_names
-        self.params = params  # those whose values are a part of the tree, which vectors are not
-        self.fields = fields  # those that it names
+        # The parameters whose values were substituted into the tree. Vectors are not among them.
+        self.params = params
+        self.fields = fields  # the names of the fields that the query mentions

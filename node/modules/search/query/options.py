@@ -24,8 +24,8 @@ class QueryOptions(Struct):
     scores_tags: bool = True
     verbatim: bool = False
     keeps_stopwords: bool = False
-    language: bytes = b""  # by default that of the index
-    slop: int = -1  # no limit
+    language: bytes = b""  # empty for the language of the index
+    slop: int = -1  # -1 means no limit
     in_order: bool = False
     fields: tuple[bytes, ...] | None = None  # INFIELDS
     keys: list[bytes] | None = None  # INKEYS
@@ -33,12 +33,12 @@ class QueryOptions(Struct):
 
 
 def make_options(ctx: Context) -> QueryOptions:
-    """Return the options of a query that states none."""
+    """Return the default options, as the server's directives define them."""
     return QueryOptions(ctx.server.get(DEFAULT_DIALECT), ctx.server.get(TIMEOUT))
 
 
 def take_option(options: QueryOptions, keyword: bytes, args: Arguments) -> bool:
-    """Take the arguments of the option ``keyword``, or return False if it is not a shared one."""
+    """Parse the option ``keyword`` into ``options``. Return False if it is not a query option."""
     match keyword:
         case b"dialect":
             options.dialect = _take_dialect(args)

@@ -51,12 +51,14 @@ _OPERANDS: Final = [
     "-",
     "~",
 ]
-# By dialect: how strongly a token attracts the expression on its left...
+# The left binding power of each token, by dialect: how tightly the token binds the expression on
+# its left.
 _LEFT_POWERS: Final = {
     1: {**dict.fromkeys(_OPERANDS, 4), "~": 1, "quoted": 2, "-": 3, "|": 5},
     2: {**dict.fromkeys(_OPERANDS, 2), "|": 1},
 }
-# ...and how strongly an operator holds the one on its right.
+# The right binding power of each operator, by dialect: how tightly the operator binds the
+# expression on its right.
 _RIGHT_POWERS: Final = {
     1: {"~": 1, "-": 3, "field": 4, "and": 4, "|": 5},
     2: {"~": 2, "-": 2, "field": 2, "and": 2, "|": 1},
@@ -64,7 +66,7 @@ _RIGHT_POWERS: Final = {
 
 
 class Parser:
-    """Parses one query. Its methods return None for an expression of stop words alone."""
+    """Parses one query. Its methods return None for an expression that has only stop words."""
 
     def __init__(self, schema: Schema, text: bytes, options: QueryOptions) -> None:
         self._schema = schema
@@ -131,7 +133,7 @@ class Parser:
         return node
 
     def _extend(self, left: Node | None, power: int) -> Node | None:
-        """Combine ``left`` with what follows, for as long as that attracts it beyond ``power``."""
+        """Combine ``left`` with the following operators that bind more tightly than ``power``."""
         tokens = self._tokens
         while self._left_powers.get(tokens.kind, 0) > power:
             if tokens.accept("|"):

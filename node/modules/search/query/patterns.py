@@ -1,4 +1,4 @@
-"""Finds the terms or tags that a prefix, suffix, infix, wildcard or fuzzy pattern stands for."""
+"""Expands a prefix, suffix, infix, wildcard or fuzzy pattern to the matching terms or tags."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from sentrio.node.modules.search.query.nodes import Pattern
 from sentrio.node.modules.search.words import decode
 
 MIN_AFFIX_BYTES: Final = 2  # Redis's MINPREFIX
-MAX_PATTERN_BYTES: Final = 256  # of wildcard and fuzzy patterns
+MAX_PATTERN_BYTES: Final = 256  # the length limit for wildcard and fuzzy patterns
 AFFIX_NS: Final = 150
 MATCH_NS: Final = 3000
 COMPILE_NS: Final = 200_000
@@ -55,7 +55,8 @@ def _compile(pattern: Pattern) -> Callable[[str], object]:
     text = decode(pattern.text)
     if pattern.kind == "FUZZY":
         return partial(is_similar, pattern.max_edits, text)
-    # fnmatch quotes with brackets, and its expressions do not backtrack exponentially.
+    # Convert backslash escapes to the brackets with which fnmatch quotes characters. The regexes
+    # that fnmatch generates do not backtrack exponentially.
     glob = _LITERAL.sub(lambda match: match[3] or f"[{match[1] or match[2]}]", text)
     return re.compile(translate(glob)).match
 

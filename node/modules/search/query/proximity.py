@@ -1,4 +1,4 @@
-"""Compares the positions of words in a document. Each word has an ascending list of them."""
+"""Measures how close words are in a document. Each word is given as its ascending positions."""
 
 from __future__ import annotations
 

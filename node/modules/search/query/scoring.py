@@ -1,4 +1,4 @@
-"""Rates how well documents match, by the formulas of Redis's scorers, for all of them at once."""
+"""Scores all matching documents at once, with the formulas of Redis's scorers."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from sentrio.node.modules.search.query.options import QueryOptions
 from sentrio.node.modules.search.query.proximity import measure_spread
 from sentrio.node.modules.search.query.statistics import Statistics, measure, name_term
 
-K1: Final = float(np.float32(1.2))  # Redis has it in single precision
+K1: Final = float(np.float32(1.2))  # rounded to single precision, as in Redis
 B: Final = 0.75
 TANH_FACTOR: Final = 4
 STEP_NS: Final = 30_000
@@ -36,7 +36,7 @@ SCORE_NS: Final = 60
 
 
 def are_scores_equal(index: Index, root: Node, options: QueryOptions) -> bool:
-    """Return whether all matches are sure to have one score, so that ranking can skip scoring."""
+    """Return whether all matches are sure to have equal scores, so that scoring can be skipped."""
     if index.schema.score_field or options.scorer != b"BM25STD":
         return options.scorer == b"DOCSCORE" and not index.schema.score_field
     return _is_constant(root, bool(index.texts))
@@ -106,7 +106,10 @@ class _Scorer:
         return node.weight * scores
 
     def _combine(self, node: Node, total: Floats, ids: Ids, subset: BitMap, scores: Floats) -> None:
-        """Add the scores of a subset of ``ids``. Of alternatives, DISMAX takes the best."""
+        """Add the scores of a subset of ``ids`` to ``total``.
+
+        For alternatives, the DISMAX scorer takes the maximum instead of the sum.
+        """
         takes_best = self._name == b"DISMAX" and not isinstance(node, Intersection)
         at = slice(None) if len(subset) == len(ids) else ids.searchsorted(to_ids(subset))
         total[at] = np.maximum(total[at], scores) if takes_best else total[at] + scores
@@ -130,7 +133,7 @@ class _Scorer:
         return 1 if self._name == b"DISMAX" else floor(log2(1 + (total + 1) / having))
 
     def _saturate(self, counts: Floats, ids: Ids) -> Floats:
-        """Return what the occurrences of a term are worth in each document."""
+        """Return the term frequency factor of each document's score, saturated for BM25 scorers."""
         average = self._average_length
         if self._is_standard:
             ratios = self._find_lengths(ids) / average if average else 1.0
@@ -156,7 +159,10 @@ class _Scorer:
         return top_counts
 
     def _measure_spreads(self) -> Floats:
-        """Return the divisors by which the older scorers penalize words that are far apart."""
+        """Return each document's divisor, which penalizes query words that are far apart.
+
+        Only the TFIDF and BM25 scorers use it.
+        """
         matches = self._matches
         root = matches.query.root
         if not isinstance(root, Group):

@@ -21,11 +21,12 @@ from sentrio.node.modules.search.query.terms import find_terms
 
 
 class Statistics(Struct):
-    """Totals of an index, for one query."""
+    """The statistics of an index that are needed to score one query."""
 
     doc_count: int
-    length: float  # the words of all documents, each times the weight of its field
-    frequencies: dict[bytes, int]  # the number of documents, by :func:`name_term`
+    length: float  # the total word count of all documents, weighted by field
+    # The number of documents that contain each term, keyed by :func:`name_term`.
+    frequencies: dict[bytes, int]
 
 
 def name_term(node: Node, term: bytes) -> bytes:

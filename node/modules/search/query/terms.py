@@ -17,7 +17,7 @@ LOOKUP_NS: Final = 3000
 
 
 def find_terms(index: Index, node: Text | Tags, budget: Budget) -> dict[bytes, BitMap]:
-    """Return the documents of each term that a node stands for, in the node's fields."""
+    """Expand a node to its terms, and return each term's documents in the node's fields."""
     if isinstance(node, Tags):
         postings = index.tags[node.field].postings
         tags: list[bytes] = []
@@ -32,7 +32,7 @@ def find_terms(index: Index, node: Text | Tags, budget: Budget) -> dict[bytes, B
 
 
 def list_terms(index: Index, node: Text, budget: Budget) -> list[bytes]:
-    """Return the terms that a node stands for in any field."""
+    """Return the terms that a word or pattern expands to, across all TEXT fields."""
     word = node.word
     if isinstance(word, Pattern):
         texts = index.texts.values()

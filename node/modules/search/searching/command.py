@@ -1,4 +1,4 @@
-"""Executes FT.SEARCH: inline if that is quick, otherwise through the shards."""
+"""Executes FT.SEARCH, inline if it is fast and not sharded, and otherwise in shard functions."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def search(ctx: Context, name: bytes, text: bytes, args: Arguments) -> Rep
 
 async def _search_cluster(ctx: Context, request: Request) -> Page:
     index = find_index(ctx, request.index)
-    request.index = index.name  # an alias could move in the meantime
+    request.index = index.name  # resolve an alias now, since it could change during the search
     query = index.parse(request.text, request.options)
     if needs_scores(index, query, request):
         request.statistics = await gather_statistics(ctx, index.name, request.text, request.options)

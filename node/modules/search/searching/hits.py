@@ -18,7 +18,7 @@ class Hit(Struct, array_like=True, gc=False):
 
 
 class Page(Struct, array_like=True):
-    """Consecutive hits, and the number of all matches."""
+    """A consecutive range of hits, and the total number of matches."""
 
     total: int
     hits: list[Hit]

@@ -1,4 +1,4 @@
-"""The documents that a search returns: how a shard loads them, and how the shards' are merged."""
+"""Loads a shard's page of search results, and merges the pages of all shards."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ HITS_PER_CHECK: Final = 64
 def needs_scores(index: Index, query: Query, request: Request) -> bool:
     """Return whether scores affect the reply."""
     if request.count == 0 or (query.knn is not None and isinstance(query.root, Everything)):
-        return False  # a search for vectors alone has the score 0
+        return False  # a pure vector search gives every document the score 0
     if request.with_scores:
         return True
     return request.sort_by is None and not are_scores_equal(index, query.root, request.options)
@@ -92,7 +92,7 @@ def _add_distances(matches: Matches, request: Request, hits: list[Hit]) -> None:
 
 
 def _add_fields(matches: Matches, request: Request, hits: list[Hit]) -> None:
-    # Without RETURN, Redis puts the field of SORTBY before the document's own.
+    # Without RETURN, Redis puts the SORTBY field before the document's other fields.
     wanted = request.returned or ({request.sort_by: request.sort_by} if request.sort_by else {})
     fields = [pair for pair in wanted.items() if pair[1] not in matches.distances]
     is_whole = not request.returned

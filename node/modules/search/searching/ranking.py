@@ -1,7 +1,7 @@
-"""Selects the first of a shard's matches, in the order of the reply.
+"""Selects a shard's top matches, in the order of the reply.
 
-Without SORTBY, that is by descending score and then by KNN distance. Documents that lack the field
-of SORTBY come last. Ties are in the order of IDs, reversed for DESC, as in Redis.
+Without SORTBY, the order is by descending score and then by KNN distance. With SORTBY, documents
+that lack the field come last. Ties are broken by document ID, in reverse for DESC, as in Redis.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def rank_by_score(matches: Matches, scores: Floats | None, count: int) -> list[i
 
 
 def rank_by_field(matches: Matches, name: bytes, is_descending: bool, count: int) -> list[int]:
-    """Return the first documents by a field or a distance."""
+    """Return the first ``count`` documents, sorted by the field or vector distance ``name``."""
     numbers = matches.index.numbers.get(name)
     if numbers is None:
         matches.budget.charge(SORT_NS * len(matches.docs))
@@ -61,7 +61,7 @@ def list_sort_keys(matches: Matches, name: bytes, docs: list[int]) -> list[float
 
 
 def sort_rows(rows: list[tuple[Any, ...]], is_descending: bool) -> list[tuple[Any, ...]]:
-    """Return tuples in order. Those that begin with None come last."""
+    """Sort tuples. Tuples whose first element is None come last in both directions."""
     present = sorted([row for row in rows if row[0] is not None], reverse=is_descending)
     if len(present) == len(rows):
         return present
@@ -69,7 +69,7 @@ def sort_rows(rows: list[tuple[Any, ...]], is_descending: bool) -> list[tuple[An
 
 
 def _select(values: Floats, count: int) -> NDArray[np.intp]:
-    """Return the positions of the least values, as a stable sort would. NaN is the greatest."""
+    """Return the positions of the ``count`` smallest values, in stable order. NaN sorts last."""
     if count >= len(values):
         return values.argsort(kind="stable")
     limit = np.partition(values, count)[count]

@@ -35,7 +35,8 @@ class Request(Struct):
     count: int = 10
     sort_by: bytes | None = None
     is_descending: bool = False
-    returned: dict[bytes, bytes] | None = None  # what to load, by its name in the reply
+    # The RETURN clause, which maps each name in the reply to the field or path to load.
+    returned: dict[bytes, bytes] | None = None
     omits_content: bool = False
     with_scores: bool = False
     with_payloads: bool = False
@@ -43,7 +44,7 @@ class Request(Struct):
     statistics: Statistics | None = None
 
     def list_fields(self, index: Index) -> set[bytes]:
-        """Return the names of the fields whose indexes it reads. Raises ReplyError."""
+        """Return the names of the indexed fields that the search reads. Raises ReplyError."""
         fields = index.parse(self.text, self.options).fields
         return fields if self.sort_by is None else fields | {self.sort_by}
 

@@ -13,15 +13,18 @@ from sentrio.node.modules.search.vectors.options import Floats, VectorOptions
 from sentrio.node.modules.search.vectors.probe import Probe
 from sentrio.node.modules.search.vectors.segment import Neighbors, Segment, estimate_scan_ns
 
-# faiss doubles its arrays in one step, and each insertion takes some time for every existing row.
-# Smaller graphs would shorten both pauses, but a query has to search each graph.
+# Limits for the size of one graph. faiss doubles its arrays in one step, and the time of an
+# insertion grows with the number of rows. Smaller graphs would shorten both pauses, but a query has
+# to search each graph.
 MAX_GRAPH_ROWS: Final = 1 << 17
 MAX_GRAPH_ELEMENTS: Final = 1 << 26
-# Relative to a vector's length. Embeddings of the same text often differ by rounding.
+# Vectors that differ by less than this fraction of their length count as copies. Embeddings of the
+# same text often differ by rounding.
 COPY_TOLERANCE: Final = 3e-4
 TOMBSTONE: Final = -1
 FIRST_RANGE_COUNT: Final = 32
-ROWS_PER_CANDIDATE: Final = 24  # a scan of so many rows takes about as long as one unit of `ef`
+# Scanning this many rows takes about as long as one unit of `ef` in a graph search.
+ROWS_PER_CANDIDATE: Final = 24
 
 
 @lru_cache(maxsize=64)
@@ -32,7 +35,10 @@ def _make_unfiltered(ef: int) -> faiss.SearchParametersHNSW:
 
 
 class GraphSegment(Segment):
-    """Searches its graph, or scans if that is cheaper or the graph yields too few documents."""
+    """A segment with an HNSW graph.
+
+    A search falls back to a scan if that is cheaper, or if the graph yields too few documents.
+    """
 
     def __init__(self, options: VectorOptions) -> None:
         fitting = MAX_GRAPH_ELEMENTS // (options.dimensions + 2 * options.m)
@@ -45,7 +51,10 @@ class GraphSegment(Segment):
         self._is_rounded = options.dtype is not np.float32
 
     def accepts(self, vector: Floats) -> bool:
-        """Refuse a frequent vector. Its copies would link only to each other, and trap searches."""
+        """Return False if the graph already has many copies of a vector.
+
+        Further copies would link only to each other, and trap searches.
+        """
         count = self._options.m
         if self.size < count:
             return True
@@ -75,7 +84,7 @@ class GraphSegment(Segment):
         available = self.size if eligible is None else int(np.count_nonzero(eligible))
         count = probe.count if probe.radius is None else FIRST_RANGE_COUNT
         while available and not probe.is_exact:
-            # faiss also counts the candidates that are not eligible.
+            # Scale up `ef`, because faiss also counts the candidates that are not eligible.
             ef = max(probe.ef, count) * self.size // available
             if ef * ROWS_PER_CANDIDATE >= available:
                 break
@@ -99,16 +108,18 @@ class GraphSegment(Segment):
             parameters = _make_unfiltered(ef)
         else:
             bitmap = np.packbits(eligible, bitorder="little")
-            # These forms keep their arguments alive, but faiss's type stubs lack them.
+            # These constructor calls keep their arguments alive, but are missing from faiss's type
+            # stubs.
             selector = faiss.IDSelectorBitmap(bitmap)  # type: ignore[call-arg, arg-type]
             parameters = faiss.SearchParametersHNSW(sel=selector)  # type: ignore[call-arg]
             parameters.efSearch = ef
         query = probe.vector.astype(np.float32, copy=False)
         scores, rows = np.empty(count, np.float32), np.empty(count, np.int64)
-        # `search` would check and convert these arrays again.
+        # Call the low-level `search_c`, because `search` would check and convert the arrays again.
         pointer = faiss.swig_ptr
         self._graph.search_c(1, pointer(query), count, pointer(scores), pointer(rows), parameters)
         if rows[-1] < 0:
             rows = rows[rows >= 0]
-        # faiss rounds differently, and a distance must not change when its vector enters a graph.
+        # Recompute the distances. faiss rounds differently, and a distance must not change when its
+        # vector moves into a graph.
         return probe.measure(self._matrix.take(rows, 0)).tolist(), self._docs.take(rows).tolist()

@@ -32,15 +32,17 @@ class VectorIndex:
     """A FLAT or HNSW index.
 
     A new vector enters a flat segment, where it can be found at once. With HNSW, :meth:`work` later
-    moves it to a graph. It empties graphs that have too many tombstones in the same way.
+    moves it to a graph. That method also rebuilds a graph with too many tombstones, by moving its
+    live vectors to another graph.
     """
 
     def __init__(self, options: VectorOptions) -> None:
         self._options = options
-        # No segment is empty.
+        # These lists never contain an empty segment.
         self._flat: list[Segment] = []
         self._graphs: list[Segment] = []
-        self._outliers: list[Segment] = []  # vectors that no graph can handle, or accepts
+        # Flat segments for vectors that would overflow in a graph, or that a graph has refused.
+        self._outliers: list[Segment] = []
         self._count = 0
         self._max_doc = 0
         self._vector_bytes = _measure_vector(options)
@@ -99,7 +101,8 @@ class VectorIndex:
 
     def work(self) -> None:
         """Move one vector of the backlog to a graph."""
-        # Most indexes are too small for a graph, and save the time and memory of importing faiss.
+        # Import faiss only now. Most indexes are too small for a graph, and so avoid the time and
+        # memory that the import takes.
         from sentrio.node.modules.search.vectors.graph import GraphSegment
 
         source = self._list_sources()[0]
@@ -124,16 +127,16 @@ class VectorIndex:
         count: int | None = None,
         radius: float | None = None,
     ) -> dict[int, float]:
-        """Return the distances of the ``count`` nearest documents, or of those within ``radius``.
+        """Return the distance of the ``count`` nearest documents, or of all within ``radius``.
 
-        The closest comes first. ``charge`` receives the estimated nanoseconds before each part of
-        the work, and may raise an exception to end it. Raises ReplyError.
+        The closest document comes first. ``charge`` is called with the estimated nanoseconds before
+        each part of the work, and may raise an exception to abort the search. Raises ReplyError.
         """
         options = self._options
         vector, is_regular = prepare(self._decode(blob), options.metric)
         count = self._count if count is None else min(count, self._count)
         if radius is not None:
-            radius = float(options.dtype(radius))  # as precise as the distances
+            radius = float(options.dtype(radius))  # round it to the precision of the distances
         mask = None if allowed is None else self._make_mask(allowed, charge)
         probe = Probe(
             options,

@@ -15,7 +15,7 @@ from sentrio.node.modules.search.errors import MISSING, NOT_CONVERTIBLE, OUT_OF_
 Floats: TypeAlias = NDArray[np.floating[Any]]
 
 MAX_DIMENSIONS: Final = 32768
-# These two bound the time of one insertion, during which no client is served.
+# MAX_M and MAX_EF_CONSTRUCTION bound the time of one insertion, during which no client is served.
 MAX_M: Final = 512
 MAX_EF_CONSTRUCTION: Final = 4096
 METRICS: Final = (b"L2", b"IP", b"COSINE")
@@ -31,7 +31,7 @@ ELEMENT_TYPES: Final[dict[bytes, np.dtype[Any]]] = {
 
 @dataclass(slots=True)
 class VectorOptions:
-    """The arguments of VECTOR. Those from ``m`` on concern only HNSW."""
+    """The options of a VECTOR field. ``m`` and the options after it apply only to HNSW."""
 
     algorithm: bytes
     element_type: bytes = b""
@@ -127,7 +127,7 @@ def _set_option(options: VectorOptions, name: bytes, value: bytes) -> None:
         case b"DISTANCE_METRIC", _:
             options.metric = _to_choice(subject, value.upper(), METRICS)
         case b"INITIAL_CAP" | b"BLOCK_SIZE", _:
-            _to_integer(subject, value, 0)  # hints for allocation, which no reply depends on
+            _to_integer(subject, value, 0)  # allocation hints are validated and ignored
         case b"M", b"HNSW":
             options.m = _to_integer(subject, value, 2, MAX_M)
         case b"EF_CONSTRUCTION", b"HNSW":

@@ -13,18 +13,20 @@ from numpy.typing import NDArray
 from sentrio.node.module_api import ReplyError, parse_float, parse_integer
 from sentrio.node.modules.search.vectors.options import Floats, VectorOptions
 
-# Distances between longer vectors could overflow in a graph, which computes in FLOAT32.
+# The maximum norm of a vector in a graph. Graphs compute in FLOAT32, where the distances between
+# larger vectors could overflow.
 MAX_GRAPH_NORM: Final = 1e18
 
 
 def prepare(vector: Floats, metric: bytes) -> tuple[Floats, bool]:
-    """Return a vector in the form that is compared, and whether a graph can handle it."""
+    """Return a vector, normalized if the metric is COSINE, and whether a graph can handle it."""
     wide = vector.astype(np.float64)
     norm = sqrt(wide.dot(wide))
     if metric != b"COSINE":
         return vector, norm < MAX_GRAPH_NORM
     if not 0 < norm < inf and wide.any():
-        # The squares are out of range. An infinite element becomes NaN, and so do the distances.
+        # The squares overflow or underflow, so rescale first. An infinite element becomes NaN, and
+        # so do the distances.
         wide /= abs(wide).max()
         norm = sqrt(wide.dot(wide))
     return (wide / (norm or 1)).astype(vector.dtype), norm < inf
@@ -38,21 +40,24 @@ class Probe:
     vector: Floats
     count: int
     radius: float | None
-    allowed: NDArray[np.bool_] | None  # by document; the last element is False
+    # A mask of the documents that may be returned, or None for all. Its last element is False, so
+    # that tombstones (document -1) are excluded.
+    allowed: NDArray[np.bool_] | None
     charge: Callable[[int], None]  # receives the estimated nanoseconds before each part of the work
     is_exact: bool
     ef: int
     epsilon: float
 
     def measure(self, matrix: Floats) -> Floats:
-        """Return the distance to each row. One that is undefined counts as infinite."""
-        # Unlike a matrix product, vecdot rounds a row's result the same way in any position.
+        """Return the distance to each row of a matrix. An undefined distance counts as infinite."""
+        # Unlike a matrix product, vecdot rounds a row's result the same way wherever the row is in
+        # the matrix.
         if self.options.metric == b"L2":
             differences = matrix - self.vector
             distances: Floats = np.vecdot(differences, differences)
         else:
             distances = 1 - np.vecdot(matrix, self.vector)
-        np.fmin(distances, inf, distances)  # replaces NaN
+        np.fmin(distances, inf, distances)  # replaces NaN with infinity
         return distances
 
     def apply(self, attributes: Mapping[str, bytes]) -> None:
@@ -67,7 +72,8 @@ class Probe:
                 self.epsilon = _require_positive(parse_float(value))
             elif name == "hybrid_policy" and is_knn:
                 self._apply_policy(value.lower(), attributes)
-            # The last two only save time in Redis. Here their results are never less exact.
+            # BATCH_SIZE and SHARD_K_RATIO only save time in Redis. Here they are validated and
+            # ignored, which never makes a result less exact.
             elif name == "batch_size" and is_knn:
                 _require_positive(parse_integer(value))
             elif name == "shard_k_ratio" and is_knn:

@@ -1,4 +1,4 @@
-"""A bounded number of vectors in the rows of a matrix, and the exact search of them."""
+"""Segments, which hold a bounded number of vectors in a matrix, and support exact search."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def estimate_scan_ns(options: VectorOptions, rows: int) -> int:
 
 
 def put_row(array: NDArray[Any], row: int, value: object) -> NDArray[Any]:
-    """Set a row, which may be just past the end. Return the array, or its larger successor."""
+    """Set a row, which may be just past the end. Return the array, reallocated if it was full."""
     if row == len(array):
         old, array = array, np.empty((2 * row or 1, *array.shape[1:]), array.dtype)
         array[:row] = old
@@ -36,11 +36,12 @@ def put_row(array: NDArray[Any], row: int, value: object) -> NDArray[Any]:
 
 
 class Segment(ABC):
-    """Vectors and their documents.
+    """A matrix of vectors, with the document that each row belongs to.
 
     size      the number of rows in use
-    live      how many of them have not been deleted
-    members   all documents that have a row, and perhaps some whose rows have moved on
+    live      the number of these rows that have not been deleted
+    members   all documents that have a row here. It may also include documents whose rows have
+              been moved to another segment
     """
 
     def __init__(self, options: VectorOptions, capacity: int) -> None:
@@ -50,7 +51,7 @@ class Segment(ABC):
         self._options = options
         self._docs: NDArray[np.int32] = np.empty(0, np.int32)
         self._matrix: Floats = np.empty((0, options.dimensions), options.dtype)
-        self._has_repeats = False  # whether a document has had several rows
+        self._has_repeats = False  # whether any document has ever had several rows
 
     def accepts(self, vector: Floats) -> bool:
         """Return whether a vector can be added without harm to searches."""
@@ -66,7 +67,7 @@ class Segment(ABC):
         self.live += 1
 
     def remove(self, doc: int) -> None:
-        """Delete the rows of a member."""
+        """Delete all rows of a document, which must be in ``members``."""
         self.members.remove(doc)
         for row in reversed(np.flatnonzero(self._docs[: self.size] == doc).tolist()):
             self._delete(row)
@@ -80,11 +81,11 @@ class Segment(ABC):
 
     @abstractmethod
     def search(self, probe: Probe) -> Neighbors:
-        """Return the nearest documents. They may repeat, and be more than the probe asks for."""
+        """Return the nearest documents, possibly with duplicates and more than were asked for."""
 
     @abstractmethod
     def _delete(self, row: int) -> None:
-        """Delete a row, without moving those before it."""
+        """Delete a row, without moving the rows before it."""
 
     def _store(self, vector: Floats) -> None:
         self._matrix = put_row(self._matrix, self.size, vector)

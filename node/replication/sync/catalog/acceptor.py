@@ -1,4 +1,4 @@
-"""The sentinel's side: stores the catalogs, as an acceptor of Paxos."""
+"""The sentinel's side of the catalog: stores catalogs, and votes as a Paxos acceptor."""
 
 from __future__ import annotations
 
@@ -14,25 +14,26 @@ from sentrio.node.replication.sync.machine.codec import decode, encode
 from sentrio.node.replication.sync.machine.messages import Vote
 
 REPORT_VALIDITY_MS: Final = 5_000
-BUCKETS: Final = 32  # lines of a dump over which the entries are spread
+BUCKETS: Final = 32  # a dump spreads the catalog's entries over this many lines
 
 
 class CatalogAcceptor:
     """A sentinel's copy of one catalog, and its vote on the next epoch.
 
-    While ``unsaved`` is set, no response may be sent. The caller clears it when it saves the result
-    of :meth:`dump`, and passes that to :meth:`load` after a restart.
+    While ``unsaved`` is set, no response may be sent. The caller clears ``unsaved`` when it saves
+    the lines from :meth:`dump`, and passes each line to :meth:`load` after a restart.
     """
 
     def __init__(self) -> None:
         self.catalog = Catalog()
         self.topology = CatalogTopology()
         self.unsaved = False
-        self._vote: Vote[Batch] = Vote()  # its record is left out
-        self._reports: dict[str, tuple[NodeReport, int]] = {}  # by node, with their arrival
+        self._vote: Vote[Batch] = Vote()  # `record` stays None, since `catalog` holds it
+        # The last report of each node and its arrival time, by node ID.
+        self._reports: dict[str, tuple[NodeReport, int]] = {}
         self._keys: list[dict[str, None]] = [{} for _ in range(BUCKETS)]
-        self._dumps: dict[int, str] = {}  # of the buckets that have not changed since
-        self._head = ""  # the dump of the rest; "": outdated
+        self._dumps: dict[int, str] = {}  # cached dump lines by bucket; dropped on a change
+        self._head = ""  # the cached first line of the dump (epoch, voters, vote); "": outdated
 
     def load(self, line: str) -> None:
         """Add one line of a dump. Raises ValueError if it is malformed."""
@@ -46,7 +47,7 @@ class CatalogAcceptor:
             self._vote = replace(vote, record=None)
 
     def handle(self, request: CatalogRequest) -> Vote[Batch]:
-        """Learn the request's changes, vote if it asks for that, and return the vote."""
+        """Apply the request's decided changes, vote if it has a ballot, and return the vote."""
         self._learn(request.known)
         if request.known.epoch == self.catalog.epoch:
             vote = cast_vote(self._vote, request.ballot, request.proposal)
@@ -55,7 +56,7 @@ class CatalogAcceptor:
         return replace(self._vote, record=self.catalog.describe(request.known.epoch))
 
     def exchange_reports(self, request: CatalogRequest, now: int) -> tuple[NodeReport, ...]:
-        """Note a request's report. Return all reports if its node is about to propose."""
+        """Store the request's report. Return all recent reports if its node is about to propose."""
         self._reports.pop(request.node, None)
         if request.report is not None:
             self._reports[request.node] = (request.report, now)
@@ -66,7 +67,7 @@ class CatalogAcceptor:
         return tuple(report for report, _ in self._reports.values())
 
     def dump(self) -> list[str]:
-        """Return all that must survive a crash, as lines. Unchanged ones are not encoded again."""
+        """Return the durable state as lines. Unchanged lines come from a cache."""
         catalog = self.catalog
         if not self._head:
             self._head = encode(

@@ -26,9 +26,9 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """The changes from the epoch ``since`` to ``epoch``. With ``since`` 0, it is a snapshot.
+    """The changes from the epoch ``since`` to ``epoch``. If ``since`` is 0, a full snapshot.
 
-    ``voters`` are the IDs of the sentinels of which a majority decides on the next epoch.
+    ``voters`` are the IDs of the sentinels that vote on the next epoch. A majority of them decides.
     """
 
     since: int

@@ -1,4 +1,4 @@
-"""The node's side: keeps a copy of the catalog up to date, and proposes changes to it."""
+"""The node's side of the catalog: keeps a copy up to date, and proposes changes."""
 
 from __future__ import annotations
 
@@ -16,11 +16,13 @@ from sentrio.node.replication.sync.catalog.messages import (
 from sentrio.node.replication.sync.machine.proposer import MAX_BACKOFF_MS, Proposer
 from sentrio.node.replication.sync.machine.state import generate_id
 
-RETRY_INTERVAL_MS: Final = 200  # between two polls while a proposal or an epoch is awaited
+# The time between two polls of the sentinels while the node waits for a decision or an epoch.
+RETRY_INTERVAL_MS: Final = 200
 FETCH_TIMEOUT_MS: Final = (
-    2_000  # after which an epoch that was announced is left to the regular polls
+    2_000  # if an announced epoch has not arrived by then, it is left to the regular polls
 )
-BACKOFF_MS_PER_NODE: Final = 5  # more nodes must wait longer, so that one of them gets through
+# Extra backoff for each competing proposer, so that one of them succeeds even in a large cluster.
+BACKOFF_MS_PER_NODE: Final = 5
 RESPONSE_VALIDITY_MS: Final = 2_000
 
 
@@ -30,11 +32,11 @@ class CatalogFollower:
     ``send`` is called with a sentinel's address and a request, which may be lost. The caller calls
     :meth:`advance` after each event, and when ``deadline`` is reached.
 
-    report              is sent with each request
-    contenders          how many nodes may be proposing at the same time
-    unanswered_since    when the sentinels were first polled without a majority's answer, or 0
-    must_announce       the sentinels have learned an epoch from this node. The caller tells the
-                        other nodes, and clears it.
+        report            The entry that this node wants for itself. It is sent with each request.
+        contenders        How many nodes may be proposing at the same time.
+        unanswered_since  The time of the first poll that no majority has answered yet, or 0.
+        must_announce     Set when the sentinels have learned a new epoch from this node. The
+                          caller then notifies the other nodes, and clears the flag.
     """
 
     def __init__(
@@ -53,19 +55,25 @@ class CatalogFollower:
         self._random = random
         self._run = generate_id(random)
         self._proposer = self._make_proposer()
-        # By address: the last response, and when it arrived.
+        # Each sentinel's last response and its arrival time, by address.
         self._responses: dict[str, tuple[CatalogResponse, int]] = {}
-        self._lagging: dict[str, int] = {}  # by address: the epoch of a sentinel that is behind
-        self._is_unannounced = False  # this node has seen the decision on its epoch first
-        self._reached_voters: tuple[str, ...] = ()  # the last ones of which a majority has answered
-        self._known_voters: set[str] = set()  # those of all epochs that this node has seen
+        # The epochs of the sentinels that are behind this copy, by address.
+        self._lagging: dict[str, int] = {}
+        # True if this node was the first to see the current epoch decided, and too few sentinels
+        # have learned the decision yet.
+        self._is_unannounced = False
+        # The last set of voters of which a majority has answered.
+        self._reached_voters: tuple[str, ...] = ()
+        self._known_voters: set[str] = set()  # the voters of all epochs that this node has seen
         self._polled_at = 0
         self._fetched_at = 0
-        self._announced_epoch = 0  # that another node has, until ``_announced_until``
+        # An epoch that another node or a sentinel has announced. This node tries to fetch it until
+        # `_announced_until`.
+        self._announced_epoch = 0
         self._announced_until = 0
         self._must_fetch = False
 
-    # Events.
+    # Handling responses, announcements and timers.
 
     def receive(self, sentinel: str, response: CatalogResponse, now: int) -> Changes:
         """Process the response of the sentinel at this address. Return what has changed."""
@@ -106,7 +114,8 @@ class CatalogFollower:
     def note_epoch(self, epoch: int, now: int) -> None:
         """Fetch the changes up to an epoch that a sentinel or another node has announced.
 
-        Only the sentinels' word counts, so a false announcement costs a few requests at most.
+        Only the sentinels' responses change the copy, so a false announcement costs at most a few
+        requests.
         """
         if epoch > self.catalog.epoch and not (
             epoch <= self._announced_epoch and now < self._announced_until
@@ -115,7 +124,7 @@ class CatalogFollower:
             self._must_fetch = True
 
     def advance(self, wanted: Batch | None, interval: int, now: int) -> None:
-        """Take the next step towards a batch, if any, and send the requests that are due.
+        """Advance the proposal of the batch ``wanted``, if any, and send the requests due.
 
         ``interval`` is the longest time between two polls of all sentinels.
         """
@@ -150,7 +159,7 @@ class CatalogFollower:
             self._request(sentinel)
 
     def _fetch(self, now: int) -> None:
-        """Ask only two sentinels, since all nodes fetch at the same time."""
+        """Fetch new changes from only two sentinels, because all nodes fetch at the same time."""
         self._fetched_at = now
         self._must_fetch = False
         answering = [name for name, (_, at) in self._responses.items() if at >= self._polled_at]
@@ -178,7 +187,7 @@ class CatalogFollower:
         base = catalog.describe(catalog.epoch) if catalog.epoch else None
         return Proposer(base, self.sentinels, self._run, self._random, catalog.have_same_effect)
 
-    # What the responses show.
+    # Conclusions from the sentinels' responses.
 
     @property
     def is_open(self) -> bool:
@@ -187,11 +196,11 @@ class CatalogFollower:
         return any(responses[name][0].is_open for name in self.sentinels if name in responses)
 
     def has_quorum(self, since: int) -> bool:
-        """Return whether a majority of the voters has answered since that time."""
+        """Return whether a majority of the voters has answered since the time ``since``."""
         return 2 * len(self._list_voters(since)) > len(self.catalog.voters)
 
     def list_down(self, now: int) -> set[str] | None:
-        """Return the nodes that most voters consider down. None: too few have answered recently."""
+        """Return the nodes that a majority of voters considers down, or None without a quorum."""
         responses = self._list_voters(now - RESPONSE_VALIDITY_MS).values()
         voters = len(self.catalog.voters)
         if 2 * len(responses) <= voters:
@@ -205,9 +214,11 @@ class CatalogFollower:
         return list({each.node: each for r in responses for each in r.reports}.values())
 
     def is_lost(self, now: int) -> bool:
-        """Return whether all configured sentinels have answered, and the voters are gone.
+        """Return whether the catalog has lost the quorum of its voters.
 
-        They are not gone if they have changed, and this node has yet to be configured with them.
+        That is the case if all configured sentinels have answered, but they do not include a
+        majority of the voters. The quorum does not count as lost if the voters have changed, and
+        this node has not yet been configured with the new sentinels.
         """
         since = now - RESPONSE_VALIDITY_MS
         answers = {name: each.voter for name, (each, at) in self._responses.items() if at >= since}

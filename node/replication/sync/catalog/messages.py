@@ -1,6 +1,7 @@
 """The messages about a catalog between a node and a sentinel.
 
-Each states all that its sender knows and wants, so messages may be lost, repeated or reordered.
+Each message states everything that its sender knows and wants, so messages may be lost, repeated or
+reordered.
 """
 
 from __future__ import annotations
@@ -13,13 +14,13 @@ from sentrio.node.replication.sync.machine.messages import Ballot, Vote
 
 @dataclass(frozen=True, slots=True)
 class NodeReport:
-    """What a node wants the catalog to say about it. Any node may propose that for it.
+    """The entry that a node wants to have in the catalog. Any node may propose it.
 
-    entry           the value of its entry
-    known           the value that this replaces, or ""
-    master_epoch    the epoch of its shard's record in which it was promoted, or 0
-    slots           as ``0-5,7-7``; those of its shard, if the catalog does not list that
-    is_invited      it may enter the catalog even if it was removed
+    entry         the new value of the node's entry
+    known         the current value, which ``entry`` replaces, or ""
+    master_epoch  the epoch of the shard's record in which the node was promoted, or 0
+    slots         the shard's slots as ``0-5,7-7``, if the catalog does not list the shard yet
+    is_invited    whether the node may enter the catalog even if it was removed
     """
 
     node: str
@@ -33,14 +34,15 @@ class NodeReport:
 
 @dataclass(frozen=True, slots=True)
 class CatalogRequest:
-    """A node's request.
+    """A node's request to a sentinel.
 
     catalog     the catalog's ID
     node        the node's ID in the cluster
-    known       ends at the node's epoch, and has the changes that the sentinel is known to lack
+    known       a batch up to the node's epoch, with the changes that the sentinel is known
+                to lack
     ballot      asks for a promise (phase 1 of Paxos)
-    proposal    asks the sentinel to accept it as the next batch (phase 2)
-    unverified  see :mod:`..machine.corroboration`, also for ``refuted``
+    proposal    asks the sentinel to accept this batch as the next epoch (phase 2)
+    unverified  like ``refuted``, described in :mod:`..machine.corroboration`
     """
 
     catalog: str
@@ -55,14 +57,15 @@ class CatalogRequest:
 
 @dataclass(frozen=True, slots=True)
 class CatalogResponse:
-    """A sentinel's response.
+    """A sentinel's response to a :class:`CatalogRequest`.
 
-    voter       its ID, which it loses together with its votes
-    vote        its ``record`` ends at the sentinel's epoch, and has the changes that the node lacks
+    voter       the sentinel's ID; a sentinel that loses its votes also loses this ID
+    vote        the sentinel's vote; its ``record`` is a batch up to the sentinel's epoch, with
+                the changes that the node lacks
     down        the IDs of the nodes that the sentinel considers down
-    reports     the recent ones of all nodes, with a promise
-    is_open     the sentinel needs no password for this request
-    unverified  as in the request
+    reports     the recent reports of all nodes; sent only together with a promise
+    is_open     whether the sentinel needs no password for this request
+    unverified  copied from the request
     """
 
     catalog: str

@@ -28,7 +28,7 @@ FAILED: Final = "failed"
 REMOVED: Final = "removed"
 MAX_MESHED_NODES: Final = 16
 """The default of `cluster-mesh-limit`. Few nodes of a larger cluster have links to each other."""
-MAX_REMOVED_NODES: Final = 200  # beyond that, the oldest are dropped
+MAX_REMOVED_NODES: Final = 200  # beyond this many `removed` entries, the oldest are dropped
 
 _ID: Final = "[0-9A-Za-z]{40}"
 _HOST: Final = r"[\w.:%-]*"
@@ -43,9 +43,10 @@ _SHARD: Final = re.compile(rf"({_ID}) (\d{{1,18}}) (\d{{1,18}}) (\d{{1,18}}) (\S
 class NodeEntry(NamedTuple):
     """A member of the cluster.
 
-    ``ip`` is "" until another node has connected to the node. ``master`` is the ID of a replica's
-    master at the time of writing (see :meth:`CatalogTopology.find_master`), and "" for a master.
-    ``offset`` is one that a replica has had, and 0 until it has its master's data.
+    ``ip`` is "" until another node has connected to the node. For a replica, ``master`` is the ID
+    of its master when the entry was written (see :meth:`CatalogTopology.find_master`). For a
+    master, it is "". ``offset`` is a replication offset that a replica has reached at some time,
+    and is 0 until the replica has its master's data.
     """
 
     ip: str
@@ -61,12 +62,12 @@ class NodeEntry(NamedTuple):
 
 
 class ShardEntry(NamedTuple):
-    """A shard with a record.
+    """The catalog's entry for a shard that has a record (an in-sync set) at the sentinels.
 
-    master          the ID of the node that was promoted in ``master_epoch`` of the shard's record
-    fence           the shard's grants of slots from before this epoch of the catalog are void
-    config_epoch    unique among the shards, for clients and for nodes that know only gossip
-    slots           bit n stands for slot n
+    master        the ID of the node that was promoted in ``master_epoch`` of the shard's record
+    fence         a catalog epoch; the shard's earlier grants of slots to other shards are void
+    config_epoch  unique among the shards; used by clients and by nodes that know only gossip
+    slots         a bitmap in which bit n stands for slot n
     """
 
     master: str
@@ -77,7 +78,7 @@ class ShardEntry(NamedTuple):
 
 
 class CatalogTopology:
-    """The parsed entries, by ID. ``slots`` are those of all shards."""
+    """The catalog's parsed entries, by ID. ``slots`` is the union of all shards' slots."""
 
     def __init__(self) -> None:
         self.nodes: dict[str, NodeEntry] = {}
@@ -120,7 +121,7 @@ class CatalogTopology:
     def find_master(self, name: str, node: NodeEntry) -> str:
         """Return the ID of the master that a node follows, or "" if it follows none.
 
-        A failover changes the shard's entry alone, so that entry has priority.
+        A failover updates only the shard's entry, so the shard's entry overrides the node's entry.
         """
         shard = self.shards.get(node.shard)
         if shard is None or not node.master:
@@ -129,7 +130,7 @@ class CatalogTopology:
 
 
 class TopologyDraft:
-    """Changes to a topology. ``nodes`` and ``shards`` show the entries with those changes."""
+    """An editable copy of a topology, from which the changes to propose are computed."""
 
     def __init__(self, topology: CatalogTopology) -> None:
         self.nodes = dict(topology.nodes)
@@ -156,7 +157,7 @@ class TopologyDraft:
             del self.removed[next(iter(self.removed))]
 
     def assign(self, slots: int, shard: str) -> None:
-        """Take slots from their owners, and give them to a shard. "": leave them unassigned."""
+        """Move slots from their owners to ``shard``. If ``shard`` is "", leave them unassigned."""
         for name, entry in self.shards.items():
             if name != shard and entry.slots & slots:
                 self.shards[name] = entry._replace(slots=entry.slots & ~slots)

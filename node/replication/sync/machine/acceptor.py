@@ -1,4 +1,4 @@
-"""The sentinel's side: stores the records, as an acceptor of Paxos.
+"""The sentinel's side of Paxos: an acceptor that stores the shards' records.
 
 Each epoch of a shard is one instance of single-decree Paxos. A sentinel votes only on the record
 that follows the newest one it knows, and discards that vote when it learns the outcome.
@@ -23,7 +23,11 @@ REPORT_VALIDITY_MS: Final = 5_000
 
 
 def cast_vote(vote: Vote[D], ballot: Ballot | None, proposal: D | None) -> Vote[D]:
-    """Return the vote after a request about the epoch that follows the vote's record."""
+    """Apply a Paxos request for the epoch after ``vote.record``, and return the new vote.
+
+    A ballot alone asks for a promise (phase 1), and a ballot with a proposal for acceptance (phase
+    2). A ballot below the promised one changes nothing.
+    """
     if ballot is None or (vote.promised is not None and ballot < vote.promised):
         return vote
     if proposal is None:
@@ -34,19 +38,19 @@ def cast_vote(vote: Vote[D], ballot: Ballot | None, proposal: D | None) -> Vote[
 class Acceptor:
     """The votes of one sentinel. Times are milliseconds of a monotonic clock.
 
-    ``voter`` and ``votes`` must survive a crash, or be lost together. While ``unsaved`` is set, no
-    response may be sent. The caller clears it when it saves them.
+    ``voter`` and ``votes`` must either both survive a crash or both be lost. While ``unsaved`` is
+    set, no response may be sent. The caller clears the flag when it saves the two fields.
     """
 
     def __init__(self, voter: str = "") -> None:
         self.voter = voter
         self.votes: dict[str, Vote[Record]] = {}  # by shard
         self.unsaved = False
-        # By run: the shard, the last report, and when it arrived.
+        # For each run of a node: its shard, its last report, and when the report arrived.
         self._reports: dict[str, tuple[str, Report, int]] = {}
 
     def handle(self, request: VoteRequest, now: int, monitored: str | None = None) -> VoteResponse:
-        """Learn the request's record, vote if it asks for that, and return the response."""
+        """Learn the request's record, vote if the request has a ballot, and return the response."""
         before = vote = self.votes.get(request.shard) or Vote()
         epoch = 0 if request.record is None else request.record.epoch
         if epoch > vote.epoch:

@@ -42,7 +42,7 @@ def decode(kind: type[T], text: bytes | str) -> T:
 
 def _convert(kind: Any, value: object, name: str) -> Any:
     origin = get_origin(kind) or kind
-    if origin in (UnionType, Union):  # always X | None
+    if origin in (UnionType, Union):  # the only unions in use are X | None
         return None if value is None else _convert(get_args(kind)[0], value, name)
     if origin is tuple and isinstance(value, list):
         return tuple(_convert(get_args(kind)[0], item, name) for item in value)
@@ -52,7 +52,7 @@ def _convert(kind: Any, value: object, name: str) -> Any:
             return origin(**{key: _convert(hint, value[key], key) for key, hint in given})
         except TypeError:
             raise ValueError(f"'{name}' lacks a field") from None
-    # Names end up in INFO and in log lines.
+    # Strings must be printable, because names end up in INFO and in log lines.
     if type(value) is not kind or (isinstance(value, str) and not value.isprintable()):
         raise ValueError(f"'{name}' has an invalid value")
     return value
@@ -60,7 +60,10 @@ def _convert(kind: Any, value: object, name: str) -> Any:
 
 @cache
 def _list_fields(kind: Any) -> list[tuple[str, Any]]:
-    """Return the names and types of a dataclass's fields. It may be generic in one parameter."""
+    """Return the names and types of a dataclass's fields.
+
+    The dataclass may be generic in one type parameter.
+    """
     origin = get_origin(kind) or kind
     hints = get_type_hints(origin)
     for name, hint in hints.items():

@@ -1,4 +1,4 @@
-"""The commit point: which replies a master may send. This is the part that each request uses.
+"""The commit point, which determines the replies that a master may send. Every request uses it.
 
 Times are milliseconds of the master's clock, which must include any suspension of the machine.
 """
@@ -20,7 +20,7 @@ UNLIMITED: Final = 1 << 60
 
 
 class Progress:
-    """What a master knows about one run of a replica."""
+    """What a master knows about one run (one process lifetime) of a replica."""
 
     __slots__ = (
         "member",
@@ -44,23 +44,25 @@ class Progress:
 
     def __init__(self, member: Member, offset: int, now: int) -> None:
         self.member = member
-        self.offset = -1  # the highest that it has acknowledged
-        # Requests for a lease are named by their times: the last that it has granted, and the last
-        # that was sent on its current connection. 0: none.
+        self.offset = -1  # the highest offset that the replica has acknowledged
+        # A lease request is identified by its time. These are the last request that the replica has
+        # granted, and the last request sent on its current connection. 0 means none.
         self.granted = 0
         self.asked = 0
         self.has_replied = False  # since the last review of the in-sync set
-        self.is_eligible = True  # it is willing and able to be a member
-        self.has_disk_fault = False  # as it has last reported
-        self.is_required = False  # replies wait for it
+        self.is_eligible = True  # the replica is willing and able to be a member
+        self.has_disk_fault = False  # according to the replica's last report
+        self.is_required = False  # replies to clients wait for this replica
         self.is_connected = False
         self.is_lagging = False
-        self.must_leave = False  # it has restarted, or needs a full resync
-        # The master's offset when it began to wait for this replica to join; -1: it is not joining.
+        self.must_leave = False  # the replica has restarted, or needs a full resync
+        # The master's offset when it began to wait for this replica to join the in-sync set, or -1
+        # if the replica is not joining.
         self.join_offset = -1
         self.heard_at = now
-        self.lost_at = 0  # when its connection closed; 0: it is open, or there has been none
-        # The offset and the lease that it has been expected to acknowledge since `target_at`.
+        self.lost_at = 0  # when the connection closed; 0 while it is open or before it first opens
+        # The offset and the lease that the replica has been expected to acknowledge since
+        # `target_at`.
         self.target_offset = offset
         self.target_lease = 0
         self.target_at = now
@@ -97,14 +99,17 @@ class CommitPoint:
         return offset <= self.offset and time < self.lease_end
 
     def renew(self, now: int) -> bool:
-        """Return whether a request executed now calls for a new lease, which is named ``asked``."""
+        """Start a lease renewal if one is due, and return whether one was started.
+
+        The new lease request is identified by its time, which is stored in ``asked``.
+        """
         if not self._required or (self.asked and now - self.asked < RENEWAL_INTERVAL_MS):
             return False
         self.asked = now
         return True
 
     def acknowledge(self, progress: Progress, offset: int, lease: int) -> None:
-        """Record that a replica has the data up to ``offset``, and has granted that lease."""
+        """Record that a replica has the data up to ``offset``, and has granted ``lease``."""
         progress.has_replied = True
         progress.is_eligible = True
         if offset > progress.offset:
@@ -119,7 +124,7 @@ class CommitPoint:
         self._update()
 
     def configure(self, required: list[Progress], is_open: bool, needs_disk: bool) -> None:
-        """Set what must confirm the data from now on."""
+        """Set which replicas must confirm changes from now on, and whether the disk must too."""
         self._required = required
         self.is_open = is_open
         self.needs_disk = needs_disk

@@ -1,15 +1,16 @@
-"""When a node believes a sentinel that reports a later decision than the node knows.
+"""Verification of a sentinel's report of a newer decision than the node knows.
 
-One sentinel's word is not enough, since its state may be damaged, and a false record or catalog
-makes nodes delete data. A *claim* counts as soon as a second sentinel has learned or accepted the
-same value, which is the usual case.
+Such a report is a *claim*. One sentinel's claim is not enough, since its state may be damaged, and
+a false record or catalog makes nodes delete data. A claim is trusted as soon as a second sentinel
+has learned or accepted the same value, which is the usual case.
 
-Otherwise the claim is unverified, and the node asks all sentinels again. Whatever has been decided
-was accepted by a majority of the voters. So if a majority then knows nothing of it, the claim is
-refuted, and its sentinel is told to give up its state.
+Otherwise the claim is unverified, and the node asks all sentinels again. Every decided value was
+accepted by a majority of the voters. So if a majority then knows nothing of the value, the claim is
+refuted, and its sentinel is told to discard its state.
 
-A true claim may be neither corroborated nor refuted, if the other sentinel that accepted it is
-lost. It counts once all sentinels have answered, or most have and ``MAX_UNVERIFIED_MS`` is over.
+A true claim may be neither corroborated nor refuted, if the other sentinel that accepted the value
+is lost. Such a claim is trusted once all sentinels have answered, or once a majority has answered
+and ``MAX_UNVERIFIED_MS`` has passed.
 """
 
 from __future__ import annotations
@@ -31,18 +32,23 @@ class Response(Protocol):
 
     @property
     def vote(self) -> Vote[Any]:
-        """What the sentinel stores."""
+        """The Paxos state that the sentinel stores."""
 
     @property
     def unverified(self) -> int:
-        """The request's ``unverified``, which shows that the response is later than that claim."""
+        """The request's ``unverified`` epoch, echoed to show that the response is newer.
+
+        If it equals the epoch of a claim, the sentinel responded after the node had seen that
+        claim.
+        """
 
 
 class Corroboration(Generic[D]):
-    """Judges the claims of decisions after ``base``. ``is_same`` compares two values of an epoch.
+    """Verifies sentinels' claims that a newer value than ``base`` has been decided.
 
-    Requests carry ``unverified``, the epoch of the claim in question or 0, and ``refuted``, the ID
-    of a sentinel whose claim is false or "".
+    ``is_same`` compares two values of the same epoch. Requests to the sentinels carry two
+    attributes of this object: ``unverified``, the epoch of the claim being verified or 0, and
+    ``refuted``, the ID of a sentinel whose claim is false or "".
     """
 
     def __init__(self, base: D | None, is_same: Callable[[D, D], bool]) -> None:
@@ -51,12 +57,15 @@ class Corroboration(Generic[D]):
         self._base = base
         self._is_same = is_same
         self._claimed_at = 0
-        self._responses: dict[str, Response] = {}  # the last ones, by address
+        self._responses: dict[str, Response] = {}  # each sentinel's last response, by address
 
     def receive(
         self, sentinel: str, response: Response, sentinels: tuple[str, ...], now: int
     ) -> D | None:
-        """Process a response from one of the configured addresses. Return a claim that counts."""
+        """Process a sentinel's response. Return a newer value that can be trusted, or None.
+
+        ``sentinel`` is the sender's address, and ``sentinels`` are all configured addresses.
+        """
         self._responses[sentinel] = response
         epoch = 0 if self._base is None else self._base.epoch
         responses = [each for name, each in self._responses.items() if name in sentinels]
@@ -94,7 +103,8 @@ class Corroboration(Generic[D]):
         base = self._base
         if base is None:
             return False
-        # If other voters may have been decided on, they may have gone on without these.
+        # A sentinel that has accepted a change of voters cannot deny the claim. The change may have
+        # been decided, and the new voters may have made further decisions without the old voters.
         denying = {
             each.voter
             for each in answers

@@ -31,10 +31,10 @@ REPLAY_FACTOR: Final = 2
 
 
 class InSyncSet:
-    """The replicas of a master, from its promotion until it is replaced or steps down.
+    """A master's view of its replicas, from its promotion until it is replaced or steps down.
 
-    ``record`` is the current one, and names this master. ``open_at`` is when the lease that this
-    node granted to the previous master expires. Offsets are those of the master's history.
+    ``record`` is the shard's current record, and names this master. ``open_at`` is when the lease
+    that this node granted to the previous master expires. Offsets refer to the master's history.
     """
 
     def __init__(self, record: Record, open_at: int, offset: int, now: int) -> None:
@@ -43,8 +43,9 @@ class InSyncSet:
         self.commit = CommitPoint()
         self.proposed: Record | None = None  # a change that may be decided at any time
         self.replicas = {m.run: Progress(m, offset, now) for m in record.members[1:]}  # by run
-        self.replaying_until = 0  # until then, the replicas may be executing a long write
-        self._probations: dict[str, Probation] = {}  # by node, so that they outlast connections
+        self.replaying_until = 0  # until this time, the replicas may be executing a long write
+        # Probations are stored by node ID, so that they outlast connections.
+        self._probations: dict[str, Probation] = {}
         self._reviewed_at = now
 
     def is_listed(self, run: str) -> bool:
@@ -57,13 +58,17 @@ class InSyncSet:
         proposed = self.proposed or self.record
         return len(self.record.members) == 1 or len(proposed.members) == 1
 
-    # Connections.
+    # The replicas' connections.
 
     def connect(self, member: Member, offset: int, now: int) -> Progress:
-        """Return the progress of a replica that has connected. ``offset`` is the master's."""
+        """Register a replica's connection, and return the replica's progress.
+
+        ``offset`` is the master's offset.
+        """
         for other in self.replicas.values():
             is_former = other.member.node == member.node and other.member.run != member.run
-            # A run that is still connected may be alive, and the newcomer a copy of its files.
+            # Another run with the same node ID has usually ended. But if it is still connected, it
+            # may be alive, and the new run may be using a copy of its files.
             if is_former and not other.is_connected:
                 other.must_leave = True
         if not self.is_listed(member.run):
@@ -80,9 +85,10 @@ class InSyncSet:
         progress.lost_at = now
 
     def admit_full_resync(self, progress: Progress) -> bool:
-        """Return whether a replica may delete its data: not while any of its runs is listed.
+        """Return whether a replica may delete its data for a full resync.
 
-        If that is the current one, it will be removed.
+        It may not while any run of its node is a member or has been proposed as one. If the
+        replica's current run is listed, that run is marked for removal.
         """
         node = progress.member.node
         if any(self.is_listed(run) and p.member.node == node for run, p in self.replicas.items()):
@@ -91,18 +97,18 @@ class InSyncSet:
         progress.offset = progress.join_offset = -1
         return True
 
-    # Reviews.
+    # Reviews of which replicas should join or leave the set.
 
     def note_long_write(self, duration: int, now: int) -> None:
-        """Note that the master has just spent so many milliseconds on changes of the data."""
+        """Note that the master has just spent ``duration`` milliseconds changing data."""
         self.replaying_until = max(self.replaying_until, now + REPLAY_FACTOR * duration)
 
     def review(self, offset: int, timeout: int, needed: int, since: int, now: int) -> None:
         """Find out which replicas lag, and which have caught up.
 
-        ``offset`` is the master's. A replica may take ``timeout`` to acknowledge. The master
-        refuses writes with fewer than ``needed`` replicas. Delays before ``since`` do not count,
-        because the master itself was not running.
+        ``offset`` is the master's offset. A replica may take ``timeout`` milliseconds to
+        acknowledge. The master refuses writes with fewer than ``needed`` replicas. Delays before
+        the time ``since`` do not count, because the master itself was not running.
         """
         elapsed = now - max(self._reviewed_at, since)
         self._reviewed_at = now
@@ -123,7 +129,8 @@ class InSyncSet:
             elif progress.lost_at:
                 progress.is_lagging |= now - max(progress.lost_at, since) >= RECONNECT_TIMEOUT_MS
             else:
-                # A replica that replays a long write is removed only if that ends the wait.
+                # Time spent replaying a long write is excused if the master needs this replica,
+                # because removing the replica would not let writes continue.
                 excused = max(since, self.replaying_until if is_needed else 0)
                 is_outlier = any(each in punctual for each in others)
                 self._note_delay(progress, elapsed if is_outlier else 0, timeout, excused, now)
@@ -141,7 +148,10 @@ class InSyncSet:
     def _note_delay(
         self, progress: Progress, elapsed: int, timeout: int, since: int, now: int
     ) -> None:
-        """Judge a replica that is late. It has been slower than the others for ``elapsed`` more."""
+        """Mark a late replica as lagging after ``timeout``, and count its delay for probation.
+
+        ``elapsed`` is how long the replica has been slower than the others since the last review.
+        """
         if progress.is_lagging:
             return
         delay = now - max(progress.target_at, since)
@@ -165,7 +175,8 @@ class InSyncSet:
 
     def _advance_target(self, progress: Progress, offset: int, now: int) -> None:
         is_close = progress.offset >= offset or now - progress.target_at <= MAX_JOIN_LAG_MS
-        # Only after the previous master's lease: the new member knows nothing of it.
+        # A replica may join only after the previous master's lease has expired, because the new
+        # member would know nothing of that lease.
         if is_close and self.commit.is_open and not progress.is_required:
             progress.join_offset = offset
             progress.must_leave = False
@@ -207,7 +218,7 @@ class InSyncSet:
         self.proposed = None
 
     def update_commit(self, *, is_open: bool, needs_disk: bool) -> None:
-        """Make replies wait for the members, for those that are joining, and perhaps the disk."""
+        """Make replies wait for members and joining replicas, and for the disk if needed."""
         for run, progress in self.replicas.items():
             progress.is_required = progress.join_offset >= 0 or self.is_listed(run)
         required = [progress for progress in self.replicas.values() if progress.is_required]

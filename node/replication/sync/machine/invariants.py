@@ -1,8 +1,8 @@
 """The invariants of synchronous replication that one node can check by itself.
 
 `tests/models/replication.pml` shows why they matter: together they keep every acknowledged write on
-every member. They are checked in production too. A node that breaks one has a bug, and it does less
-harm by stopping than by acknowledging writes, because its shard then fails over.
+every member. They are checked in production too. A node that breaks an invariant has a bug.
+Stopping does less harm than acknowledging more writes, because the node's shard then fails over.
 """
 
 from __future__ import annotations

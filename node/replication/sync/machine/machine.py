@@ -1,14 +1,16 @@
 """One node's part in synchronous replication: when it is promoted, follows, and steps down.
 
-A node is the master only by a record that it has proposed in its current run. Every promotion is
-therefore a compare-and-set. A restarted master needs one too before it serves again.
+A node becomes the master only through a record that it has proposed in its current run. Every
+promotion is therefore a compare-and-set. A restarted master must also be promoted before it serves
+again.
 
-Sentinels and operators ask for promotions. A node asks by itself only if no other would:
+Sentinels and operators request promotions. A node starts its own promotion only in cases where no
+other node would:
 
-- The shard has no members yet, and this node has the role of a master.
-- It has all data, and either the record names it as the master, or it has the role of a master
-  and nothing has changed that for ``CLAIM_DELAY_MS``.
-- All members have restarted uncleanly, and it has the best log (:mod:`.recovery`).
+- The shard has no members yet, and this node has the master role.
+- The node has all data, and either the record names it as the master, or it has had the master role
+  for ``CLAIM_DELAY_MS`` without a change.
+- All members have restarted uncleanly, and this node has the best log (:mod:`.recovery`).
 """
 
 from __future__ import annotations
@@ -35,15 +37,16 @@ from sentrio.node.replication.sync.machine.state import (
     generate_id,
 )
 
-TICK_MS: Final = 100  # between two ticks while anything is unsettled
-# Between two requests to the sentinels: while anything is unsettled, and otherwise.
+TICK_MS: Final = 100  # the interval between ticks while the shard's state is unsettled
+# The intervals between requests to the sentinels. The first applies while the shard's state is
+# unsettled, and the other two apply otherwise.
 FAST_POLL_MS: Final = 200
 MASTER_POLL_MS: Final = 2_000
 REPLICA_POLL_MS: Final = 10_000
 CLAIM_DELAY_MS: Final = 3_000
-PROMOTION_TIMEOUT_MS: Final = 5_000  # for a requested promotion to be proposed
-MAX_DUPLICATES: Final = 4  # see `Report`
-STALL_MS: Final = 500  # a longer time between two events may mean that the process did not run
+PROMOTION_TIMEOUT_MS: Final = 5_000  # the time allowed until a requested promotion is proposed
+MAX_DUPLICATES: Final = 4  # the maximum length of `Report.duplicates`
+STALL_MS: Final = 500  # a longer gap between two events may mean that the process was stalled
 ACCEPTED: Final = "an operator has accepted their loss"
 
 
@@ -51,7 +54,7 @@ class SyncDriver(Protocol):
     """The machine's interface to its node. No method may call back into the machine."""
 
     def send(self, sentinel: str, request: VoteRequest) -> None:
-        """Send a request to the sentinel at this address. It may be lost."""
+        """Send a request to the sentinel at this address. The request may be lost."""
 
     def save(self) -> None:
         """Write the machine's ``state`` to disk, if the disk works."""
@@ -80,18 +83,22 @@ class SyncDriver(Protocol):
 
 @dataclass(slots=True)
 class SyncSettings:
-    """What the node is configured with. :meth:`SyncMachine.configure` applies a change."""
+    """The node's configuration. :meth:`SyncMachine.configure` applies a change."""
 
-    shard: str  # used until there is a record
-    name: str  # see `Member.name`
-    sentinels: tuple[str, ...]  # addresses
+    shard: str  # the shard's name until there is a record
+    name: str  # the node's address, used as `Member.name`
+    sentinels: tuple[str, ...]  # the sentinels' addresses
     server_id: str = ""  # ``run_id`` in INFO
-    is_enabled: bool = True  # if not, the node only empties a record that names it as the master
+    # If synchronous replication is disabled, the node's only action is to remove all members from a
+    # record that names it as the master.
+    is_enabled: bool = True
     replica_timeout: int = 1_000
     min_replicas: int = 0
     has_aof: bool = False
     syncs_always: bool = False
-    is_importing: bool = False  # another node deletes the keys that this one acknowledges
+    # Set while keys are imported from another node, which deletes each key that this node
+    # acknowledges.
+    is_importing: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +106,7 @@ class PromotionRequest:
     """A promotion that a sentinel or an operator has asked for."""
 
     deadline: int
-    is_planned: bool  # the master takes part, and stays a member
+    is_planned: bool  # the old master takes part, and stays a member
     accepts_loss: bool
 
 
@@ -108,13 +115,13 @@ class SyncMachine:
 
     Each ``now`` is a reading, in milliseconds and greater than 0, of a monotonic clock that
     includes suspension. The caller calls :meth:`tick` about once a second, ten times a second while
-    replies are waiting, and as soon as ``deadline`` is reached, unless that is 0.
+    replies are waiting, and as soon as ``deadline`` is reached, unless ``deadline`` is 0.
 
-    After each call, the caller checks ``in_sync``. If there is a new one, the node has been
-    promoted: it takes the role of a master, begins a new history, and calls :meth:`take_over`.
-    If there is none any more, no reply that is still waiting may be sent.
+    After each call, the caller checks ``in_sync``. If it is a new object, the node has been
+    promoted: the caller takes the master role, begins a new history, and calls :meth:`take_over`.
+    If it has become None, no reply that is still waiting may be sent.
 
-    ``loaded`` is the position of the data that the node has loaded at its start.
+    ``loaded`` is the replication ID and offset of the data that the node loaded at startup.
     """
 
     def __init__(
@@ -133,20 +140,21 @@ class SyncMachine:
         self.in_sync: InSyncSet | None = None  # set while this node is the shard's master
         self.request: PromotionRequest | None = None
         self.replaced: Record | None = None  # the record before this node's last promotion
-        self.has_promotion_failed = False  # the last request has timed out, or was refused
-        self.is_linked = False  # it receives the stream of the record's master
-        self.follows_async = False  # its last master does not take part in the protocol
-        self.resumed_at = now  # since when the process has run without a stall
+        self.has_promotion_failed = False  # the last promotion request timed out or was refused
+        self.is_linked = False  # the node receives the stream of the master named in the record
+        self.follows_async = False  # the node's last master does not take part in the protocol
+        self.resumed_at = now  # when the last stall of the process ended, or when it started
         self._driver = driver
         self._random = random
         self._now = now
-        self._runs = (self.run, *state.take_runs(*loaded))  # whose data this node has
+        # The runs whose data this node has.
+        self._runs = (self.run, *state.take_runs(*loaded))
         self._log_epoch = state.find_epoch(loaded[0])
         self._duplicates: tuple[str, ...] = ()
-        self._has_new_duplicate = False  # which the sentinels have not been sent
+        self._has_new_duplicate = False  # the sentinels have not been sent the newest duplicate yet
         self._dismissed_loss = ""
         self._has_taken_over = False
-        self._master_epoch = 0  # that of the master to which a connection is open; 0: none
+        self._master_epoch = 0  # the `master_epoch` of the connected master, or 0
         self._granted_until = now + GRANT_MS  # the previous process may have granted a lease
         self._stepped_down_at = now - CLAIM_DELAY_MS
         self._master_changed_at = now
@@ -162,7 +170,7 @@ class SyncMachine:
             state.node = generate_id(random)
             state.min_offset = 0
         if not settings.is_enabled:
-            state.disown_data()  # the machine is not told what becomes of them
+            state.disown_data()  # while disabled, the machine is not told how the data change
         self._save()
 
     # Queries.
@@ -188,7 +196,7 @@ class SyncMachine:
 
     @property
     def is_member(self) -> bool:
-        """Whether this node has all acknowledged writes, as far as it knows the record."""
+        """Whether this node has all acknowledged writes, according to its newest record."""
         return self.record is not None and self.record.find(self._runs) is not None
 
     @property
@@ -200,7 +208,7 @@ class SyncMachine:
 
     @property
     def lacks_good_copy(self) -> bool:
-        """Whether this node's files are damaged, and no other node can stand in for it."""
+        """Whether this node's files are damaged, and no other node can replace it as master."""
         if not self.state.damage or self.request is not None:
             return False
         if self.record is None or not self.record.members:
@@ -214,7 +222,10 @@ class SyncMachine:
 
     @property
     def has_lost_voters(self) -> bool:
-        """Whether most voters have lost their votes, so that only an operator can replace them."""
+        """Whether a majority of the voters have lost their state.
+
+        Only an operator can then replace the voters.
+        """
         return self.has_members and self._proposer.has_lost_voters()
 
     @property
@@ -232,7 +243,10 @@ class SyncMachine:
 
     @property
     def is_writable(self) -> bool:
-        """Whether this master can keep a write on two nodes or on a disk, and on enough nodes."""
+        """Whether this master has enough in-sync replicas to accept writes.
+
+        It needs ``min_replicas`` of them, and at least one if it has no append-only file.
+        """
         if self.in_sync is None:
             return False
         return len(self.in_sync.record.members) - 1 >= self._count_needed_replicas()
@@ -241,10 +255,11 @@ class SyncMachine:
         return max(self.settings.min_replicas, 0 if self.settings.has_aof else 1)
 
     def may_serve_async(self, replica: Member) -> bool:
-        """Return whether to send data to a replica of this shard, while ``in_sync`` is None.
+        """Return whether to send data to a replica of this shard while ``in_sync`` is None.
 
-        It would leave the in-sync set for data that may be outdated. A member must not, even if it
-        has restarted: its files may be the last ones with some acknowledged write.
+        The replica would leave the in-sync set in exchange for data that may be stale. A member
+        must not do that, even if it has restarted, because its files may hold the last copy of an
+        acknowledged write.
         """
         if self.state.damage:
             return False
@@ -253,7 +268,10 @@ class SyncMachine:
         return self.record is None or self.record.find_node(replica.node) is None
 
     def list_awaited(self) -> list[Member]:
-        """Return the members of which one must be promoted, or all must restart, for a master."""
+        """Return the missing members that this node waits for while the shard has no master.
+
+        The shard gets a master when one of them is promoted, or when all of them have restarted.
+        """
         if self.record is None or self.is_member or self.is_linked:
             return []
         return list_missing(self.record, self._list_reports())
@@ -263,7 +281,7 @@ class SyncMachine:
         return self._proposer.count_voters(now - 2 * self._poll_interval() - STALL_MS)
 
     def has_quorum(self, now: int) -> bool:
-        """Return whether most voters have answered recently, or have just decided the record."""
+        """Return whether a majority of voters have recently answered or decided the record."""
         voters = 0 if self.record is None else len(self.record.voters)
         return 2 * self.count_voters(now) > voters or now - self._learned_at < MASTER_POLL_MS
 
@@ -293,7 +311,7 @@ class SyncMachine:
     # Events.
 
     def tick(self, now: int) -> None:
-        """Do all work that is due. Call it after a change of the in-sync set's connections, too."""
+        """Do all work that is due. Also call this when a replica connects or disconnects."""
         self._enter(now)
         self._advance()
 
@@ -310,14 +328,14 @@ class SyncMachine:
         self._advance()
 
     def learn(self, record: Record, now: int) -> None:
-        """Adopt a record that another node knows to be decided, if it is this shard's and newer."""
+        """Adopt a decided record from another node, if it is a newer record of this shard."""
         self._enter(now)
         if record.shard == self.shard and (self.record is None or record.epoch > self.record.epoch):
             self._learn(record)
             self._advance()
 
     def configure(self, settings: SyncSettings, now: int) -> None:
-        """Apply other settings."""
+        """Apply changed settings."""
         self._enter(now)
         old, self.settings = self.settings, settings
         if self.record is None and settings.shard != old.shard:
@@ -329,7 +347,7 @@ class SyncMachine:
             self._forfeit()
             self._driver.drop_master()
         if settings.syncs_always and not old.syncs_always:
-            self._driver.sync_aof()  # the earlier writes, too
+            self._driver.sync_aof()  # the earlier writes must be on disk too
         self._save()
         self._polled_at = now - REPLICA_POLL_MS
         self._advance()
@@ -339,7 +357,7 @@ class SyncMachine:
         self._polled_at = self._now - REPLICA_POLL_MS
 
     def dismiss_loss(self, now: int) -> None:
-        """On the master: remove the report of the last loss from the record."""
+        """On the master, remove the report of the last possible data loss from the record."""
         self._enter(now)
         if self.in_sync is not None:
             self._dismissed_loss = self.in_sync.record.loss
@@ -356,17 +374,18 @@ class SyncMachine:
             and self.in_sync.commit.needs_disk
             and self.in_sync.may_be_alone
         ):
-            # Not `offset`: the last sync may have failed.
+            # Use the committed offset rather than `offset`, because the last sync may have failed.
             self.state.min_offset = max(self.state.min_offset, self.in_sync.commit.offset)
         self._save()
 
-    # Changes of the role.
+    # Changes of the node's role.
 
     def promote(self, now: int, *, is_planned: bool = False, accepts_loss: bool = False) -> None:
-        """Try to become the master. ``request`` is set until that has succeeded or failed.
+        """Try to become the master. ``request`` is set until the attempt succeeds or fails.
 
-        ``accepts_loss`` overrides the in-sync set, and the voters if all configured sentinels
-        agree. It is the only event after which an acknowledged write may be lost.
+        ``accepts_loss`` overrides the in-sync set. It also overrides the voters if all configured
+        sentinels agree. Such a promotion is the only event after which an acknowledged write may be
+        lost.
         """
         self._enter(now)
         if self.in_sync is None or (accepts_loss and not self._has_voters()):
@@ -377,7 +396,7 @@ class SyncMachine:
         self._advance()
 
     def take_over(self, now: int) -> None:
-        """Note that the node has the role of a master and a new history, after its promotion."""
+        """Note that the promoted node has taken the master role and begun a new history."""
         self._enter(now)
         assert self.in_sync is not None
         self._has_taken_over = True
@@ -386,7 +405,10 @@ class SyncMachine:
         self._advance()
 
     def follow(self, now: int) -> None:
-        """Note that the node is to follow another master. A master stays a member."""
+        """Note that the node is to follow another master.
+
+        If the node was the master, it steps down but stays a member of the in-sync set.
+        """
         self._enter(now)
         self.request = None
         if self.in_sync is not None:
@@ -408,14 +430,17 @@ class SyncMachine:
         self._advance()
 
     def adopt_shard(self, record: Record, now: int) -> None:
-        """Leave the shard for that of a master in a cluster, which has this record."""
+        """Leave this shard, and join the shard of a cluster's master that has ``record``."""
         self.leave(now)
         self._learn(record)
 
-    # As a replica.
+    # The replica's side of the link to its master.
 
     def admit_master(self, record: Record | None, now: int) -> bool:
-        """Return whether to sync with a master that has this record. None: it takes no part."""
+        """Return whether to sync with a master that has sent ``record``.
+
+        ``record`` is None if the master does not take part in synchronous replication.
+        """
         if record is not None:
             self.learn(record, now)
         known = self.record
@@ -459,7 +484,7 @@ class SyncMachine:
         self.deadline = now
 
     def grant(self, now: int) -> None:
-        """Grant the master a lease. Only while ``is_linked`` may the node acknowledge anything."""
+        """Grant the master a lease. The node may acknowledge only while ``is_linked`` is set."""
         self._granted_until = now + GRANT_MS
 
     def diverge(self, now: int) -> None:
@@ -482,10 +507,10 @@ class SyncMachine:
         self.state.min_offset = 0
         self.state.disown_data()
 
-    # Copies of a node's files.
+    # Detection of processes that run on copies of the same node's files.
 
     def _note_duplicate(self, report: Report) -> None:
-        """Process the report of another run with this node's ID, which has usually ended."""
+        """Process the report of another run with this node's ID. That run has usually ended."""
         if self.run in report.duplicates and self.record and self.record.find((report.run,)):
             self._renew_identity("is running")
             self._save()
@@ -494,7 +519,7 @@ class SyncMachine:
             self._has_new_duplicate = True
 
     def _renew_identity(self, evidence: str) -> None:
-        """Take another node ID, so that these files never stand in for those of the member."""
+        """Take a new node ID, so that this node's files are never mistaken for the member's."""
         self._driver.log(
             "warning",
             f"Another member of {self.shard} with this node's ID {evidence}. These files are a "
@@ -504,7 +529,7 @@ class SyncMachine:
         self._forfeit()
         self._fence()
 
-    # The record.
+    # Saving the state, and learning new records.
 
     def _enter(self, now: int) -> None:
         if now - self._now > STALL_MS:
@@ -527,7 +552,7 @@ class SyncMachine:
         self.state.record = record
         self._learned_at = self._now
         self._proposer = self._make_proposer()
-        self._polled_at = self._now - REPLICA_POLL_MS  # tell the sentinels
+        self._polled_at = self._now - REPLICA_POLL_MS  # poll at once, to tell the sentinels
         if old is None or old.master_epoch != record.master_epoch:
             self._master_changed_at = self._now
         if not (self._is_alone() and record.members[0].node == self.state.node):
@@ -577,7 +602,7 @@ class SyncMachine:
                 f"{record.epoch}: {record.describe()}",
             )
 
-    # Decisions.
+    # Deciding what to propose, and when to poll the sentinels.
 
     def _advance(self) -> None:
         now = self._now
@@ -616,7 +641,7 @@ class SyncMachine:
                 self.deadline = min(self.deadline or time, time)
 
     def _is_futile(self, request: PromotionRequest) -> bool:
-        """Return whether a request has timed out, or the node has learned that it is no member."""
+        """Return whether a promotion request has timed out, or the node cannot be promoted."""
         return self._now >= request.deadline or not (request.accepts_loss or self.may_be_promoted)
 
     def explain_failure(self, now: int) -> str:
@@ -660,12 +685,13 @@ class SyncMachine:
 
     def _update_commit(self, in_sync: InSyncSet) -> None:
         is_open = self._has_taken_over and self._now >= in_sync.open_at
-        # Imported keys may have been on the source's disk for long, and must not become less safe.
+        # Imported keys may have been on the source's disk for a long time, and must not become less
+        # durable.
         needs_disk = self.settings.has_aof and (in_sync.may_be_alone or self.settings.is_importing)
         in_sync.update_commit(is_open=is_open, needs_disk=needs_disk)
 
     def _poll_interval(self) -> int:
-        """Return the milliseconds between two requests to the sentinels. 0: none are needed."""
+        """Return the milliseconds between requests to the sentinels, or 0 if none are needed."""
         if self._proposer.ballot is not None or self.is_fenced or self._has_new_duplicate:
             return FAST_POLL_MS
         if self._proposer.claims.unverified:
@@ -677,13 +703,13 @@ class SyncMachine:
         if self._driver.is_master():
             return FAST_POLL_MS if self.has_members or self._driver.may_begin() else MASTER_POLL_MS
         if not self.is_member and self.record and self.record.find_node(self.state.node):
-            return FAST_POLL_MS  # it has restarted, or runs on a copy of a member's files
+            return FAST_POLL_MS  # this node has restarted, or runs on a copy of a member's files
         if self.is_linked or self.follows_async or not self.has_members:
             return REPLICA_POLL_MS
         return FAST_POLL_MS
 
     def _must_announce(self) -> bool:
-        """Return whether this node has just emptied the record, and no sentinel knows that yet."""
+        """Return whether the record has just lost all members, and no sentinel knows that yet."""
         is_recent = self._now - self._master_changed_at < PROMOTION_TIMEOUT_MS
         return is_recent and not self.has_members and not self._proposer.count_voters(0)
 
@@ -693,10 +719,10 @@ class SyncMachine:
         return master is not None and master.node == self.state.node
 
     def _plan(self) -> Record | None:
-        """Return the record that this node wants to follow the current one, if any."""
+        """Return the record that this node wants to propose next, or None."""
         record = self.record
         if not self.settings.is_enabled or (self.follows_async and self.request is None):
-            # The record would promise what no master keeps.
+            # Empty the in-sync set, because no master would uphold the record's guarantee.
             return self._plan_promotion(()) if self._is_named() else None
         if self.in_sync is not None:
             return self._plan_change(self.in_sync)
@@ -721,7 +747,10 @@ class SyncMachine:
         return self._plan_promotion((self.member,), cause)
 
     def _has_survived(self, record: Record) -> bool:
-        """Return whether the files had all acknowledged writes when the listed run crashed."""
+        """Return whether this node's files had all acknowledged writes when it crashed.
+
+        The crash in question is that of the run that ``record`` lists for this node.
+        """
         listed = record.find_node(self.state.node)
         run = None if listed is None else self.state.find_run(listed.run)
         if run is None or not self.settings.has_aof or self.state.damage:
@@ -746,7 +775,7 @@ class SyncMachine:
             since = self._master_changed_at
         else:
             return False
-        # If the listed run is still there, this process runs on a copy of its files.
+        # If the listed run is still alive, this process runs on a copy of that run's files.
         return self._now - since >= CLAIM_DELAY_MS and not any(
             report.run == listed.run != self.run for report in self._list_reports()
         )
@@ -770,7 +799,7 @@ class SyncMachine:
         return replace(record, epoch=record.epoch + 1, members=members, voters=voters, loss=loss)
 
     def _plan_voters(self) -> tuple[str, ...]:
-        """Return the configured sentinels once all have answered, and else the current voters."""
+        """Return the configured sentinels' IDs if all have answered, or else the current voters."""
         return self._proposer.list_voters() or (self.record.voters if self.record else ())
 
     def _prepare(self, record: Record) -> bool:

@@ -21,7 +21,7 @@ class Decree(Protocol):
 
     @property
     def voters(self) -> tuple[str, ...]:
-        """The IDs of the sentinels of which a majority decides the next instance."""
+        """The IDs of the sentinels that decide the next instance by majority."""
 
 
 D = TypeVar("D", bound=Decree)
@@ -29,7 +29,7 @@ D = TypeVar("D", bound=Decree)
 
 @dataclass(frozen=True, slots=True, order=True)
 class Ballot:
-    """One attempt to decide on a shard's next record. ``run`` is the proposer's."""
+    """One attempt to decide on a shard's next record. ``run`` identifies the proposer."""
 
     round: int
     run: str
@@ -39,15 +39,18 @@ class Ballot:
 class Report:
     """A running node's account of its data, which the sentinels pass on to the shard's other nodes.
 
-    epoch       that of the node's record
-    is_member   the node is a member in that record, and so has all acknowledged writes
-    log_epoch   the ``master_epoch`` of the master from which its data came; 0: unknown
-    offset      its replication offset
-    duplicates  other runs with its node ID that it has seen reports of. One that finds itself here
-                knows that both have run at the same time, so that one has a copy of the files.
-    name        see `Member.name`
-    is_damaged  its files have lost data
-    is_complete it has crashed as a member, and its intact files have all acknowledged writes
+    - ``epoch``: the epoch of the node's record.
+    - ``is_member``: the node is a member in that record, and so has all acknowledged writes.
+    - ``log_epoch``: the ``master_epoch`` of the master from which the node's data came, or 0 if
+      unknown.
+    - ``offset``: the node's replication offset.
+    - ``duplicates``: other runs with the same node ID whose reports the node has seen. A run that
+      finds itself in this list knows that both have run at the same time, so one of the two uses a
+      copy of the files.
+    - ``name``: the node's address, as in `Member.name`.
+    - ``is_damaged``: the node's files have lost data.
+    - ``is_complete``: the node crashed as a member, and its intact files have all acknowledged
+      writes.
     """
 
     node: str
@@ -64,11 +67,11 @@ class Report:
 
 @dataclass(frozen=True, slots=True)
 class VoteRequest:
-    """A node's request. ``record`` is the newest one that it knows to be decided, if any.
+    """A node's request to a sentinel. ``record`` is the newest decided record it knows, if any.
 
-    With a ``ballot``, it asks for a promise (phase 1 of Paxos). With a ``proposal`` as well, it
-    asks the sentinel to accept that as the next record (phase 2). For ``unverified`` and
-    ``refuted``, see :mod:`.corroboration`.
+    With a ``ballot``, the request asks for a promise (phase 1 of Paxos). With a ``proposal`` as
+    well, it asks the sentinel to accept the proposal as the next record (phase 2). For
+    ``unverified`` and ``refuted``, see :mod:`.corroboration`.
     """
 
     shard: str
@@ -82,11 +85,11 @@ class VoteRequest:
 
 @dataclass(frozen=True, slots=True)
 class Vote(Generic[D]):
-    """What a sentinel stores durably about a shard, or about a catalog.
+    """The Paxos state that a sentinel stores durably about a shard, or about a catalog.
 
-    record      the newest one that it knows to be decided
-    promised    for the next record, it accepts no lower ballot
-    accepted    the ballot with which it has accepted ``proposal`` as the next record
+    - ``record``: the newest record that the sentinel knows to be decided.
+    - ``promised``: the lowest ballot that the sentinel still accepts for the next record.
+    - ``accepted``: the ballot with which the sentinel has accepted ``proposal`` as the next record.
     """
 
     record: D | None = None
@@ -102,7 +105,10 @@ class Vote(Generic[D]):
 
 @dataclass(frozen=True, slots=True)
 class Runaway:
-    """A router's request in which a master was stuck: its stream's tag, and its reply's index."""
+    """Identifies a router's request in which a master was stuck.
+
+    ``stream`` is the tag of the request's stream, and ``index`` is the index of its reply.
+    """
 
     stream: int
     index: int
@@ -110,14 +116,15 @@ class Runaway:
 
 @dataclass(frozen=True, slots=True)
 class VoteResponse:
-    """A sentinel's response.
+    """A sentinel's response to a :class:`VoteRequest`.
 
-    voter       its ID, which it loses together with its votes
-    reports     those of the shard's nodes that are in contact with it
-    monitored   the run ID (``run_id`` in INFO) of the master that it monitors under the shard's
-                name; "" if that is unknown, and None if it monitors no master of that name
-    runaway     the last one that a master of the shard has reported
-    unverified  as in the request
+    - ``voter``: the sentinel's ID, which it loses if it loses its votes.
+    - ``reports``: the reports of the shard's nodes that are in contact with the sentinel.
+    - ``monitored``: the run ID (``run_id`` in INFO) of the master that the sentinel monitors under
+      the shard's name. It is "" if the ID is unknown, and None if no master of that name is
+      monitored.
+    - ``runaway``: the last stuck request that a master of the shard has reported.
+    - ``unverified``: copied from the request.
     """
 
     shard: str

@@ -11,9 +11,13 @@ from __future__ import annotations
 
 from typing import Final
 
-PROBATION_TIMEOUTS: Final = (0, 10, 30)  # after the first strike, the second, and any later one
-MAX_LONE_PROBATION_TIMEOUTS: Final = 10  # while the master has no other replica to replace it
-MEMORY_TIMEOUTS: Final = 120  # without a strike, after which the earlier ones are forgotten
+# The length of a probation, in multiples of the replica timeout, after the first strike, the
+# second, and any later strike.
+PROBATION_TIMEOUTS: Final = (0, 10, 30)
+# The longest probation, in multiples of the replica timeout, if the master has no other replica.
+MAX_LONE_PROBATION_TIMEOUTS: Final = 10
+# After this many replica timeouts without a strike, earlier strikes are forgotten.
+MEMORY_TIMEOUTS: Final = 120
 DELAY_ALLOWANCE: Final = 0.05  # the share of the time for which a member may delay replies
 
 
@@ -32,12 +36,12 @@ class Probation:
     def __init__(self) -> None:
         self._strikes = 0
         self._struck_at = 0
-        self._timeout = 0  # at the last strike; 0: its probation has been ended
-        self._delay = 0.0  # the sum of its short delays beyond the allowance, as of `_delayed_at`
+        self._timeout = 0  # the replica timeout at the last strike; 0 after `end()`
+        self._delay = 0.0  # the sum of short delays beyond the allowance, as of `_delayed_at`
         self._delayed_at = 0
 
     def strike(self, timeout: int, now: int) -> None:
-        """Record that the replica has delayed replies for ``timeout``."""
+        """Record a strike: the replica has delayed replies for a whole ``timeout``."""
         if now - self._struck_at > MEMORY_TIMEOUTS * timeout:
             self._strikes = 0
         self._strikes = min(self._strikes + 1, len(PROBATION_TIMEOUTS))
@@ -45,14 +49,16 @@ class Probation:
         self._timeout = timeout
 
     def add_delay(self, delay: int, timeout: int, now: int) -> None:
-        """Record a delay that is too short for a strike. Enough of them begin a probation."""
+        """Record a delay that is too short for a strike. Enough such delays begin a probation."""
         allowance = (now - self._delayed_at) * DELAY_ALLOWANCE
         self._delay = max(0.0, self._delay - allowance) + delay
         self._delayed_at = now
         if self._delay > timeout:
             self._delay = timeout
             self.strike(timeout, now)
-            self._strikes = max(self._strikes, 2)  # the first strike is free only for one delay
+            # A first strike carries no probation, but that exemption is meant for a single delay,
+            # not for repeated ones.
+            self._strikes = max(self._strikes, 2)
 
     def end(self) -> None:
         """End the current probation. The strikes still count."""

@@ -16,20 +16,23 @@ from sentrio.node.replication.sync.machine.corroboration import Corroboration, R
 from sentrio.node.replication.sync.machine.messages import Ballot, D, Report, Vote, VoteResponse
 from sentrio.node.replication.sync.machine.record import Record
 
-MAX_BACKOFF_MS: Final = 50  # after another node's higher ballot; doubles with each
+# The limit of the random backoff after another node's higher ballot. It doubles with each further
+# defeat.
+MAX_BACKOFF_MS: Final = 50
 MAX_BACKOFF_DOUBLINGS: Final = 5
-RESPONSE_VALIDITY_MS: Final = 1_000  # for the reports and the monitored master in a response
+# How long the reports and the monitored master in a sentinel's response stay valid.
+RESPONSE_VALIDITY_MS: Final = 1_000
 
 
 R = TypeVar("R", bound=Response)
 
 
 class Proposer(Generic[D, R]):
-    """The decision on the record that follows ``base``. Each epoch gets a new instance.
+    """The Paxos proposer for the record that follows ``base``. Each epoch gets a new instance.
 
-    ``ballot`` and ``proposal`` are what the sentinels are to be sent. ``own`` is the value that
-    this node has proposed. It may be decided at any later time, even after its ballot has lost,
-    so it stays the same and the node continues until it knows the outcome.
+    ``ballot`` and ``proposal`` are to be sent to the sentinels. ``own`` is the value that this node
+    has proposed. That value may be decided at any later time, even after its ballot has lost, so it
+    never changes, and the node continues until it knows the outcome.
     """
 
     def __init__(
@@ -46,19 +49,20 @@ class Proposer(Generic[D, R]):
         self.ballot: Ballot | None = None
         self.proposal: D | None = None
         self.own: D | None = None
-        # An operator lets the configured sentinels decide, if all agree, though they are no voters.
+        # Set by an operator: the configured sentinels may decide unanimously, even if they are not
+        # the voters.
         self.is_forced = False
         self.backoff = MAX_BACKOFF_MS
         self.retry_at = 0  # no new ballot before this time
         self._run = run
         self._random = random
-        self._round = 0  # the highest one seen
+        self._round = 0  # the highest ballot round seen
         self._defeats = 0
         # The last response of each sentinel in this epoch, and when it arrived, by address.
         self._responses: dict[str, tuple[R, int]] = {}
 
     def receive(self, sentinel: str, response: R, now: int) -> D | None:
-        """Process a response. Return the record that it shows to be decided after ``base``."""
+        """Process a response. Return a decided record newer than ``base``, or None."""
         vote: Vote[D] = response.vote
         epoch = 0 if self.base is None else self.base.epoch
         claimed = self.claims.receive(sentinel, response, self.sentinels, now)
@@ -122,7 +126,7 @@ class Proposer(Generic[D, R]):
             if sentinel in self.sentinels and (since is None or at >= since)
         ]
 
-    # What the responses show.
+    # Queries about the sentinels' responses.
 
     def list_voters(self) -> tuple[str, ...]:
         """Return the IDs of the configured sentinels, or () unless all have answered."""
@@ -132,12 +136,12 @@ class Proposer(Generic[D, R]):
         return tuple(voters) if len(voters) == len(self.sentinels) else ()
 
     def count_voters(self, since: int) -> int:
-        """Return how many voters of ``base`` have answered since that time."""
+        """Return how many voters of ``base`` have answered since the time ``since``."""
         answered = {response.voter for response in self._list_responses(since)}
         return len(answered if self.base is None else answered.intersection(self.base.voters))
 
     def has_lost_voters(self) -> bool:
-        """Return whether so many sentinels have other IDs now that the rest are no majority."""
+        """Return whether so many sentinels have new IDs that the remaining voters lack a quorum."""
         if self.base is None:
             return False
         voters = self.base.voters
@@ -146,13 +150,13 @@ class Proposer(Generic[D, R]):
 
 
 class RecordProposer(Proposer[Record, VoteResponse]):
-    """The decision on a shard's next record. The responses also report on the shard's nodes."""
+    """The proposer for a shard's next record. Its responses also carry the nodes' reports."""
 
     def list_reports(self, now: int) -> list[Report]:
-        """Return the recent reports of the shard's nodes, with repetitions."""
+        """Return the recent reports of the shard's nodes. The list may contain duplicates."""
         responses = self._list_responses(now - RESPONSE_VALIDITY_MS)
         return [report for response in responses for report in response.reports]
 
     def is_monitored_elsewhere(self, server_id: str) -> bool:
-        """Return whether a sentinel may know another server as the master of this name."""
+        """Return whether a sentinel may be monitoring another server as this shard's master."""
         return any(r.monitored not in (None, server_id) for r in self._list_responses())

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One run of a node's process.
+    """A member of an in-sync set: one run (one process lifetime) of a node.
 
     ``node`` identifies the node's files, and stays the same across restarts. ``run`` is new with
-    each start. ``name`` is an address, on which the safety of no decision depends.
+    each start. ``name`` is the node's address. Safety never depends on the name.
     """
 
     node: str
@@ -50,14 +50,14 @@ class Record:
         return self.epoch == self.master_epoch
 
     def find(self, runs: Collection[str]) -> Member | None:
-        """Return the member that is one of these runs, or None."""
+        """Return the member whose run is in ``runs``, or None."""
         for member in self.members:
             if member.run in runs:
                 return member
         return None
 
     def find_node(self, node: str) -> Member | None:
-        """Return the member that has run on this node's files, or None. There is at most one."""
+        """Return the member with this node ID, or None. There is at most one."""
         return next((member for member in self.members if member.node == node), None)
 
     def describe(self) -> str:

@@ -1,10 +1,10 @@
 """The choice of a master after all members have restarted uncleanly, as in a power cut.
 
-None of them can vouch for its data. So the shard waits until all are back, and promotes the one
-with the longest log of the newest epoch.
+No member can prove that its data are complete. So the shard waits until all members are back, and
+promotes the one with the longest log of the newest epoch.
 
-That comparison is void if a member is back with damaged files, or without them. Then only a *good
-copy* is promoted: a member whose files provably have every acknowledged write.
+That comparison is invalid if a member is back with damaged files, or without its files. Then only a
+*good copy* is promoted: a member whose files provably have every acknowledged write.
 """
 
 from __future__ import annotations
@@ -37,7 +37,8 @@ def choose_successor(record: Record, reports: Sequence[Report]) -> Report | None
 def is_everyone_back(record: Record, reports: Sequence[Report]) -> bool:
     """Return whether each member has restarted uncleanly, or a new node has taken its address.
 
-    An address proves nothing about data. It only shows that waiting for that member is futile.
+    A new node at a member's address proves nothing about the data. It only shows that waiting for
+    that member is futile.
     """
     nodes = {report.node for report in reports}
     names = {report.name for report in reports if record.find_node(report.node) is None}

@@ -1,4 +1,4 @@
-"""What a node remembers across a restart, and what that says about the data that it has loaded."""
+"""The state that a node keeps across restarts, and what it implies about the loaded data."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 from sentrio.node.replication.sync.machine.record import Record
 
 MAX_HISTORIES: Final = 16
-MAX_RUNS: Final = 8  # besides one that the record lists
+MAX_RUNS: Final = 8  # the number of runs remembered, besides the run that the record lists
 
 
 def generate_id(random: Random) -> str:
@@ -27,7 +27,7 @@ class HistoryEpoch:
 
 @dataclass(frozen=True, slots=True)
 class CleanShutdown:
-    """The position at which a process ended, and the runs whose data it had."""
+    """The replication ID and offset at a clean shutdown, and the runs whose data the node had."""
 
     id: str
     offset: int
@@ -36,10 +36,10 @@ class CleanShutdown:
 
 @dataclass(frozen=True, slots=True)
 class SavedRun:
-    """A run on these files, and what they keep of its data after a crash.
+    """A run that has used this node's files, and how much of its data survives a crash.
 
-    has_aof        what it has synced to the append-only file
-    syncs_always   and that is each write that it has acknowledged
+    - ``has_aof``: the files keep what the run has synced to the append-only file.
+    - ``syncs_always``: the run has synced every write that it has acknowledged.
     """
 
     id: str
@@ -51,13 +51,16 @@ class SavedRun:
 class SavedState:
     """The state of a node that outlives its process.
 
-    node           the ID of the node's files
-    record         the newest that it knows
-    shutdown       set by a clean shutdown, and cleared by the next start
-    histories      the latest first. Files name their replication ID, and this gives its epoch.
-    min_offset     the only member has synced its append-only file at least up to here
-    runs           the latest first. A member's run that is missing here had other files.
-    damage         what was found damaged at a start, until the data are replaced or accepted
+    - ``node``: the ID of the node's files.
+    - ``record``: the newest record that the node knows.
+    - ``shutdown``: set by a clean shutdown, and cleared by the next start.
+    - ``histories``: the epoch of each recent replication ID, newest first. Data files name only
+      their replication ID.
+    - ``min_offset``: the offset up to which the node, as the only member, is known to have synced
+      its append-only file.
+    - ``runs``: the recent runs, newest first. If a member's run is missing here, it used other
+      files.
+    - ``damage``: the damage found at a start. It is cleared when the data are replaced or accepted.
     """
 
     node: str
@@ -70,7 +73,7 @@ class SavedState:
 
     @property
     def had_aof(self) -> bool:
-        """Whether the record lists a run that has kept its data in an append-only file."""
+        """Whether the run that the record lists for this node used an append-only file."""
         listed = self.record.find_node(self.node) if self.record is not None else None
         run = None if listed is None else self.find_run(listed.run)
         return run is not None and run.has_aof
@@ -98,11 +101,11 @@ class SavedState:
             self.runs = (*runs[:MAX_RUNS], *listed)
 
     def disown_data(self) -> None:
-        """Note that the files may no longer have the data of the runs so far."""
+        """Note that the files may no longer have the data of any run so far."""
         self.runs = tuple(SavedRun(run.id) for run in self.runs)
 
     def note_damage(self, damage: str) -> None:
-        """Note that the files have lost data, as the text describes."""
+        """Note that the files have lost data. ``damage`` describes the loss."""
         self.damage = damage
         self.shutdown = None
         self.min_offset = 0
@@ -111,7 +114,8 @@ class SavedState:
     def take_runs(self, id: str, offset: int) -> tuple[str, ...]:
         """Return the earlier runs whose data are complete in files that end at this position.
 
-        There are none after a crash, or if the files have changed since the shutdown.
+        The result is empty after a crash, or if the files have changed since the shutdown. The
+        saved shutdown is cleared.
         """
         shutdown, self.shutdown = self.shutdown, None
         is_clean = shutdown is not None and (shutdown.id, shutdown.offset) == (id, offset)
