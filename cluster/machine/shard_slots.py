@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 
 class Membership(Enum):
-    """This node's role according to the record that the sentinels store for its shard."""
+    """A node's role according to the record that the sentinels store for its shard."""
 
     NONE = auto()  # sync-replication is off, or the shard has no record yet
     OUTSIDE = auto()  # this node is not in the in-sync set
