@@ -60,7 +60,7 @@ def counting(packages: Path, *arguments: str) -> Iterator[None]:
         assert process.returncode == 0
 
 
-def test_ioredis_notices_no_restart_of_its_router(packages: Path) -> None:
+def test_ioredis_is_unaffected_by_a_router_restart(packages: Path) -> None:
     with (
         Cluster(shards=2, replicas=0, sentinels=0) as cluster,
         RestartableRouter(cluster.nodes) as router,

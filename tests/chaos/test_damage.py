@@ -41,7 +41,7 @@ def run(hosts: list[Host], seed: int, persistence: str, is_cluster: bool, *fault
         long("always", False, ".incr.aof", "flip", "kill", "nodes"),
     ],
 )
-def test_a_shard_goes_on_from_a_good_copy_or_asks(
+def test_damaged_shard_recovers_from_a_good_copy_or_awaits_an_operator(
     hosts: list[Host],
     persistence: str,
     is_cluster: bool,
@@ -85,7 +85,7 @@ def test_up_rebuilds_a_node_that_has_lost_its_folder(tmp_path: Path, lost: int) 
         sentrio("down", "--dir", folder)
 
 
-def test_without_a_good_copy_all_tools_name_the_file_and_the_remedy(tmp_path: Path) -> None:
+def test_all_tools_name_the_damaged_file_if_no_copy_is_intact(tmp_path: Path) -> None:
     folder, port = tmp_path / "cluster", free_port_range(3)
     up = ("up", "--wait", "--dir", folder, "--port", port, "--shards", 1, "--replicas", 1)
     try:
@@ -111,7 +111,7 @@ def test_without_a_good_copy_all_tools_name_the_file_and_the_remedy(tmp_path: Pa
         sentrio("down", "--dir", folder)
 
 
-def test_without_most_sentinels_state_all_tools_name_the_remedy(tmp_path: Path) -> None:
+def test_all_tools_name_the_remedy_if_most_sentinel_files_are_damaged(tmp_path: Path) -> None:
     folder, port = tmp_path / "cluster", free_port_range(3)
     up = ("up", "--wait", "--dir", folder, "--port", port, "--shards", 1, "--replicas", 1)
     try:

@@ -75,7 +75,7 @@ def test_planned_rounds(
 @pytest.mark.long
 @pytest.mark.timeout(scale_timeout(1200))
 @pytest.mark.parametrize("kills", [10, 100])
-def test_no_client_of_a_router_notices_killed_masters(hosts: list[Host], kills: int) -> None:
+def test_killed_masters_are_transparent_to_router_clients(hosts: list[Host], kills: int) -> None:
     async def work(platform: Loopback) -> None:
         workload = KillWorkload(platform, 1)
         await workload.run([["kill masters"]] * (kills // sync_faults.KILLS))

@@ -80,7 +80,7 @@ def test_a_replica_that_falls_behind_is_cut_and_catches_up(
 @pytest.mark.parametrize(
     "kinds", [long(("ours", "redis")), long(("redis", "ours")), ("ours", "ours")]
 )
-def test_clients_that_read_nothing_delay_no_replica(
+def test_clients_that_never_read_do_not_delay_replicas(
     start: StartKind, kinds: tuple[str, str]
 ) -> None:
     """Neither clients with unread replies nor subscribers with unread messages, on both servers."""

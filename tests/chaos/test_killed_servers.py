@@ -18,7 +18,7 @@ KEY_DELAY = "300"  # µs for each key, so that a snapshot takes long enough to b
 
 
 @pytest.mark.parametrize("kinds", [("ours", "redis", "ours"), ("ours", "ours", "redis")])
-def test_a_replica_is_killed_again_and_again(start: StartKind, kinds: tuple[str, ...]) -> None:
+def test_repeatedly_killed_replica_catches_up(start: StartKind, kinds: tuple[str, ...]) -> None:
     """During the stream and during a snapshot; the master and the other replica are unaffected."""
     master, steady, victim = (start(kind) for kind in kinds)
     with Client(master) as client, Writer(master, 1) as writer:
@@ -52,7 +52,7 @@ def test_a_replica_is_killed_again_and_again(start: StartKind, kinds: tuple[str,
 @pytest.mark.parametrize(
     ("kinds", "load"), [(("redis", "ours"), "disabled"), (("ours", "ours"), "swapdb")]
 )
-def test_the_master_is_killed_while_it_sends_all_data(
+def test_replica_keeps_its_data_if_the_master_dies_during_a_full_resync(
     start: StartKind, kinds: tuple[str, str], load: str
 ) -> None:
     """The replica keeps its old data until it has received the whole snapshot."""
@@ -87,7 +87,7 @@ def test_the_master_is_killed_while_it_sends_all_data(
 
 
 @pytest.mark.parametrize("kinds", [("ours", "redis"), ("ours", "ours")])
-def test_a_master_is_killed_under_load_and_comes_back(
+def test_master_killed_under_load_keeps_acknowledged_writes(
     start: StartKind, kinds: tuple[str, str]
 ) -> None:
     """With `appendfsync always`, it and its replica have all acknowledged writes afterwards."""

@@ -22,7 +22,7 @@ HANDSHAKE = 300  # bytes; a master sends no more than these before the stream be
     ("kinds", "seed"),
     [(("ours", "redis"), 101), (("redis", "ours"), 102), (("ours", "ours"), 103)],
 )
-def test_a_link_that_is_cut_after_any_byte(
+def test_link_cut_at_any_byte_resumes_with_a_partial_resync(
     start: StartKind, kinds: tuple[str, str], seed: int
 ) -> None:
     """Even within a request or a transaction: the replica continues from its offset each time."""
@@ -61,7 +61,7 @@ def test_a_link_that_is_cut_after_any_byte(
         (("redis", "ours"), "swapdb"),
     ],
 )
-def test_a_link_that_is_cut_before_all_data_are_there(
+def test_link_cut_during_a_full_resync_is_retried(
     start: StartKind, kinds: tuple[str, str], load: str
 ) -> None:
     """During the handshake, the snapshot's header, and the snapshot itself."""
@@ -82,7 +82,9 @@ def test_a_link_that_is_cut_before_all_data_are_there(
 
 
 @pytest.mark.parametrize("kinds", [("ours", "redis"), ("redis", "ours")])
-def test_a_slow_link(start: StartKind, kinds: tuple[str, str]) -> None:
+def test_full_resync_over_a_slow_link_does_not_time_out(
+    start: StartKind, kinds: tuple[str, str]
+) -> None:
     """A full resync succeeds that takes longer than `repl-timeout`, and delays no other replica."""
     master, steady = start(kinds[0]), start("ours")
     replica = start(kinds[1], "--repl-timeout", "3")
@@ -104,7 +106,9 @@ def test_a_slow_link(start: StartKind, kinds: tuple[str, str]) -> None:
 
 
 @pytest.mark.parametrize("kinds", [("ours", "redis"), ("redis", "ours")])
-def test_a_link_that_is_silently_gone(start: StartKind, kinds: tuple[str, str]) -> None:
+def test_silent_link_times_out_and_resumes_from_the_backlog(
+    start: StartKind, kinds: tuple[str, str]
+) -> None:
     """Both sides time out; the replica then receives the missed writes from the backlog."""
     master, replica = (start(kind, "--repl-timeout", "2") for kind in kinds)
     with (

@@ -44,7 +44,7 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> list[TrialResult]:
     )
 
 
-def test_our_histories_are_linearizable(results: list[TrialResult]) -> None:
+def test_sentrio_histories_are_linearizable(results: list[TrialResult]) -> None:
     for result in results[:2]:
         report = result.report
         assert result.list_problems() == [], (
@@ -59,7 +59,7 @@ def test_our_histories_are_linearizable(results: list[TrialResult]) -> None:
     assert format_page(results, "", "").count("| **linearizable** | **yes** |") == 2
 
 
-def test_the_same_run_shows_what_asynchronous_replication_loses(results: list[TrialResult]) -> None:
+def test_async_replication_shows_lost_writes_and_stale_reads(results: list[TrialResult]) -> None:
     if len(results) < 3:
         pytest.skip("needs NEWEST_REDIS_SERVER")
     report = results[2].report

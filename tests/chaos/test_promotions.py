@@ -26,7 +26,9 @@ REIGNS = 3
         (("ours", "ours", "ours"), 3),
     ],
 )
-def test_what_was_waited_for_survives(start: StartKind, kinds: tuple[str, ...], seed: int) -> None:
+def test_writes_confirmed_by_wait_survive_promotions(
+    start: StartKind, kinds: tuple[str, ...], seed: int
+) -> None:
     """The replica with the highest offset is promoted; the other one continues from its backlog."""
     draw = random.Random(seed)
     servers = [start(kind) for kind in kinds]

@@ -98,7 +98,9 @@ class Stage:
         (("redis", "ours", "ours", "ours"), 112),
     ],
 )
-def test_whatever_happens(start: StartKind, kinds: tuple[str, ...], seed: int) -> None:
+def test_replicas_converge_after_random_faults(
+    start: StartKind, kinds: tuple[str, ...], seed: int
+) -> None:
     draw = random.Random(seed)
     with ExitStack() as stack:
         stage = Stage(start, kinds, stack)

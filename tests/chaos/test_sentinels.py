@@ -53,7 +53,7 @@ def stack() -> Iterator[ExitStack]:
         long(["redis"] * 3, ["ours"] * 5, 3, name="five-guard-redis"),
     ],
 )
-def test_one_master_in_the_end(
+def test_sentinels_converge_on_one_master_after_random_faults(
     stack: ExitStack, servers: list[str], sentinels: list[str], seed: int
 ) -> None:
     group = start_monitored(
@@ -68,7 +68,9 @@ def test_one_master_in_the_end(
 @pytest.mark.parametrize(
     ("kind", "seed"), [pytest.param(OURS, 4, id="ours"), long(REAL, 5, name="redis")]
 )
-def test_a_whole_cluster_in_the_end(stack: ExitStack, kind: str, seed: int) -> None:
+def test_cluster_becomes_healthy_after_random_faults(
+    stack: ExitStack, kind: str, seed: int
+) -> None:
     """The cluster has three masters with a replica each; two processes may fail at once."""
     cluster = stack.enter_context(monitored_cluster(kind, 3))
 

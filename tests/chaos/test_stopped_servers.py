@@ -15,7 +15,7 @@ TIMEOUT = ("--repl-timeout", "2")
 
 
 @pytest.mark.parametrize("kinds", [("ours", "redis"), ("redis", "ours")])
-def test_a_stopped_replica_and_then_a_stopped_master(
+def test_stopped_replica_or_master_resumes_with_a_partial_resync(
     start: StartKind, kinds: tuple[str, str]
 ) -> None:
     """The other side closes the link; in either case a partial resync follows."""

@@ -169,7 +169,9 @@ def test_each_command_counts_as_in_redis(
     pair.close()
 
 
-def test_a_client_that_does_not_touch(start_node: Callable[..., ServerProcess]) -> None:
+def test_client_no_touch_leaves_the_lfu_counter_unchanged(
+    start_node: Callable[..., ServerProcess],
+) -> None:
     """CLIENT NO-TOUCH is new in 7.2."""
     with Client(start_node(*LFU)) as client:
         assert client("SET", "k", "value") == OK

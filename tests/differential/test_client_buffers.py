@@ -51,7 +51,7 @@ def both(
     assert ours["tot-mem"] < theirs["tot-mem"] * 1.1 + ours["argv-mem"] * 7 + 100_000
 
 
-def test_half_of_a_large_value(node: ServerProcess, oracle: ServerProcess) -> None:
+def test_partly_received_value_counts_in_qbuf(node: ServerProcess, oracle: ServerProcess) -> None:
     request = encode(("SET", "key", b"x" * SIZE))
 
     def measure(server: ServerProcess) -> Fields:
@@ -66,7 +66,9 @@ def test_half_of_a_large_value(node: ServerProcess, oracle: ServerProcess) -> No
     both(node, oracle, measure)
 
 
-def test_half_of_many_arguments(node: ServerProcess, oracle: ServerProcess) -> None:
+def test_partly_received_arguments_count_in_argv_mem(
+    node: ServerProcess, oracle: ServerProcess
+) -> None:
     words = [b"%08d" % i for i in range(100_000)]
     request = encode((b"MGET", *words))
 
@@ -82,7 +84,7 @@ def test_half_of_many_arguments(node: ServerProcess, oracle: ServerProcess) -> N
     both(node, oracle, measure)
 
 
-def test_a_large_reply_that_is_not_read(node: ServerProcess, oracle: ServerProcess) -> None:
+def test_large_unread_reply_counts_in_omem(node: ServerProcess, oracle: ServerProcess) -> None:
     def measure(server: ServerProcess) -> Fields:
         with watched(server) as (slow, number), Client(server) as client:
             client("SET", "key", b"x" * SIZE)
@@ -97,7 +99,7 @@ def test_a_large_reply_that_is_not_read(node: ServerProcess, oracle: ServerProce
     both(node, oracle, measure)
 
 
-def test_many_replies_that_are_not_read(node: ServerProcess) -> None:
+def test_many_unread_replies_count_in_omem(node: ServerProcess) -> None:
     """What the system's buffers take is no longer in the server's."""
     with watched(node) as (slow, number), Client(node) as client:
         client("SET", "key", b"x" * 1000)

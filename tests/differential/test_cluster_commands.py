@@ -170,7 +170,7 @@ class Stage:
         pytest.param(SCRIPTS, 3, 2, {2: 0}, 2, id="scripts"),
     ],
 )
-def test_same_replies(
+def test_cluster_replies_match_redis(
     script: str, nodes: int, masters: int, replicas: dict[int, int], protocol: int
 ) -> None:
     require_oracle()

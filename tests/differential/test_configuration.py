@@ -194,7 +194,7 @@ def test_both_protocols(node: ServerProcess, oracle: ServerProcess, protocol: in
                 assert pairs(mine) == pairs(real), request
 
 
-def test_every_directive_takes_and_refuses_the_same(
+def test_config_set_accepts_and_rejects_the_same_values_as_redis(
     start_node: StartServer, start_oracle: StartServer
 ) -> None:
     differences: list[str] = []

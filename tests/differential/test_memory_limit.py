@@ -110,7 +110,7 @@ def test_refusals(pairs: tuple[Pair, Pair]) -> None:
     exact(pair, b"SET string x".split())
 
 
-def test_transactions_that_began_before(pairs: tuple[Pair, Pair]) -> None:
+def test_exec_matches_redis_if_maxmemory_drops_after_queueing(pairs: tuple[Pair, Pair]) -> None:
     """Another client lowers the limit while commands are queued."""
     pair, admin = pairs
     pair.setup(*(request.encode().split() for request in DATA))
@@ -125,7 +125,7 @@ def test_transactions_that_began_before(pairs: tuple[Pair, Pair]) -> None:
 
 
 @pytest.mark.parametrize("policy", ["volatile-lru", "volatile-lfu", "volatile-ttl"])
-def test_volatile_policies_refuse_once_nothing_can_go(
+def test_volatile_policies_refuse_writes_when_nothing_is_evictable(
     pairs: tuple[Pair, Pair], policy: str
 ) -> None:
     pair, _ = pairs

@@ -100,7 +100,7 @@ def test_payloads(node: ServerProcess, newest: ServerProcess) -> None:
 
 
 @pytest.mark.parametrize("size", [16378, 2097146])
-def test_lists_with_elements_whose_listpacks_differ(
+def test_list_dump_restores_in_redis_despite_listpack_differences(
     node: ServerProcess, newest: ServerProcess, size: int
 ) -> None:
     with Client(node) as ours, Client(newest) as theirs:

@@ -127,7 +127,7 @@ def get_word(reply: Reply) -> bytes:
 
 
 @pytest.mark.parametrize("words", REFUSED, ids=lambda words: " ".join(words)[:60])
-def test_a_routers_client_gets_a_refusal_alone_and_in_a_transaction(
+def test_router_refuses_a_request_alone_and_in_a_transaction(
     router: RouterProcess, words: list[str]
 ) -> None:
     with Client(router) as client:

@@ -79,7 +79,7 @@ def family(start_oracle: StartServer, start_node: StartServer) -> Iterator[Famil
     made.close()
 
 
-def test_events_messages_and_hidden_keys(family: Family) -> None:
+def test_replica_events_messages_and_expired_keys_match_redis(family: Family) -> None:
     listeners = family.connect()
     for listener in listeners:
         listener("PSUBSCRIBE", "*")
@@ -139,7 +139,7 @@ def test_events_messages_and_hidden_keys(family: Family) -> None:
     assert len(heard[0]) > 60
 
 
-def test_what_clients_are_refused(family: Family) -> None:
+def test_replica_refuses_the_same_commands_as_redis(family: Family) -> None:
     for request in (
         *("SET a 1", "SORT l", "GETEX n", "BLPOP l 1", "PUBLISH c m", "SPUBLISH c m", "FLUSHALL"),
         *("SWAPDB 0 1", "RESTORE x 0 y", "TOUCH n", "MULTI", "SET a 1", "EXEC", "MULTI", "GET a"),
@@ -211,7 +211,7 @@ def test_writable_replicas(family: Family) -> None:
     assert {digest(each) for each in family.replicas} == {digest(family.master)}
 
 
-def test_what_is_told_of_a_link(family: Family) -> None:
+def test_replica_info_and_role_match_redis(family: Family) -> None:
     """Compare INFO's fields, their order, and ROLE: with a master, without a link, promoted."""
 
     def described(replica: Client) -> tuple[list[str], dict[str, str], Reply]:

@@ -338,7 +338,7 @@ DISRUPTIVE: Final = (
 )
 
 
-def test_the_right_to_a_command_is_all_that_the_router_demands(
+def test_router_requires_only_the_commands_own_permission(
     router: ServerProcess, admin: Client
 ) -> None:
     denied: dict[bytes, Reply] = {}

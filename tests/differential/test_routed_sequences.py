@@ -125,7 +125,7 @@ ROUTED: Final = [name for name in FAMILIES | NEWER_FAMILIES if name not in OTHER
 @pytest.mark.parametrize("family", ROUTED)
 @settings(suppress_health_check=list(HealthCheck), max_examples=settings().max_examples // 4)
 @given(data=st.data(), protocol=st.sampled_from([2, 3]))
-def test_one_by_one(
+def test_single_commands_match_redis(
     cluster: Cluster, oracles: Oracles, family: str, protocol: int, data: st.DataObject
 ) -> None:
     sequence = data.draw(steps(find_commands(family)), label=family)
@@ -139,7 +139,7 @@ def test_one_by_one(
 )
 @settings(suppress_health_check=list(HealthCheck), max_examples=settings().max_examples // 4)
 @given(data=st.data(), protocol=st.sampled_from([2, 3]))
-def test_together(
+def test_transactions_and_scripts_match_redis(
     cluster: Cluster, oracles: Oracles, family: str, protocol: int, data: st.DataObject
 ) -> None:
     commands = find_commands(family, is_exact=True)

@@ -80,7 +80,7 @@ def execute(client: Client, *requests: Request) -> Reply:
 
 @pytest.mark.parametrize("directive", REFUSING)
 @pytest.mark.parametrize("flags", ["", "no-writes", "allow-oom", "allow-stale"])
-def test_flags_decide_about_the_whole_transaction(
+def test_script_flags_apply_as_in_redis_alone_and_in_transactions(
     ours: ServerProcess, real: ServerProcess, directive: str, flags: str
 ) -> None:
     body = "return redis.pcall('SET', 'c', 4)"
@@ -156,7 +156,9 @@ def test_a_script_cannot_catch_the_refusal_of_an_earlier_command(
 
 
 @pytest.mark.parametrize("directive", ["", "maxmemory"])
-def test_a_denial_comes_first(ours: ServerProcess, real: ServerProcess, directive: str) -> None:
+def test_acl_denials_in_scripts_have_the_same_priority_as_in_redis(
+    ours: ServerProcess, real: ServerProcess, directive: str
+) -> None:
     lines = ["INCR a", "SET c 1", "MSET a 1 c 1", "MSET c 1 a 1", "PUBLISH other 1", "SWAPDB 0 1"]
     lines += ("SLOWLOG LEN", "INCR", "SUBSCRIBE other", "PUBLISH news 1", "SET a 1")
     text = f"return {{{', '.join(map(write_call, lines))}}}"
@@ -171,7 +173,7 @@ def test_a_denial_comes_first(ours: ServerProcess, real: ServerProcess, directiv
 
 
 @pytest.mark.parametrize("name", ["EVAL", "EVAL_RO"])
-def test_a_denial_is_logged_as_a_scripts(ours: ServerProcess, name: str) -> None:
+def test_acl_denial_in_a_script_is_logged_with_context_lua(ours: ServerProcess, name: str) -> None:
     ours.call(*USER.split())
     with connect(ours) as client:
         assert client("ACL", "LOG", "RESET") == client("AUTH", "user", "secret") == OK
@@ -180,7 +182,9 @@ def test_a_denial_is_logged_as_a_scripts(ours: ServerProcess, name: str) -> None
     assert entry[entry.index("context") + 1] == "lua"
 
 
-def test_asking_for_rights_is_no_denial(ours: ServerProcess, real: ServerProcess) -> None:
+def test_acl_check_cmd_replies_and_acl_log_match_redis(
+    ours: ServerProcess, real: ServerProcess
+) -> None:
     lines = ("INCR a", "GET a", "GET c", "DEBUG SLEEP 0", "EVAL invalid 0", "GET", "CONFIG")
 
     def run(server: ServerProcess) -> list[Reply]:

@@ -330,7 +330,7 @@ def _read_events(pair: Pair, kind: str, listener: Client) -> list[str]:
             events.append(pair.hide(kind, render(message[2:])))
 
 
-def test_commands_that_there_are(pair: Pair) -> None:
+def test_command_list_matches_redis_sentinel(pair: Pair) -> None:
     """Ours has the real one's commands, except those that our nodes do not have, and a few more."""
     names = {}
     for kind, sentinel in pair.sentinels.items():
@@ -347,7 +347,7 @@ def test_commands_that_there_are(pair: Pair) -> None:
     assert names["ours"] - names["real"] - more == subcommands
 
 
-def test_what_is_told_of_commands(pair: Pair) -> None:
+def test_command_metadata_matches_redis_sentinel(pair: Pair) -> None:
     """Arity, flags, keys and categories are the same, apart from what 7.2 has changed."""
     told: dict[str, dict[str, str]] = {}
     for kind, sentinel in pair.sentinels.items():
@@ -396,7 +396,7 @@ def test_sections_of_info(pair: Pair) -> None:
         assert sorted(found["ours"]) == sorted(found["real"]), sections
 
 
-def test_the_mode_that_hello_tells(pair: Pair) -> None:
+def test_hello_reply_matches_redis_sentinel(pair: Pair) -> None:
     for protocol in (2, 3):
         told = {}
         for kind, sentinel in pair.sentinels.items():

@@ -290,7 +290,7 @@ CONFIG SET requirepass
 """
 
 
-def test_debugging_that_is_not_allowed(protocol: int) -> None:
+def test_disabled_debug_command_is_refused_as_in_redis(protocol: int) -> None:
     def calls_of_debug(reply: Reply) -> object:
         assert isinstance(reply, bytes)
         (line,) = [line for line in reply.splitlines() if line.startswith(b"cmdstat_debug:")]

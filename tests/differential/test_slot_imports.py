@@ -126,6 +126,6 @@ def move(cluster: Cluster) -> list[dict[bytes, Reply]]:
     return rows
 
 
-def test_an_import(clusters: tuple[Cluster, Cluster]) -> None:
+def test_slot_import_matches_redis(clusters: tuple[Cluster, Cluster]) -> None:
     ours, real = map(move, clusters)
     assert ours == real

@@ -154,7 +154,9 @@ class PairedClient:
 
 @settings(suppress_health_check=list(HealthCheck))
 @given(schedule=schedules(COMMANDS, max_size=40))
-def test_who_is_told_what(servers: tuple[ServerProcess, ServerProcess], schedule: Schedule) -> None:
+def test_invalidation_messages_match_redis(
+    servers: tuple[ServerProcess, ServerProcess], schedule: Schedule
+) -> None:
     transcript: list[str] = []
     pairs = [
         Pair.connect(*servers, protocol, transcript, name=f"client {number} ")

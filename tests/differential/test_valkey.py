@@ -172,7 +172,7 @@ def fill(client: Client) -> None:
 
 
 @pytest.mark.parametrize("streamed", ["yes", "no"])
-def test_each_replica_gets_its_form(
+def test_each_replica_gets_a_snapshot_format_it_can_read(
     start_node: StartServer, valkey: ServerProcess, streamed: str
 ) -> None:
     """Replicas of several kinds synchronize while clients write data of all types."""
@@ -229,7 +229,7 @@ def test_there_and_back_while_somebody_writes(start_node: StartServer) -> None:
         assert count_failures(node) == count_failures(valkey) == 0
 
 
-def test_replicas_share_a_snapshot_without_such_fields(
+def test_replicas_share_a_snapshot_if_no_hash_field_has_a_ttl(
     start_node: StartServer, valkey: ServerProcess
 ) -> None:
     # The snapshot starts when both are waiting.

@@ -76,7 +76,7 @@ def test_long_doubles(oracle: ServerProcess) -> None:
                 assert add(a, b) == text_of(reply), (a, b)
 
 
-def test_numbers_that_are_read(oracle: ServerProcess) -> None:
+def test_number_parsing_matches_redis(oracle: ServerProcess) -> None:
     rng = Random(2)
     with Client(oracle) as client:
         for _ in range(2000):

@@ -83,7 +83,9 @@ def change(client: Client) -> None:
 @pytest.mark.parametrize("preamble", ["yes", "no"])
 @pytest.mark.parametrize("times", ["yes", "no"])
 @pytest.mark.parametrize("ours_first", [True, False])
-def test_logs_travel(preamble: str, times: str, ours_first: bool) -> None:
+def test_aof_round_trips_between_sentrio_and_redis(
+    preamble: str, times: str, ours_first: bool
+) -> None:
     commands = [node_command(), require_oracle()]
     names = ["node", "oracle"]
     if not ours_first:
@@ -122,7 +124,7 @@ def test_logs_travel(preamble: str, times: str, ours_first: bool) -> None:
 
 @pytest.mark.parametrize("preamble", ["yes", long("no")])
 @pytest.mark.parametrize("require", [require_newest, require_valkey], ids=["redis", "valkey"])
-def test_newer_servers_take_turns_with_our_folder(
+def test_newer_servers_can_load_extend_and_rewrite_our_aof(
     require: Callable[[], list[str]], preamble: str, tmp_path: Path
 ) -> None:
     """They load all our checksums and annotations, append to the log, and rewrite it."""
@@ -167,7 +169,7 @@ def test_newer_servers_take_turns_with_our_folder(
             expected = digest(client)
 
 
-def test_the_log_is_taken_back_to_a_moment(start_node: StartServer) -> None:
+def test_redis_check_aof_truncates_the_log_to_a_timestamp(start_node: StartServer) -> None:
     """redis-check-aof truncates it by the timestamps that it contains."""
     program = require_program("redis-check-aof")
     node = start_node(*LOGGED, "--aof-timestamp-enabled", "yes", "--appendfsync", "always")
@@ -195,7 +197,7 @@ def test_the_log_is_taken_back_to_a_moment(start_node: StartServer) -> None:
         assert client("GET", "key") == b"before"
 
 
-def test_libraries_of_functions_stay() -> None:
+def test_aof_rewrite_keeps_function_libraries() -> None:
     """Our node cannot call the functions, but a rewrite keeps them."""
     library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)"
     oracle = ServerProcess(require_oracle(), *LOGGED, name="oracle")
@@ -412,7 +414,7 @@ def test_a_rewrite_under_load(start_node: StartServer) -> None:
         assert size == 3000 + 2 * len(loads)
 
 
-def test_on_and_off_under_load(start_node: StartServer) -> None:
+def test_toggling_appendonly_under_load_loses_no_writes(start_node: StartServer) -> None:
     node = start_node("--save", "", "--appendonly", "no", "--appendfsync", "always", *DEBUG)
     loads = [Load(node, number).start() for number in range(2)]
     with Client(node) as client:
@@ -435,7 +437,7 @@ def test_on_and_off_under_load(start_node: StartServer) -> None:
         assert sum(load.lost(client, killed) for load in loads) == 0
 
 
-def test_the_log_comes_before_the_snapshot(start_node: StartServer) -> None:
+def test_startup_prefers_the_aof_to_the_snapshot(start_node: StartServer) -> None:
     node = start_node(*LOGGED, "--appendfsync", "always")
     with Client(node) as client:
         assert client("SET", "key", "snapshot") == OK
@@ -452,7 +454,7 @@ def test_the_log_comes_before_the_snapshot(start_node: StartServer) -> None:
         assert client("GET", "key") == b"snapshot"
 
 
-def test_a_damaged_log_ends_the_start_with_1_and_stays(tmp_path: Path) -> None:
+def test_damaged_aof_fails_startup_and_is_left_unchanged(tmp_path: Path) -> None:
     server = ServerProcess(node_command(), *LOGGED)
     with server:
         with Client(server) as client:

@@ -103,7 +103,7 @@ def running_bank(cluster: Cluster, archive: Archive) -> Iterator[Bank]:
 
 
 @pytest.mark.parametrize("rounds", [1, long(6)])
-def test_every_mark_is_one_instant(
+def test_every_mark_restores_a_consistent_state(
     sentrio_cluster: Cluster, archive: Archive, node: ServerProcess, rounds: int
 ) -> None:
     """Transactions run, slots move, masters die, and the archiver is killed."""
@@ -361,7 +361,7 @@ def test_a_second_archiver_is_noticed(server: ServerProcess, archive: Archive) -
         archive.wait_for_message("Another archiver")
 
 
-def test_snapshots_take_turns_and_leave_a_reserve(
+def test_snapshots_run_one_at_a_time_and_need_free_disk_space(
     server: ServerProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def follow() -> None:
@@ -397,7 +397,7 @@ def test_snapshots_take_turns_and_leave_a_reserve(
     trio.run(follow)
 
 
-def test_an_archiver_is_no_replica(server: ServerProcess, archive: Archive) -> None:
+def test_archiver_does_not_count_as_a_replica(server: ServerProcess, archive: Archive) -> None:
     assert "archive_age_seconds" not in server.info()
     with archive.following(server), Client(server) as client:
         assert client("SET", "key", 1) == OK

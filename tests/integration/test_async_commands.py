@@ -34,7 +34,7 @@ def wait_for_blocked(node: ServerProcess, count: int) -> None:
     wait_until(lambda: count_blocked(node) == count, f"{count} blocked clients")
 
 
-def test_others_are_served_and_the_call_counts_once(node: ServerProcess) -> None:
+def test_async_command_blocks_only_its_client_and_counts_once(node: ServerProcess) -> None:
     with Client(node) as client:
         client.send_raw(encode(["SPAN.AWAIT", "go"]) + encode(["GET", "go"]))
         wait_for_blocked(node, 1)
@@ -43,7 +43,7 @@ def test_others_are_served_and_the_call_counts_once(node: ServerProcess) -> None
     assert "cmdstat_span.await:calls=1," in node.call("INFO", "commandstats")
 
 
-def test_a_read_ends_with_its_client_and_a_write_goes_on(node: ServerProcess) -> None:
+def test_killing_the_client_cancels_a_read_but_not_a_write(node: ServerProcess) -> None:
     with Client(node) as reader, Client(node) as writer:
         ids = reader("CLIENT", "ID"), writer("CLIENT", "ID")
         reader.send("SPAN.AWAIT", "never")
@@ -60,7 +60,7 @@ def test_a_read_ends_with_its_client_and_a_write_goes_on(node: ServerProcess) ->
     assert node.call("DEBUG", "DIGEST") == digest
 
 
-def test_a_write_respects_scripts_pauses_and_the_role(node: ServerProcess) -> None:
+def test_async_write_halts_during_scripts_pauses_and_demotion(node: ServerProcess) -> None:
     script = """
         local function now() local t = redis.call('TIME') return t[1] + t[2] / 1e6 end
         local count, start = redis.call('GET', 'count'), now()
@@ -84,7 +84,7 @@ def test_a_write_respects_scripts_pauses_and_the_role(node: ServerProcess) -> No
     node.start()
 
 
-def test_slow_shard_functions_take_turns_in_children(node: ServerProcess) -> None:
+def test_slow_shard_functions_queue_for_a_child_process(node: ServerProcess) -> None:
     node.call("CONFIG", "SET", "slow-read-max-children", 1)
     node.call("MSET", "a", 1, "b", 1)
     with ExitStack() as stack:
@@ -100,7 +100,7 @@ def test_slow_shard_functions_take_turns_in_children(node: ServerProcess) -> Non
     assert int(node.info("stats")["total_slow_reads"]) == 4
 
 
-def test_metadata_are_saved_until_a_flush(node: ServerProcess) -> None:
+def test_module_metadata_persists_until_a_flush(node: ServerProcess) -> None:
     node.call("SAVE")
     node.call("SPAN.DEFINE", "a", 1)
     assert int(node.info("persistence")["rdb_changes_since_last_save"]) == 1

@@ -143,7 +143,7 @@ def test_no_transfer_is_torn_while_slots_move(cluster: Cluster, tmp_path: Path, 
             audit()
 
 
-def test_a_transaction_that_is_committed_but_still_prepared(
+def test_backup_includes_a_committed_transaction_still_prepared(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     """Its coordinator hangs after the decision, so the prepared shard has to ask for it."""
@@ -163,7 +163,9 @@ def test_a_transaction_that_is_committed_but_still_prepared(
     assert read_strings(tmp_path) == {FIRST: b"paid", SECOND: b"paid"}
 
 
-def test_a_slot_that_is_half_moved(tmp_path: Path, node: ServerProcess) -> None:
+def test_backup_of_a_half_migrated_slot_has_the_current_values(
+    tmp_path: Path, node: ServerProcess
+) -> None:
     """Each key is restored as clients saw it: from the source if that still had it."""
     with Cluster.of([node_command()] * 2) as cluster:
         source, target = cluster.form(2).nodes
@@ -240,7 +242,7 @@ def test_the_pause_ends_if_the_tool_hangs(find_command: Callable[[], list[str]])
     [node_command, require_oracle, require_valkey, long(require_newest)],
     ids=["ours", "redis-7", "valkey", "redis-8"],
 )
-def test_order_is_kept_with_default_settings(
+def test_backup_keeps_write_order_despite_the_diskless_sync_delay(
     find_command: Callable[[], list[str]], tmp_path: Path
 ) -> None:
     """These let a master wait 5 s for more replicas before it forks, which no backup may do."""
@@ -284,7 +286,9 @@ def test_a_user_who_may_only_back_up_cannot_coordinate(cluster: Cluster) -> None
     assert [isinstance(reply, Error) for reply in replies] == [False, True, True]
 
 
-def test_the_folder(node: ServerProcess, tmp_path: Path) -> None:
+def test_backup_files_are_private_and_never_overwritten(
+    node: ServerProcess, tmp_path: Path
+) -> None:
     node.call("SET", "key", "value")
     node.call("ACL", "SETUSER", "shop", "on", ">open-sesame")
     folder = tmp_path / "nightly" / "monday"

@@ -67,7 +67,7 @@ def test_a_benchmark_that_hangs_is_stopped() -> None:
     assert result.error.startswith("It did not finish")
 
 
-def test_a_file_keeps_the_results_of_the_same_commit_only(path: Path) -> None:
+def test_results_file_keeps_only_results_of_the_same_commit(path: Path) -> None:
     assert bench(path, "first").exit_code == 0  # although it misses its target
     bench(path, "second")
     assert list(Run.load(path).results) == ["first", "second"]
@@ -95,7 +95,7 @@ def test_a_quick_run_is_not_published() -> None:
 
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("name", ["sync-replication", long("publish")])
-def test_a_run_becomes_a_page(tmp_path: Path, name: str) -> None:
+def test_results_are_rendered_as_a_page_with_charts(tmp_path: Path, name: str) -> None:
     if name == "vectors":
         pytest.importorskip("onnxruntime", reason="only `./run bench vectors` installs the model")
     run_quickly(tmp_path / "run.json", name)

@@ -83,7 +83,7 @@ def test_timeouts(server: ServerProcess, protocol: int, nothing: Reply) -> None:
             assert seconds - 0.0015 <= time.monotonic() - began < scale_timeout(WAIT_LIMIT)
 
 
-def test_timeouts_end_in_their_order(server: ServerProcess) -> None:
+def test_blocked_clients_with_different_timeouts_all_time_out(server: ServerProcess) -> None:
     with Client(server) as onlooker:
         clients = [
             start_waiting(server, onlooker, "BLPOP", "k", timeout) for timeout in ("4", "2.5", "1")
@@ -96,7 +96,7 @@ def test_timeouts_end_in_their_order(server: ServerProcess) -> None:
             client.close()
 
 
-def test_many_are_served_in_order(server: ServerProcess) -> None:
+def test_many_blocked_clients_are_served_in_order(server: ServerProcess) -> None:
     count = 300
     with Client(server) as pusher:
         clients: list[Client] = []
@@ -121,7 +121,7 @@ def test_many_are_served_in_order(server: ServerProcess) -> None:
             client.close()
 
 
-def test_further_requests_wait_as_well(server: ServerProcess) -> None:
+def test_requests_behind_a_blocking_command_wait(server: ServerProcess) -> None:
     with Client(server) as client, Client(server) as pusher:
         requests: list[tuple[Argument, ...]] = [
             ("PING",),
@@ -191,7 +191,7 @@ def test_gone_while_waiting(server: ServerProcess, how: str) -> None:
         stays.close()
 
 
-def test_gone_with_requests_left(server: ServerProcess) -> None:
+def test_blocked_client_disconnects_with_pipelined_requests_pending(server: ServerProcess) -> None:
     # Redis discards the requests that follow the blocking command; our node executes them.
     with Client(server) as onlooker:
         client = Client(server)
@@ -205,7 +205,7 @@ def test_gone_with_requests_left(server: ServerProcess) -> None:
         assert onlooker("EXISTS", "x") == (server.name == "node")
 
 
-def test_unblocked_and_killed(server: ServerProcess) -> None:
+def test_client_unblock_and_client_kill_end_a_blocking_command(server: ServerProcess) -> None:
     with Client(server) as other:
         ids: list[int] = []
         clients: list[Client] = []
@@ -235,7 +235,7 @@ def test_unblocked_and_killed(server: ServerProcess) -> None:
             client.close()
 
 
-def test_a_transaction_that_serves(server: ServerProcess) -> None:
+def test_blocked_clients_are_served_after_exec(server: ServerProcess) -> None:
     with Client(server) as pusher:
         first = start_waiting(server, pusher, "BLPOP", "k", 0)
         second = start_waiting(server, pusher, "BRPOPLPUSH", "k", "l", 0)
@@ -251,7 +251,7 @@ def test_a_transaction_that_serves(server: ServerProcess) -> None:
             client.close()
 
 
-def test_waiting_does_not_hold_up_the_end(start: Callable[..., ServerProcess]) -> None:
+def test_blocked_clients_do_not_delay_shutdown(start: Callable[..., ServerProcess]) -> None:
     server = start()
     with Client(server) as onlooker:
         clients = [start_waiting(server, onlooker, "BLPOP", "k", 0) for _ in range(3)]
@@ -273,7 +273,7 @@ def test_a_client_that_waits_is_not_idle(start: Callable[..., ServerProcess]) ->
         assert waiting("PING") == PONG
 
 
-def test_what_a_waiting_client_sends_is_bounded(start: Callable[..., ServerProcess]) -> None:
+def test_query_buffer_limit_applies_to_blocked_clients(start: Callable[..., ServerProcess]) -> None:
     server = start("--client-query-buffer-limit", "1mb")
     with Client(server) as onlooker:
         client = start_waiting(server, onlooker, "BLPOP", "k", 0)

@@ -153,7 +153,7 @@ def has_outage(run: Run, shard: int, fault: Any) -> bool:
     )
 
 
-def test_faults_are_survived_and_told_of(run: Run) -> None:
+def test_cluster_survives_the_faults_and_the_report_lists_them(run: Run) -> None:
     report = run.report
     assert report["ok"]
     assert report["whole"]

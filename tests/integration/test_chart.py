@@ -61,7 +61,7 @@ def read_config(workload: Object, **variables: str) -> Config:
     return config
 
 
-def test_the_routers_address_survives_a_host() -> None:
+def test_routers_are_replicated_and_spread_across_hosts() -> None:
     objects = render()
     routers = objects["Deployment/shop-sentrio-router"]["spec"]
     labels, pod = routers["selector"]["matchLabels"], routers["template"]["spec"]
@@ -205,7 +205,7 @@ def test_the_api_server_accepts_every_field(plane: ControlPlane, values: Object)
     plane.run("kubectl", "create", *options, "--filename=-", given=yaml.safe_dump_all(items))
 
 
-def test_placement_and_the_secret(plane: ControlPlane) -> None:
+def test_pods_spread_across_nodes_and_the_secret_survives_upgrades(plane: ControlPlane) -> None:
     """There are three Kubernetes nodes, so the fourth pod of a shard has nowhere to go."""
     plane.run("helm", "install", "sentrio", CHART, "--set=shards=2")
     secret = plane.list("secrets")["sentrio"]["data"]

@@ -38,7 +38,7 @@ def make_url(cluster: Cluster) -> str:
     return cluster.access.make_url(cluster[0].port)
 
 
-def test_arguments_are_one_command_in_the_database_of_the_url(cluster: Cluster) -> None:
+def test_arguments_run_as_one_command_in_the_urls_database(cluster: Cluster) -> None:
     url = make_url(cluster).replace("/0?", "/3?")
     assert run("-u", url, "RPUSH", "a", "x y", "--raw") == (0, b"2\n", b"")
     assert run("-u", make_url(cluster), "-n", "3", "LRANGE", "a", "0", "-1")[1] == b"x y\n--raw\n"
@@ -56,7 +56,7 @@ def test_a_script_is_redirected_only_to_the_nodes_of_the_cluster(cluster: Cluste
     assert run("-u", make_url(cluster), text=lines) == (1, b"7\n", b"MOVED 1 127.0.0.1:1\n")
 
 
-def test_a_wrong_password_ends_it(cluster: Cluster) -> None:
+def test_wrong_password_exits_with_code_3(cluster: Cluster) -> None:
     code, _, errors = run("-u", make_url(cluster).replace("secret", "wrong"), "PING")
     assert (code, b"authentication failed" in errors) == (3, True)
 

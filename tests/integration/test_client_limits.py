@@ -135,7 +135,7 @@ def test_a_slow_subscriber_is_cut(start_node: StartServer) -> None:
         client.close()
 
 
-def test_replies_that_are_kept_count_for_each_client(start_node: StartServer) -> None:
+def test_cached_replies_count_towards_the_output_limit(start_node: StartServer) -> None:
     """All clients share one cached reply of COMMAND, but it counts towards each client's limit."""
     node = start_node("--client-output-buffer-limit", "normal", "4mb", "0", "0")
     slow, other = Client(node), Client(node)
@@ -319,7 +319,7 @@ def test_a_large_client_is_evicted(limited: ServerProcess, grow: Callable[[Clien
         assert small("DBSIZE") in (0, 1)
 
 
-def test_clients_that_are_spared(limited: ServerProcess) -> None:
+def test_no_evict_client_is_not_evicted(limited: ServerProcess) -> None:
     with Client(limited) as spared, Client(limited) as other, Client(limited) as third:
         assert spared("CLIENT", "NO-EVICT", "ON") == OK
         spared("MULTI")
@@ -333,7 +333,7 @@ def test_clients_that_are_spared(limited: ServerProcess) -> None:
         assert not is_cut(spared)
 
 
-def test_the_largest_go_first(start_node: StartServer) -> None:
+def test_largest_clients_are_evicted_first(start_node: StartServer) -> None:
     node = start_node()
     sizes = [3, 9, 6]
     clients = [Client(node) for _ in sizes]
@@ -407,7 +407,7 @@ def test_unauthenticated_clients_may_send_little(
 # --- pauses, disconnects, messages ---------------------------------------------------------------
 
 
-def test_a_pipeline_in_a_pause(node: ServerProcess) -> None:
+def test_client_pause_holds_a_pipeline_from_its_first_write(node: ServerProcess) -> None:
     with Client(node) as client, Client(node) as admin:
         number = client_id(client)
         assert admin("CLIENT", "PAUSE", 100_000, "WRITE") == OK
@@ -433,7 +433,7 @@ def test_a_pause_ends_by_itself(node: ServerProcess) -> None:
         assert admin("GET", "key") == b"1"
 
 
-def test_killing(node: ServerProcess) -> None:
+def test_client_kill_closes_another_or_the_calling_connection(node: ServerProcess) -> None:
     with Client(node) as client, Client(node) as other:
         number = client_id(other)
         assert client("CLIENT", "KILL", "ID", number) == 1
@@ -464,7 +464,7 @@ def test_a_client_on_a_unix_socket(start_node: StartServer, tmp_path: Path) -> N
         assert client.read_rest() == b""
 
 
-def test_a_message_to_many(node: ServerProcess) -> None:
+def test_large_messages_reach_many_subscribers(node: ServerProcess) -> None:
     old = [Client(node) for _ in range(25)]
     new = [Client(node, 3) for _ in range(25)]
     message = b"x" * 200_000

@@ -48,7 +48,7 @@ def take_messages(client: Client) -> set[bytes]:
     return found
 
 
-def test_all_that_was_read_in_a_moved_slot_is_stale(cluster: Cluster) -> None:
+def test_slot_move_invalidates_all_tracked_keys_of_the_slot(cluster: Cluster) -> None:
     """Tell clients also about keys that did not exist: only the other node will know them."""
     source, target = cluster[1], cluster[2]
     with Client(source, 3) as reader, Client(source) as writer:
@@ -73,7 +73,7 @@ def test_all_that_was_read_in_a_moved_slot_is_stale(cluster: Cluster) -> None:
         assert told == gone
 
 
-def test_a_cache_stays_right(cluster: Cluster) -> None:
+def test_redis_py_cache_stays_current_across_reshard_and_failover(cluster: Cluster) -> None:
     """redis-py's cache follows the keys to other nodes: by a reshard, and by a failover."""
     writer = RedisCluster(host="127.0.0.1", port=cluster[1].port)
     reader = RedisCluster(

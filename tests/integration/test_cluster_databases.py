@@ -105,7 +105,7 @@ def test_all_databases(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("how", ["detach", "reset"])
-def test_a_replica_that_leaves_has_no_data(how: str) -> None:
+def test_detached_or_reset_replica_has_no_data_after_a_restart(how: str) -> None:
     """It does not find them again in its files, and gets all of them if it comes back."""
     words = ("--cluster-databases", str(DATABASES), "--appendonly", "yes")
     with make_cluster([OURS, OURS], directives=words) as cluster:
@@ -191,7 +191,7 @@ def await_command(node: ClusterNode, name: bytes) -> None:
     wait_until(is_sent, f"{name.decode()} of a client")
 
 
-def test_another_client_moves_a_slots_keys_already() -> None:
+def test_getkeysinslot_does_not_resend_keys_being_migrated() -> None:
     """The node does not move them a second time, which would fail or overwrite newer values."""
     with (
         importing() as (source, target, slot),
@@ -215,7 +215,7 @@ def test_another_client_moves_a_slots_keys_already() -> None:
         assert there("GET", TAG) == b"value"
 
 
-def test_a_slot_whose_other_databases_cannot_move() -> None:
+def test_getkeysinslot_fails_if_other_databases_cannot_move() -> None:
     with (
         importing() as (source, target, slot),
         Client(source) as here,
@@ -236,7 +236,7 @@ def test_a_slot_whose_other_databases_cannot_move() -> None:
         assert there("GET", TAG) == b"old"
 
 
-def test_a_failure_after_the_client_has_gone() -> None:
+def test_failed_move_of_a_killed_client_is_not_reported_to_the_next() -> None:
     """The next client is not told of it. The keys can be moved now."""
     with (
         importing() as (source, target, slot),
@@ -259,7 +259,7 @@ def test_a_failure_after_the_client_has_gone() -> None:
         assert here("DBSIZE") == 0
 
 
-def test_a_slot_that_no_longer_migrates() -> None:
+def test_getkeysinslot_fails_if_the_slot_stops_migrating() -> None:
     """A tool must not take the reply for an empty slot, which it would give to the other node."""
     with (
         importing() as (source, target, slot),

@@ -67,7 +67,7 @@ def alone() -> Iterator[ClusterNode]:
         yield cluster[0]
 
 
-def test_a_second_node_may_not_use_it(alone: ClusterNode) -> None:
+def test_second_node_cannot_use_a_locked_cluster_file(alone: ClusterNode) -> None:
     other = ClusterNode(
         node_command(), "--cluster-config-file", str(config_of(alone)), name="second"
     )
@@ -81,7 +81,7 @@ def test_a_second_node_may_not_use_it(alone: ClusterNode) -> None:
 
 
 @pytest.mark.parametrize("damage", ["half", "words", "bytes", "bit", "empty"])
-def test_a_damaged_one_ends_the_start(alone: ClusterNode, damage: str) -> None:
+def test_damaged_cluster_file_fails_startup(alone: ClusterNode, damage: str) -> None:
     call(alone, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     name = alone.id
     end(alone)
@@ -108,7 +108,7 @@ def test_a_damaged_one_ends_the_start(alone: ClusterNode, damage: str) -> None:
     assert find_ranges(alone.myself().slots) == [(0, 16383)]
 
 
-def test_what_is_acknowledged_is_on_disk(alone: ClusterNode) -> None:
+def test_acknowledged_addslots_survives_a_kill(alone: ClusterNode) -> None:
     """A node that is killed right after its reply keeps its slots and its shard ID."""
     shard = call(alone, "CLUSTER", "MYSHARDID")
     assert isinstance(shard, bytes)
@@ -122,7 +122,7 @@ def test_what_is_acknowledged_is_on_disk(alone: ClusterNode) -> None:
         assert call(alone, "CLUSTER", "MYSHARDID") == shard
 
 
-def test_keys_found_at_the_start(alone: ClusterNode) -> None:
+def test_startup_claims_unassigned_slots_that_have_keys(alone: ClusterNode) -> None:
     """A node that finds keys of unassigned slots takes ownership of these slots."""
     call(alone, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     wait_until(lambda: alone.is_up, "the cluster's being up")

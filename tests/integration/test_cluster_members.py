@@ -116,7 +116,7 @@ def test_a_node_behind_a_nat(mixed: Cluster) -> None:
     mixed.wait_for_agreement()
 
 
-def test_a_name_for_people(mixed: Cluster) -> None:
+def test_human_nodename_is_gossiped_and_saved(mixed: Cluster) -> None:
     """7.2 sends human-readable names to nodes that support them, and stores them in nodes.conf."""
     call(mixed[1], "CONFIG", "SET", "cluster-announce-human-nodename", "the-second")
 
@@ -144,7 +144,7 @@ def _nodes(node: ClusterNode) -> bytes:
 
 
 @pytest.mark.parametrize("index", [0, 1], ids=["real", "ours"])
-def test_keys_found_in_slots_of_others(mixed: Cluster, index: int) -> None:
+def test_startup_marks_foreign_slots_with_keys_as_importing(mixed: Cluster, index: int) -> None:
     """The node marks the slot as importing, so clients can read the keys after ASKING."""
     holder, owner = mixed[index], mixed[1 - index]
     key = KEYS[index]
@@ -175,7 +175,7 @@ def test_keys_found_in_slots_of_others(mixed: Cluster, index: int) -> None:
 
 
 @pytest.mark.parametrize("index", [0, 1], ids=["real", "ours"])
-def test_what_links_hold_is_told(mixed: Cluster, index: int) -> None:
+def test_memory_stats_counts_cluster_link_buffers(mixed: Cluster, index: int) -> None:
     """`cluster.links` in MEMORY STATS includes the output queued for a node that does not read."""
     sender, sleeper = mixed[index], mixed[4]
 
@@ -223,7 +223,7 @@ def test_links_that_are_cut_are_opened_again(mixed: Cluster, index: int) -> None
     mixed.wait_for_agreement()
 
 
-def test_the_time_out_of_both_kinds(mixed: Cluster) -> None:
+def test_set_timeout_reaches_sentrio_and_redis_nodes(mixed: Cluster) -> None:
     """``sentrio cluster set-timeout`` sets it, and reports a node that does not answer."""
     entry = f"127.0.0.1:{mixed[0].port}"
     name = mixed[4].id
@@ -247,7 +247,7 @@ def _time_out(node: ClusterNode) -> int:
     return int(reply[1])
 
 
-def test_a_replica_moves_to_a_master_without_any(mixed: Cluster) -> None:
+def test_replica_migrates_to_an_orphaned_master(mixed: Cluster) -> None:
     """Our replica migrates to a redis-server master; the redis-server replica beside it stays."""
     mover, stayer, only = mixed[2], mixed[3], mixed[4]
     for replica, master in ((2, 1), (3, 1), (4, 0)):

@@ -224,7 +224,7 @@ def test_fix_closes_open_slots(cluster: Cluster) -> None:
         ask_owner(cluster, "foo", "DEL", f"{{foo}}{i}")
 
 
-def test_nodes_come_and_go(cluster: Cluster) -> None:
+def test_add_node_and_del_node(cluster: Cluster) -> None:
     new = cluster.add(node_command())
     library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"
     masters = [node for node in cluster.nodes if node is not new and node.is_master]

@@ -128,7 +128,7 @@ def contents(nodes: Sequence[ClusterNode]) -> dict[bytes, bytes]:
 # Commands that do not move slots.
 
 
-def test_create_again_is_done_already(shared: list[ClusterNode]) -> None:
+def test_create_is_idempotent(shared: list[ClusterNode]) -> None:
     words = ["create", *(node.endpoint for node in shared), "--replicas", "1"]
     outcome = run_tool(*words)
     assert outcome.code == 0, outcome
@@ -142,7 +142,9 @@ def test_create_again_is_done_already(shared: list[ClusterNode]) -> None:
     assert "belongs to another cluster" in less.stdout
 
 
-def test_looking_around(shared: list[ClusterNode], masters: list[ClusterNode]) -> None:
+def test_check_info_and_nodes_describe_a_healthy_cluster(
+    shared: list[ClusterNode], masters: list[ClusterNode]
+) -> None:
     wait_until(lambda: check_strictly(shared[4]).code == 0, "the replicas")
     sound = check(shared[4])
     assert sound.code == 0, sound
@@ -180,7 +182,9 @@ def test_call_and_set_timeout(shared: list[ClusterNode]) -> None:
         ]
 
 
-def test_what_does_not_answer(shared: list[ClusterNode], start_oracle: StartServer) -> None:
+def test_check_reports_unreachable_and_non_cluster_nodes(
+    shared: list[ClusterNode], start_oracle: StartServer
+) -> None:
     nobody = run_tool("check", "127.0.0.1:1", "--timeout", "5")
     assert nobody.code == 3
     assert "Connection refused" in nobody.stdout
@@ -250,7 +254,9 @@ def test_reshard_on_a_busy_machine(shared: list[ClusterNode], masters: list[Clus
     assert contents(masters) == data
 
 
-def test_the_plan_and_the_answer(shared: list[ClusterNode], masters: list[ClusterNode]) -> None:
+def test_reshard_moves_nothing_without_a_confirmed_valid_plan(
+    shared: list[ClusterNode], masters: list[ClusterNode]
+) -> None:
     words = ["reshard", shared[0].endpoint, "--to", masters[0].id, "--slots", "10", "--from", "all"]
     before = masters[0].view().ownership()
     planned = run_tool(*words, "--dry-run", "--json")
@@ -296,7 +302,7 @@ def test_questions_are_asked_again(masters: list[ClusterNode], tmp_path: Path) -
     [("\x04", "use --to", 4), ("\x03", "Interrupted", 130)],
     ids=["end", "Ctrl-C"],
 )
-def test_questions_can_be_left(
+def test_reshard_prompts_can_be_cancelled(
     masters: list[ClusterNode], key: str, text: str, code: int, tmp_path: Path
 ) -> None:
     with tool_on_terminal(["reshard", str(masters[0].port)], tmp_path) as terminal:
@@ -359,7 +365,7 @@ def run_until(monkeypatch: pytest.MonkeyPatch, requests: int, *words: str, state
 
 
 @pytest.mark.parametrize("then", ["again", long("fix")])
-def test_stopped_after_any_request(
+def test_interrupted_reshard_is_repaired_by_a_rerun_or_fix(
     then: str,
     shared: list[ClusterNode],
     masters: list[ClusterNode],
@@ -467,7 +473,9 @@ def other(masters: list[ClusterNode], *besides: ClusterNode) -> ClusterNode:
     return next(node for node in masters if node not in besides)
 
 
-def test_fix_closes_and_finishes(shared: list[ClusterNode], masters: list[ClusterNode]) -> None:
+def test_fix_closes_open_slots_and_finishes_migrations(
+    shared: list[ClusterNode], masters: list[ClusterNode]
+) -> None:
     a, b = masters[0], masters[1]
     slots = sorted(a.view().own.slot_set)[:4]
     keys = fill(a, slots, 3)
@@ -536,7 +544,7 @@ def test_reshard_does_not_overwrite(shared: list[ClusterNode], masters: list[Clu
     assert contents(masters) == keys
 
 
-def test_create_completes_what_had_begun(small: list[ClusterNode]) -> None:
+def test_create_completes_a_partly_formed_cluster(small: list[ClusterNode]) -> None:
     addresses = [node.endpoint for node in small]
     assert run_tool("create", *addresses, "--dry-run").code == 0
     assert run_tool("create", *addresses[:2], "--yes").code == 4
@@ -552,7 +560,7 @@ def test_create_completes_what_had_begun(small: list[ClusterNode]) -> None:
     assert [len(node.view().own.slot_set) for node in small] == [5461, 5462, 5461]
 
 
-def test_create_refuses_what_is_in_use(small: list[ClusterNode]) -> None:
+def test_create_refuses_a_node_that_has_slots(small: list[ClusterNode]) -> None:
     addresses = [node.endpoint for node in small]
     call(small[2], "CLUSTER", "ADDSLOTS", 5)
     outcome = run_tool("create", *addresses, "--yes")
@@ -592,7 +600,7 @@ def test_members_come_and_go(
     replica.restart()
 
 
-def test_fix_without_masters_only_if_told(small: list[ClusterNode]) -> None:
+def test_fix_needs_a_flag_if_masters_are_unreachable(small: list[ClusterNode]) -> None:
     addresses = [node.endpoint for node in small]
     assert run_tool("create", *addresses, "--yes").code == 0
     keys = fill(small[0], [0, 1], 2)

@@ -224,7 +224,7 @@ def test_command_lines(pages: tuple[str, ...], tmp_path: Path) -> None:
     assert not problems, "\n\n".join(problems)
 
 
-def test_exceptions_are_needed() -> None:
+def test_no_exception_entry_is_obsolete() -> None:
     """No page needs an entry that is about a command or a section that it no longer has."""
     text = "\n".join(line.text for line in LINES)
     assert [old for old in CHANGES if old not in text] == []

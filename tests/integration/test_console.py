@@ -201,7 +201,7 @@ def test_the_prompt_runs_a_destructive_command_only_once_it_is_confirmed(
     assert owner.call("EXISTS", "k") == 0
 
 
-def test_the_prompt_shows_what_cannot_be_seen(cluster: Cluster, visitor: Visitor) -> None:
+def test_prompt_escapes_unprintable_characters(cluster: Cluster, visitor: Visitor) -> None:
     lines = [r'ECHO "a\x00\xe2\x80\xae\xff\r\nb"', 'ECHO ""']
     assert visitor.run(*lines, target=cluster[0].endpoint) == ["a\\x00\\u202e\\xff\nb", '""']
 
@@ -245,7 +245,9 @@ def test_a_failover_that_may_lose_writes_is_confirmed_as_such(
         assert "nothing was done" in extract_text(visitor.post(url, data={"question": question}))
 
 
-def test_a_handover_before_an_exit_is_planned(cluster: Cluster, visitor: Visitor) -> None:
+def test_handover_on_sigterm_is_shown_as_a_planned_failover(
+    cluster: Cluster, visitor: Visitor
+) -> None:
     old, new = cluster.master_of("k"), cluster.replica_of("k")
     visitor.wait_for("/", f"{new.endpoint} replica in sync")
     old.call("CONFIG", "SET", "shutdown-on-sigterm", "failover")
@@ -271,7 +273,7 @@ def test_rebalance_and_backup(cluster: Cluster, visitor: Visitor) -> None:
     subprocess.run([*SENTRIO, "cluster", "restore", "--verify", folder], check=True)
 
 
-def test_no_page_hangs_with_a_node(cluster: Cluster, visitor: Visitor) -> None:
+def test_pages_load_while_a_shard_is_unresponsive(cluster: Cluster, visitor: Visitor) -> None:
     replica, master = cluster.replica_of("k"), cluster.master_of("k")
     master.call("SET", "k", "v")
     with replica.paused(), master.paused():
@@ -317,7 +319,7 @@ def test_a_false_announcement_does_not_end_the_console() -> None:
         visitor.wait_for("/", "Healthy")
 
 
-def test_other_sites_get_nothing(cluster: Cluster, visitor: Visitor) -> None:
+def test_cross_site_requests_are_forbidden(cluster: Cluster, visitor: Visitor) -> None:
     fields = {"name": "x", "line": "SET k forged", "target": cluster[0].endpoint}
     port = visitor.base_url.port
     for origin in ("http://shop.example", f"http://127.0.0.1:{port}0", "null", ""):
@@ -400,7 +402,7 @@ def test_users_log_in_and_have_their_own_rights() -> None:
         assert admin.get("/").url.path == "/login"
 
 
-def test_a_right_on_one_master_is_none_on_another() -> None:
+def test_failover_checks_the_users_rights_on_the_affected_master() -> None:
     create = partial(Sentinels, replicas=1, password=PASSWORD)
     with create() as group, create() as other:
         sentinel = group.sentinels[0]
@@ -468,7 +470,7 @@ def test_restarting_the_router_fails_no_order(tmp_path: Path) -> None:
         wait_until(lambda: "To start it again" in Path(up["log"]).read_text(), "the report")
 
 
-def test_a_cut_and_a_public_address(tmp_path: Path) -> None:
+def test_playground_cuts_off_a_master_and_public_bind_needs_a_login(tmp_path: Path) -> None:
     """Both need a network of their own."""
     if obstacle := find_obstacle():
         pytest.skip(obstacle)

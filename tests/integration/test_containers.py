@@ -141,7 +141,7 @@ def test_forming_growing_and_other_addresses(containers: Containers) -> None:
 
 
 @pytest.mark.parametrize("containers", [3], indirect=True)
-def test_growing_that_was_interrupted_is_completed(containers: Containers) -> None:
+def test_form_completes_an_interrupted_scale_out(containers: Containers) -> None:
     containers.start()
     containers.form(0)
     containers.write()

@@ -56,7 +56,7 @@ def text_of(reply: Reply) -> bytes:
     return reply.text
 
 
-def test_the_last_item_is_sold_once(
+def test_concurrent_cross_slot_scripts_sell_the_last_item_once(
     cluster: Cluster, by_key: RouterProcess, client: Client
 ) -> None:
     with ExitStack() as stack:
@@ -97,7 +97,7 @@ def test_publish_waits_for_earlier_writes(cluster: Cluster, client: Client, chan
     assert [client.read(), client.read()] == [OK, 0]
 
 
-def test_flushall_is_one_instant(cluster: Cluster, client: Client) -> None:
+def test_flushall_is_atomic_across_shards(cluster: Cluster, client: Client) -> None:
     """No reader sees one shard empty and the other not."""
     assert client("MSET", "a", 1, "b", 1) == OK
     with Client(cluster.router) as reader:
@@ -115,7 +115,9 @@ def test_a_script_may_compute_the_names_of_keys(client: Client) -> None:
     assert client("DBSIZE") == 20
 
 
-def test_the_clients_own_rights_count(cluster: Cluster, client: Client) -> None:
+def test_cross_slot_write_checks_the_clients_key_permissions(
+    cluster: Cluster, client: Client
+) -> None:
     assert client("ACL", "SETUSER", "clerk", "on", ">pw", "~b", "~c", "+@all") == OK
     with Client(cluster.router) as clerk:
         assert clerk("AUTH", "clerk", "pw") == OK

@@ -35,7 +35,7 @@ def cluster() -> Iterator[Cluster]:
         yield cluster
 
 
-def test_requests_across_live_shards_are_not_held_up_by_others(cluster: Cluster) -> None:
+def test_requests_for_dead_shards_do_not_delay_other_requests(cluster: Cluster) -> None:
     router = cluster.router
     with Client(router) as reader, Client(router) as writer, Client(router) as client:
         reader.send("GET", "a")

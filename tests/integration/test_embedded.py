@@ -51,7 +51,7 @@ def describe_process() -> list[object]:
     return [os.getcwd(), dict(os.environ), umask, handlers, titles, collector, sys.stdout]  # noqa: PTH109
 
 
-def test_process_remains_as_it_was(tmp_path: Path) -> None:
+def test_embedded_node_leaves_process_state_unchanged(tmp_path: Path) -> None:
     gc.unfreeze()  # Objects that other tests have frozen may be freed meanwhile.
     before = describe_process()
     with make(tmp_path, "--appendonly", "yes") as node, connect(node) as client:
@@ -176,7 +176,7 @@ def test_errors_are_reported(tmp_path: Path) -> None:
         node.start()
 
 
-def test_client_may_end_it(tmp_path: Path) -> None:
+def test_shutdown_command_stops_the_embedded_node(tmp_path: Path) -> None:
     node = make(tmp_path)
     node.start()
     with connect(node) as client, pytest.raises(Closed):

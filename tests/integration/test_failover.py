@@ -33,7 +33,7 @@ def follow(replica: Client, master: ServerProcess, upper: Client) -> None:
 @pytest.mark.parametrize(
     "kinds", [("ours", "redis"), ("redis", "ours"), ("ours", "ours")], ids="-".join
 )
-def test_they_change_places(
+def test_failover_swaps_master_and_replica(
     start_oracle: StartServer, start_node: StartServer, kinds: tuple[str, str]
 ) -> None:
     """No write is lost, no full resync is needed, and another replica follows the new master."""
@@ -122,7 +122,9 @@ def test_what_is_refused(start_oracle: StartServer, start_node: StartServer) -> 
         assert both() == Error(b"ERR FAILOVER is not valid when server is a replica.")
 
 
-def test_a_replica_that_lags(start_oracle: StartServer, start_node: StartServer) -> None:
+def test_failover_aborts_if_the_replica_lags_past_the_timeout(
+    start_oracle: StartServer, start_node: StartServer
+) -> None:
     """The master waits for it until TIMEOUT, and postpones writes meanwhile."""
     master, replica = start_node(*QUICK), start_oracle(*QUICK)
     with Client(master) as upper, Client(replica) as lower, Client(master) as writer:
@@ -141,7 +143,7 @@ def test_a_replica_that_lags(start_oracle: StartServer, start_node: StartServer)
         wait_for_equality(upper, lower)
 
 
-def test_by_force(start_node: StartServer) -> None:
+def test_forced_failover_proceeds_after_the_timeout(start_node: StartServer) -> None:
     """The failover goes ahead after TIMEOUT; if it is aborted, the node is the master again."""
     master, replica = start_node(*QUICK), start_node(*QUICK)
     with Client(master) as upper, Client(replica) as lower, Client(master) as writer:
@@ -171,7 +173,7 @@ def test_by_force(start_node: StartServer) -> None:
         wait_for_equality(lower, upper)
 
 
-def test_a_target_that_refuses(start_node: StartServer) -> None:
+def test_failover_aborts_if_the_target_rejects_psync(start_node: StartServer) -> None:
     """If the target rejects the failover, the old master remains the master."""
     master, replica = start_node(*QUICK), start_node(*QUICK)
     with Client(master) as upper, Client(replica) as lower:

@@ -89,7 +89,7 @@ def fail_over(cluster: Cluster, victims: list[ClusterNode]) -> None:
 
 
 @only_real
-def test_what_the_sentinels_say(cluster: Cluster) -> None:
+def test_sentinel_commands_describe_the_cluster(cluster: Cluster) -> None:
     first = fields(call(cluster.sentinels[0], "SENTINEL", "CLUSTER", NAME))
     assert (first["name"], first["num-shards"], first["num-nodes"]) == (NAME, 3, 6)
     assert first["slots-covered"] == 16384
@@ -121,7 +121,7 @@ def test_a_majority_of_the_masters_is_killed_at_once(cluster: Cluster) -> None:
     fail_over(cluster, [cluster.owner_of(0), cluster.owner_of(16383)])
 
 
-def test_others_fail_over_and_move_slots(cluster: Cluster) -> None:
+def test_sentinels_follow_external_failovers_and_slot_moves(cluster: Cluster) -> None:
     """The sentinels follow a failover and moves of slots that they did not start."""
     old = cluster.owner_of(8000)
     name = name_shard(cluster, old)
@@ -189,7 +189,7 @@ def test_a_node_at_another_address_is_the_same_one(cluster: Cluster) -> None:
 
 
 @only_real
-def test_a_sentinel_that_starts_again_knows_its_cluster(cluster: Cluster) -> None:
+def test_restarted_sentinel_remembers_its_cluster(cluster: Cluster) -> None:
     sentinel = cluster.sentinels[2]
     before = find_leaders(sentinel)
     for path in ("known-cluster-node", "config-epoch", "leader-epoch", "known-sentinel"):
@@ -203,7 +203,7 @@ def test_a_sentinel_that_starts_again_knows_its_cluster(cluster: Cluster) -> Non
 
 
 @only_real
-def test_a_plain_master_beside_it(cluster: Cluster) -> None:
+def test_sentinel_monitors_a_standalone_master_and_a_cluster(cluster: Cluster) -> None:
     sentinel = cluster.sentinels[0]
     with ServerProcess(node_command()) as server, Client(sentinel) as client:
         assert client("SENTINEL", "MONITOR", "single", "127.0.0.1", server.port, 1) == OK
@@ -224,7 +224,7 @@ def test_a_plain_master_beside_it(cluster: Cluster) -> None:
 
 
 @only_real
-def test_it_is_removed_and_guarded_again(cluster: Cluster) -> None:
+def test_cluster_can_be_removed_and_monitored_again(cluster: Cluster) -> None:
     sentinel = cluster.sentinels[1]
     before = find_leaders(sentinel)
     with Client(sentinel) as client:
@@ -242,7 +242,7 @@ def test_it_is_removed_and_guarded_again(cluster: Cluster) -> None:
 
 
 @only_real
-def test_a_master_that_comes_back_without_its_data_is_not_the_master(cluster: Cluster) -> None:
+def test_master_that_restarts_with_a_new_id_is_replaced(cluster: Cluster) -> None:
     """It restarts before its failure is noticed, but with a new ID, so its replica is promoted.
 
     This has to be the last test that uses the cluster.

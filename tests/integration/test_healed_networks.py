@@ -42,7 +42,7 @@ def resumes_soon() -> bool:
             return False
 
 
-def test_all_is_well_soon_after_a_cut(network: Network) -> None:
+def test_cluster_converges_soon_after_a_partition_heals(network: Network) -> None:
     """During the cut, one master is replaced, and the replica of another one misses a write."""
     with make_hosted_cluster(network.hosts) as cluster:
         cluster.form(3, {3: 0, 4: 1, 5: 2})

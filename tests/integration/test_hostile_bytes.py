@@ -205,14 +205,16 @@ def test_random_and_mutated_requests(start_node: Callable[..., ServerProcess], s
         (b"*1\r\n$" + b"1" * 70_000, b"ERR Protocol error: too big bulk count string"),
     ],
 )
-def test_protocol_errors_close(node: ServerProcess, data: bytes, text: bytes) -> None:
+def test_protocol_error_closes_the_connection(
+    node: ServerProcess, data: bytes, text: bytes
+) -> None:
     with Client(node) as client:
         client.send_raw(data)
         assert client.read() == Error(text)
         assert client.read_rest() == b""
 
 
-def test_what_came_before_a_protocol_error_is_answered(node: ServerProcess) -> None:
+def test_requests_before_a_protocol_error_are_answered(node: ServerProcess) -> None:
     with Client(node) as client:
         client.send_raw(encode([b"SET", b"k", b"v"]) + encode([b"GET", b"k"]) + b"*x\r\n")
         assert client.read() == OK
@@ -231,7 +233,7 @@ def test_http_requests_are_dropped(node: ServerProcess, word: bytes) -> None:
         assert client("EXISTS", "crossed") == 0
 
 
-def test_empty_and_null_requests_are_passed_over(node: ServerProcess) -> None:
+def test_empty_and_null_requests_are_ignored(node: ServerProcess) -> None:
     with Client(node) as client:
         client.send_raw(b"\r\n\r\n*0\r\n*-1\r\n" + encode([b"ECHO", b"x"]))
         assert client.read() == b"x"

@@ -114,7 +114,7 @@ class Writer(Background):
 
 
 @either_way
-def test_everything_is_there_and_stays_the_same(
+def test_redis_replica_stays_in_sync_across_reconnects(
     start_node: StartServer, start_oracle: StartServer, diskless: str
 ) -> None:
     node = start_node(*DEBUG, *AT_ONCE, "--repl-diskless-sync", diskless)
@@ -266,7 +266,7 @@ def test_random_traffic(pair: tuple[Client, Client], taken: list[Step]) -> None:
     await_same(master, other)
 
 
-def test_the_stream_by_the_byte(start_node: StartServer) -> None:
+def test_replication_stream_has_the_exact_expected_bytes(start_node: StartServer) -> None:
     """It has writes, messages and whole transactions, and SELECT only if the database changes."""
     node = start_node(*DEBUG, *AT_ONCE, "--repl-ping-replica-period", "3600")
     with Client(node) as client:
@@ -327,7 +327,7 @@ def test_the_stream_begins_at_once_for_a_replica_quicker_than_the_child(
         link.sock.close()
 
 
-def test_what_expires_goes_without_anybody_asking(pair: tuple[Client, Client]) -> None:
+def test_active_expiry_reaches_the_replica(pair: tuple[Client, Client]) -> None:
     master, other = pair
     for client in pair:
         client("SELECT", 0)  # random traffic may have selected another one
@@ -339,7 +339,7 @@ def test_what_expires_goes_without_anybody_asking(pair: tuple[Client, Client]) -
     await_same(master, other)
 
 
-def test_messages_reach_those_who_listen_to_a_replica(pair: tuple[Client, Client]) -> None:
+def test_published_messages_reach_subscribers_of_a_replica(pair: tuple[Client, Client]) -> None:
     master, other = pair
     address = other.socket.getpeername()
     with Client(address, protocol=3) as listener:
@@ -461,7 +461,7 @@ def test_a_replica_that_is_busy_loading_is_not_silent(start_node: StartServer) -
         link.sock.close()
 
 
-def test_signs_of_life(start_node: StartServer) -> None:
+def test_master_sends_keepalives_to_replicas(start_node: StartServer) -> None:
     """A replica that waits for its snapshot receives newlines; one that is online receives PING."""
     node = start_node(
         *(*DEBUG, "--repl-diskless-sync-delay", "2"), *("--repl-ping-replica-period", "1")
@@ -477,7 +477,9 @@ def test_signs_of_life(start_node: StartServer) -> None:
     link.sock.close()
 
 
-def test_a_backlog_that_nobody_wants(start_node: StartServer, start_oracle: StartServer) -> None:
+def test_unused_backlog_is_freed_after_its_ttl(
+    start_node: StartServer, start_oracle: StartServer
+) -> None:
     node = start_node(*DEBUG, *AT_ONCE, "--repl-backlog-ttl", "1")
     with Client(node) as master:
         replica = follow(start_oracle, node)

@@ -170,7 +170,7 @@ def memory(client: Client) -> tuple[int, int]:
 
 
 @pytest.mark.parametrize("mix", [long(mix) if mix in LONG else mix for mix in MIXES])
-def test_the_account_follows_the_process(start_node: StartServer, mix: str) -> None:
+def test_used_memory_tracks_rss_growth(start_node: StartServer, mix: str) -> None:
     with Client(start_node(), timeout=60.0) as client:
         # The first commands of each kind make the process grow once.
         client.send_all(islice(MIXES[mix](), 20))

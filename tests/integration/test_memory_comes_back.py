@@ -88,7 +88,7 @@ def test_purge_defragments_but_not_during_a_script() -> None:
         for each in DATA_SHAPES
     ],
 )
-def test_a_snapshot_copies_little(shape: DataShape) -> None:
+def test_snapshot_causes_little_copy_on_write(shape: DataShape) -> None:
     """What a child needs for any data at all does not count, since these data are small."""
     with observe(node_command(), *shape.directives) as observed:
         count = observed.fill(shape, DATA_BYTES // 5)

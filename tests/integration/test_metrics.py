@@ -39,14 +39,14 @@ def base(name: str) -> str:
     return name.removeprefix(PREFIX).removesuffix("_sum").removesuffix("_count")
 
 
-def test_off_unless_wanted(node: ServerProcess) -> None:
+def test_metrics_port_is_disabled_by_default(node: ServerProcess) -> None:
     with Client(node) as client:
         assert client("CONFIG", "GET", "metrics-*") == [
             *(b"metrics-port", b"0", b"metrics-bind", b"127.0.0.1 -::1")
         ]
 
 
-def test_the_port_moves(start_node: StartServer) -> None:
+def test_config_set_changes_the_metrics_port(start_node: StartServer) -> None:
     first, second = free_port(), free_port()
     node = start_node("--metrics-port", str(first))
     assert http_get(first, "/readyz") == (200, "ok\n")
@@ -102,7 +102,7 @@ def test_ready_when_loaded(start_node: StartServer) -> None:
     assert (503, "not ready: loading the data from disk\n") in seen
 
 
-def test_a_replica_is_ready_while_its_master_is_there(start_node: StartServer) -> None:
+def test_replica_is_ready_only_while_its_master_link_is_up(start_node: StartServer) -> None:
     ports = free_port(), free_port()
     master = start_node("--metrics-port", str(ports[0]), "--repl-diskless-sync-delay", "0")
     replica = start_node("--metrics-port", str(ports[1]))
@@ -132,7 +132,7 @@ def test_a_replica_is_ready_while_its_master_is_there(start_node: StartServer) -
     assert http_get(ports[1], "/healthz") == (200, "ok\n")
 
 
-def test_a_node_in_a_cluster_is_ready_while_that_is_up() -> None:
+def test_cluster_node_is_ready_once_the_cluster_is_up() -> None:
     port = free_port()
     with make_cluster([OURS] * 3, directives=["--cluster-require-full-coverage", "yes"]) as cluster:
         call(cluster[0], "CONFIG", "SET", "metrics-port", port)
@@ -170,7 +170,9 @@ def test_exporter(start_node: StartServer) -> None:
         assert find(theirs, "redis_aof_enabled") == 1
 
 
-def test_exporter_finds_what_a_real_server_has(node: ServerProcess, oracle: ServerProcess) -> None:
+def test_exporter_finds_all_metrics_that_redis_has(
+    node: ServerProcess, oracle: ServerProcess
+) -> None:
     found: list[set[str]] = []
     for server in (node, oracle):
         # An earlier test may have left latency events in a shared server, which add metrics.

@@ -117,7 +117,7 @@ def play(source: ServerProcess, target: ServerProcess) -> list[tuple[str, Reply]
 
 
 @pytest.mark.parametrize("target", ["node's target", "oracle's target"])
-def test_it_is_as_between_real_servers(servers: dict[str, ServerProcess], target: str) -> None:
+def test_migrate_matches_redis(servers: dict[str, ServerProcess], target: str) -> None:
     expected = play(servers["oracle"], servers[target])
     found = play(servers["node"], servers[target])
     assert found == expected
@@ -199,7 +199,7 @@ def waiting(client: Client) -> bool:
     return not client.has_input()
 
 
-def test_others_are_served_and_migrating_keys_are_not(start_node: StartServer) -> None:
+def test_migrate_blocks_only_requests_for_its_keys(start_node: StartServer) -> None:
     node = start_node(*DIRECTIVES)
     with Target() as target, Client(node) as mover, Client(node) as other:
         other("MSET", "a", 1, "b", 2, "c", 3)
@@ -249,7 +249,7 @@ def mover_id(client: Client, command: str) -> int:
 
 @pytest.mark.parametrize("kind", ["node", "oracle"])
 @pytest.mark.parametrize("in_transaction", [False, True])
-def test_partial_success_and_a_target_that_falls_silent(
+def test_migrate_handles_partial_success_and_target_timeouts(
     start_node: StartServer, start_oracle: StartServer, kind: str, in_transaction: bool
 ) -> None:
     server = (start_node if kind == "node" else start_oracle)(*DIRECTIVES)
@@ -290,7 +290,7 @@ def test_partial_success_and_a_target_that_falls_silent(
         assert mover("MGET", "b", "c") == [Null(b"$-1"), b"3"]
 
 
-def test_a_second_try_where_the_connection_was_an_old_one(start_node: StartServer) -> None:
+def test_migrate_retries_if_its_cached_connection_was_closed(start_node: StartServer) -> None:
     node = start_node(*DIRECTIVES)
     with Target() as target, Client(node) as mover:
         mover("MSET", "a", 1, "b", 2, "c", 3)
@@ -315,7 +315,7 @@ def test_a_second_try_where_the_connection_was_an_old_one(start_node: StartServe
         assert mover("DBSIZE") == 0
 
 
-def test_a_client_that_has_gone_and_a_source_that_becomes_a_replica(
+def test_migrate_completes_after_a_disconnect_but_not_after_demotion(
     start_node: StartServer,
 ) -> None:
     node = start_node(*DIRECTIVES)
@@ -336,7 +336,7 @@ def test_a_client_that_has_gone_and_a_source_that_becomes_a_replica(
         assert client("GET", "b") == b"2"
 
 
-def test_a_pause_puts_the_end_off(start_node: StartServer) -> None:
+def test_client_pause_delays_the_deletion_of_migrated_keys(start_node: StartServer) -> None:
     node = start_node(*DIRECTIVES)
     with Target() as target, Client(node) as client, Client(node) as mover:
         client("MSET", "a", 1)
@@ -354,7 +354,7 @@ def test_a_pause_puts_the_end_off(start_node: StartServer) -> None:
         assert client("DBSIZE") == 0
 
 
-def test_what_the_replica_and_the_log_file_are_told(start_node: StartServer) -> None:
+def test_migrate_is_propagated_as_del(start_node: StartServer) -> None:
     node = start_node(*DIRECTIVES, "--appendonly", "yes", "--appendfsync", "always")
     replica = start_node(*DIRECTIVES, "--replicaof", "127.0.0.1", str(node.port))
     target = start_node(*DIRECTIVES)

@@ -166,7 +166,7 @@ def test_random_writes_arrive_exactly(
 
 
 @pytest.mark.parametrize("find_command", [require_newest, long(require_valkey)])
-def test_what_expires_on_the_target_before_its_extension_arrives_is_kept(
+def test_keys_with_a_late_ttl_extension_survive_on_the_target(
     find_command: Callable[[], list[str]], target: Cluster, tmp_path: Path
 ) -> None:
     with (
@@ -528,7 +528,7 @@ def test_a_source_with_modules_must_publish_their_events(target: Cluster, tmp_pa
             assert "does not publish all changes" in migration.finish(code=4)["error"]
 
 
-def test_what_clients_wrote_before_an_abort_is_overwritten_only_with_consent(
+def test_target_writes_before_an_abort_need_replace_to_be_overwritten(
     source: ServerProcess, target: Cluster, tmp_path: Path
 ) -> None:
     sides = tmp_path, source.endpoint, target[0].endpoint
@@ -638,9 +638,7 @@ def test_the_target_may_be_a_router_with_its_own_tls_and_the_password_of_applica
         assert target.router.call("FCALL", "one", 0) == 1
 
 
-def test_what_cannot_be_carried_over_is_reported_before_any_write(
-    node: ServerProcess, tmp_path: Path
-) -> None:
+def test_unsupported_data_is_reported_before_any_write(node: ServerProcess, tmp_path: Path) -> None:
     with ServerProcess(require_newest(), *QUICK_SYNC, "--databases", "32") as source:
         send(source, ("SET", "string", "x"), ("ARSET", "array", 0, "x"), ("ACL", "SETUSER", "shop"))
         sides = tmp_path, source.endpoint, node.endpoint

@@ -73,7 +73,7 @@ def without_offsets(reply: Reply) -> str:
     return "\n".join(texts)
 
 
-def test_all_tell_the_same(mixed: Cluster) -> None:
+def test_all_nodes_report_the_same_topology(mixed: Cluster) -> None:
     mixed.wait_for_agreement()
     for what in ("SLOTS", "SHARDS"):
         mixed.wait_until(
@@ -127,7 +127,7 @@ def test_shard_messages_reach_the_shard(mixed: Cluster) -> None:
                     assert listener.read() == [b"smessage", channel, text]
 
 
-def test_a_slot_that_moves_takes_clients_along(mixed: Cluster) -> None:
+def test_slot_move_unsubscribes_and_redirects_waiting_clients(mixed: Cluster) -> None:
     """Shard subscriptions end, and blocked clients are redirected, on both kinds of node."""
     for source, target in ((mixed[0], mixed[1]), (mixed[1], mixed[2])):
         slot = free_slot(source)
@@ -249,7 +249,7 @@ def test_keys_of_a_slot_that_was_taken_are_deleted(mixed: Cluster) -> None:
     mixed.wait_for_agreement()
 
 
-def test_links_that_hold_too_much_are_freed(mixed: Cluster) -> None:
+def test_link_over_the_sendbuf_limit_is_closed(mixed: Cluster) -> None:
     """A node that does not read its packets loses the link at `cluster-link-sendbuf-limit`."""
     call(mixed[0], "CONFIG", "SET", "cluster-link-sendbuf-limit", 2_000_000)
     mixed[1].pause()
@@ -268,7 +268,7 @@ def test_links_that_hold_too_much_are_freed(mixed: Cluster) -> None:
 
 
 @pytest.mark.parametrize("sender", [0, 1], ids=[OURS, REAL])
-def test_links_show_what_waits(mixed: Cluster, sender: int) -> None:
+def test_cluster_links_reports_queued_output(mixed: Cluster, sender: int) -> None:
     """The link to a node that does not read grows, in our node and in a real one."""
     node, other = mixed[sender], mixed[2]
     name = other.id.encode()
@@ -311,7 +311,7 @@ def test_links_show_what_waits(mixed: Cluster, sender: int) -> None:
     mixed.wait_for_agreement()
 
 
-def test_names_and_addresses_are_told(mixed: Cluster) -> None:
+def test_announced_hostnames_and_ports_reach_all_nodes(mixed: Cluster) -> None:
     # A 7.0 node supports host names, but announces that only when it has one itself.
     for node in mixed.nodes:
         call(node, "CONFIG", "SET", "cluster-announce-hostname", f"{node.name}.example")
@@ -400,7 +400,7 @@ def test_a_dead_node_is_reported(mixed: Cluster) -> None:
         victim.wait_until_synchronized()
 
 
-def test_restart_keeps_all_that_is_known(mixed: Cluster) -> None:
+def test_restart_keeps_node_ids_and_topology(mixed: Cluster) -> None:
     before = {node.name: node.id for node in mixed.nodes}
     # No replica may be promoted, however long a restart takes.
     for node in mixed.nodes:

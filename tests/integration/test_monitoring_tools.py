@@ -79,7 +79,7 @@ def replica(node: ServerProcess, start_node: StartServer) -> ServerProcess:
     return server
 
 
-def test_all_that_is_read_is_there(replica: ServerProcess) -> None:
+def test_info_has_all_fields_that_monitoring_tools_read(replica: ServerProcess) -> None:
     with Client(replica) as client:
         sections = read(client)
     for title, wanted in REDIS_INSIGHT.items():
@@ -92,7 +92,7 @@ def test_all_that_is_read_is_there(replica: ServerProcess) -> None:
             float(fields[name])
 
 
-def test_commands_and_databases_are_as_they_are_parsed(node: ServerProcess) -> None:
+def test_commandstats_and_keyspace_have_the_expected_format(node: ServerProcess) -> None:
     with Client(node) as client:
         client("SET", "key", "value", "EX", 100)
         text = client("INFO", "commandstats", "keyspace")

@@ -42,7 +42,7 @@ def mount(server: ServerProcess, file: Path, content: str, how: str = BIND) -> P
     return outside
 
 
-def test_config_rewrite_of_a_file_that_is_a_mount() -> None:
+def test_config_rewrite_updates_a_mounted_file() -> None:
     server = ServerProcess(node_command())
     path = server.folder / "etc" / "redis.conf"
     server.command.append(str(path))
@@ -55,7 +55,7 @@ def test_config_rewrite_of_a_file_that_is_a_mount() -> None:
 
 
 @pytest.mark.parametrize("how", [BIND, FROZEN], ids=["mount", "frozen"])
-def test_the_state_of_a_cluster_in_a_file_that_cannot_be_replaced(how: str) -> None:
+def test_cluster_state_persists_in_a_file_that_cannot_be_replaced(how: str) -> None:
     server = ServerProcess(
         node_command(), "--cluster-enabled", "yes", "--cluster-port", str(free_port())
     )
@@ -93,7 +93,7 @@ def test_a_sentinel_whose_file_cannot_be_replaced_remembers_its_vote(how: str) -
         assert f"{path} cannot be replaced by a new file" in server.log
 
 
-def test_the_manifest_of_the_log_as_a_mount() -> None:
+def test_aof_rewrite_works_with_a_mounted_manifest() -> None:
     server = ServerProcess(node_command(), "--appendonly", "yes")
     with server:
         with Client(server) as client:

@@ -130,7 +130,7 @@ def test_an_application_keeps_its_data_and_commands(deployment: Deployment) -> N
         *("CONFIG SET protected-control no", "CONFIG SET maxmemory 0 cluster-announce-port 1"),
     ],
 )
-def test_a_node_reserves(deployment: Deployment, words: str) -> None:
+def test_node_reserves_control_commands_for_operators(deployment: Deployment, words: str) -> None:
     with log_in(deployment.first, PASSWORD) as client:
         assert b"is reserved for operators" in repr(client(*words.split())).encode()
 
@@ -306,7 +306,7 @@ def test_a_new_password_does_not_stop_a_failover(deployment: Deployment) -> None
         assert client("GET", "kept") == b"value"
 
 
-def test_all_channels_do_not_include_the_hellos(start_node: StartServer) -> None:
+def test_allchannels_does_not_allow_publishing_sentinel_hellos(start_node: StartServer) -> None:
     """The rule holds without `protected-control`, too."""
     with Client(start_node()) as client:
         assert client("ACL", "SETUSER", "app", "on", ">pass", "&*", "+@all", "-@admin") == OK

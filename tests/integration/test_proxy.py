@@ -109,7 +109,7 @@ def resident(pid: int) -> int:
 # Forwarding.
 
 
-def test_each_direction_ends_by_itself(proxy: Proxy, listener: socket.socket) -> None:
+def test_proxy_supports_half_close(proxy: Proxy, listener: socket.socket) -> None:
     client, server = pair(proxy, listener)
     with client, server:
         client.sendall(b"question")

@@ -73,7 +73,7 @@ def test_default_list(node: ServerProcess, options: list[str]) -> None:
     assert names - NEWER == DEFAULT_LIST
 
 
-def test_own_command(node: ServerProcess) -> None:
+def test_custom_command(node: ServerProcess) -> None:
     run(node, "-n", "1000", "-r", "100", "-q", "zadd", "board", "__rand_int__", "m:__rand_int__")
     with Client(node) as client:
         card = client("ZCARD", "board")

@@ -33,7 +33,7 @@ def replica_of(start_node: StartServer, master: ServerProcess, *directives: str)
 
 @pytest.mark.parametrize("diskless", ["yes", "no"])
 @pytest.mark.parametrize("load", ["disabled", "on-empty-db", "swapdb"])
-def test_all_data_come_and_then_all_changes(
+def test_full_resync_and_stream_keep_the_replica_in_sync(
     start_oracle: StartServer, start_node: StartServer, diskless: str, load: str
 ) -> None:
     master = start_oracle(*MASTER, "--repl-diskless-sync", diskless)
@@ -72,7 +72,7 @@ def test_a_write_that_cannot_be_repeated_leads_to_a_full_resync(
 
 
 @pytest.mark.parametrize("seed", [11, 12, 13])
-def test_a_broken_link_is_taken_up_where_it_broke(
+def test_broken_link_resumes_with_a_partial_resync(
     start_oracle: StartServer, start_node: StartServer, seed: int
 ) -> None:
     master = start_oracle(*MASTER)
@@ -99,7 +99,9 @@ def test_a_broken_link_is_taken_up_where_it_broke(
         assert info(replica, "stats")["unexpected_error_replies"] == "0"
 
 
-def test_the_role_at_run_time(start_oracle: StartServer, start_node: StartServer) -> None:
+def test_replicaof_changes_the_role_at_run_time(
+    start_oracle: StartServer, start_node: StartServer
+) -> None:
     master = start_oracle(*MASTER)
     node = start_node(*DEBUG)
     with Client(master) as client, Client(node) as replica:
@@ -155,7 +157,7 @@ def test_keys_expire_when_the_master_says_so(
         wait_for_equality(client, replica)
 
 
-def test_what_has_expired_is_there_for_the_commands_of_the_master(
+def test_masters_commands_apply_to_keys_expired_on_the_replica(
     start_node: StartServer,
 ) -> None:
     """A command that the master executed before the expiry also works if it arrives after it."""
@@ -177,7 +179,9 @@ def test_what_has_expired_is_there_for_the_commands_of_the_master(
         assert replica("LRANGE", "list", "0", "-1") == [b"a", b"b"]
 
 
-def test_without_the_master(start_oracle: StartServer, start_node: StartServer) -> None:
+def test_replica_serve_stale_data_controls_reads_without_a_master(
+    start_oracle: StartServer, start_node: StartServer
+) -> None:
     master = start_oracle(*MASTER)
     node = replica_of(start_node, master, "--replica-serve-stale-data", "no")
     with Client(node) as replica:
@@ -217,7 +221,7 @@ def test_events_of_the_keyspace(start_oracle: StartServer, start_node: StartServ
         assert listener.read() == [b"message", b"__keyevent@0__:del", b"key"]
 
 
-def test_blocked_clients_are_let_go_when_the_role_changes(
+def test_replicaof_unblocks_blocked_clients(
     start_oracle: StartServer, start_node: StartServer
 ) -> None:
     master = start_oracle(*MASTER)
@@ -232,7 +236,7 @@ def test_blocked_clients_are_let_go_when_the_role_changes(
         )
 
 
-def test_a_restart_goes_on_where_the_snapshot_ends(
+def test_restarted_replica_resumes_with_a_partial_resync(
     start_oracle: StartServer, start_node: StartServer
 ) -> None:
     master = start_oracle(*MASTER)
@@ -271,7 +275,7 @@ def test_a_master_that_wants_a_password(start_oracle: StartServer, start_node: S
         wait_for_link(replica)
 
 
-def test_the_master_hears_where_the_replica_says_that_it_is(
+def test_master_lists_the_replicas_announced_address(
     start_oracle: StartServer, start_node: StartServer
 ) -> None:
     master = start_oracle(*MASTER)
@@ -284,7 +288,7 @@ def test_the_master_hears_where_the_replica_says_that_it_is(
         assert info(client, "replication")["slave0"].startswith("ip=10.0.0.1,port=7777,")
 
 
-def test_the_log_starts_over_with_the_data_of_the_master(
+def test_replicas_aof_has_the_masters_data_after_a_full_resync(
     start_oracle: StartServer, start_node: StartServer
 ) -> None:
     master = start_oracle(*MASTER)
@@ -311,7 +315,7 @@ def test_the_log_starts_over_with_the_data_of_the_master(
             assert digest(replica) == data
 
 
-def test_a_killed_replica_goes_on_where_its_last_snapshot_ends(
+def test_killed_replica_resumes_from_its_last_snapshot(
     start_oracle: StartServer, start_node: StartServer
 ) -> None:
     """A snapshot that is made during the stream has exactly the data of its offset."""
@@ -343,7 +347,7 @@ def test_a_killed_replica_goes_on_where_its_last_snapshot_ends(
         assert info(client, "stats")["sync_partial_ok"] == "2"
 
 
-def test_a_master_that_is_killed_and_comes_back(
+def test_replica_catches_up_after_its_master_is_killed_and_restarted(
     start_oracle: StartServer, start_node: StartServer
 ) -> None:
     """Afterwards, the replica has the data of the master, whatever it had before."""
@@ -404,7 +408,7 @@ def test_a_replica_evicts_only_if_told_to(
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the policy")
-def test_a_replica_under_a_flow_interrupts_nobody(
+def test_replica_uses_sched_batch_under_a_steady_stream(
     start_oracle: StartServer, start_node: StartServer
 ) -> None:
     """While it receives a steady stream, it runs with the scheduling policy SCHED_BATCH."""

@@ -21,7 +21,7 @@ def wait_for_replica(master: Client) -> None:
 @pytest.mark.parametrize(
     "chain", [("redis", "ours", "redis"), ("redis", "ours", "ours"), ("ours", "ours", "redis")]
 )
-def test_the_stream_goes_through(
+def test_stream_reaches_the_end_of_a_replica_chain(
     start_oracle: StartServer, start_node: StartServer, chain: tuple[str, str, str]
 ) -> None:
     servers = [(start_oracle if kind == "redis" else start_node)(*QUICK) for kind in chain]
@@ -52,7 +52,7 @@ def test_the_stream_goes_through(
 
 
 @pytest.mark.parametrize("kind", ["redis", "ours"])
-def test_the_promoted_goes_on_with_the_others(
+def test_promoted_replica_accepts_partial_resyncs(
     start_oracle: StartServer, start_node: StartServer, kind: str
 ) -> None:
     """One of three servers with the same data is promoted: the others need no full resync."""
@@ -97,7 +97,7 @@ def test_a_promotion_in_the_middle_of_a_chain(
         wait_for_equality(ours, end, top)
 
 
-def test_a_replica_of_a_replica_without_a_master(
+def test_sub_replica_retries_after_nomasterlink(
     start_oracle: StartServer, start_node: StartServer
 ) -> None:
     """It is refused with NOMASTERLINK, and tries again until its master is promoted."""
@@ -115,7 +115,7 @@ def test_a_replica_of_a_replica_without_a_master(
 
 
 @pytest.mark.parametrize("kind", ["redis", "ours"])
-def test_a_master_that_restarts_goes_on_with_its_replicas(
+def test_restarted_master_accepts_a_partial_resync(
     start_oracle: StartServer, start_node: StartServer, kind: str
 ) -> None:
     """Its snapshot has the replication ID and the offset, so a partial resync is enough.

@@ -39,7 +39,7 @@ def rewrite_and_restart(server: ServerProcess) -> None:
         assert (settings(client), digest(client)) == before
 
 
-def test_a_master_and_its_replica(tmp_path: Path) -> None:
+def test_master_and_replica_restart_from_rewritten_files(tmp_path: Path) -> None:
     master, replica = (
         ServerProcess(with_file(node_command(), tmp_path / name), "--appendonly", "yes")
         for name in ("master.conf", "replica.conf")
@@ -54,7 +54,7 @@ def test_a_master_and_its_replica(tmp_path: Path) -> None:
         rewrite_and_restart(master)
 
 
-def test_the_nodes_of_a_cluster(tmp_path: Path) -> None:
+def test_cluster_nodes_restart_from_rewritten_files(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         master, replica = nodes = [
             ClusterNode(

@@ -143,7 +143,7 @@ def test_to_and_from_other_servers(
     ],
     ids=["field-ttl", "producers", "database", "string"],
 )
-def test_a_target_that_would_reject_a_key(
+def test_restore_writes_nothing_if_the_target_would_reject_a_key(
     request_: tuple[str | int, ...],
     directives: tuple[str, ...],
     text: str,
@@ -259,7 +259,9 @@ def test_a_killed_restore_continues(
     expect(restore(third, saved, state=state), 4, "already has")
 
 
-def test_a_failover_and_a_slot_move(saved: Path, sentrio_cluster: Cluster, tmp_path: Path) -> None:
+def test_restore_continues_through_a_failover_and_a_slot_move(
+    saved: Path, sentrio_cluster: Cluster, tmp_path: Path
+) -> None:
     cluster = sentrio_cluster
     first, second, _ = cluster.masters
     with stuck_restore(second, second, saved, tmp_path / "state") as tool:
@@ -270,7 +272,7 @@ def test_a_failover_and_a_slot_move(saved: Path, sentrio_cluster: Cluster, tmp_p
     wait_until(lambda: count_keys(cluster) == KEYS, "all keys, once")
 
 
-def test_writes_that_an_asynchronous_target_loses(saved: Path, tmp_path: Path) -> None:
+def test_restore_starts_over_if_the_target_loses_writes(saved: Path, tmp_path: Path) -> None:
     with Cluster.of([node_command()] * 3, "--save", "") as cluster:
         first, second, third = cluster.form(3).nodes
         with stuck_restore(third, second, saved, tmp_path / "state") as tool:

@@ -176,7 +176,7 @@ def test_blocking_commands(router: int, client: Client) -> None:
 
 
 @pytest.mark.parametrize("mode", ["OFF", "SKIP"])
-def test_requests_without_replies_are_not_overtaken(
+def test_requests_without_replies_keep_their_order(
     cluster: Cluster, client: Client, mode: str
 ) -> None:
     """After HELLO, a client's requests take another connection, which does not wait."""
@@ -194,7 +194,7 @@ def test_requests_without_replies_are_not_overtaken(
     assert client.read() == b"1"
 
 
-def test_requests_without_replies_outlast_their_client(router: int, client: Client) -> None:
+def test_requests_without_replies_run_after_a_disconnect(router: int, client: Client) -> None:
     """A client that watches keys has connections of its own, which end with it."""
     with Client(router) as leaving:
         assert leaving("WATCH", "a") == OK
@@ -203,7 +203,7 @@ def test_requests_without_replies_outlast_their_client(router: int, client: Clie
     wait_until(lambda: client("MGET", *KEYS) == [b"200"] * len(KEYS), "all increments")
 
 
-def test_a_move_between_slots_outlasts_its_client(router: int, client: Client) -> None:
+def test_cross_slot_rpoplpush_completes_after_a_half_close(router: int, client: Client) -> None:
     assert client("RPUSH", "a", 1, 2) == 2
     with Client(router) as leaving:
         leaving.send_raw(encode(["RPOPLPUSH", "a", "b"]) * 2)
@@ -223,7 +223,7 @@ def test_a_router_is_a_master(client: Client) -> None:
     assert client("ROLE") == [b"master", 0, []]
 
 
-def test_a_node_judges_requests_whose_keys_are_unclear(client: Client) -> None:
+def test_malformed_msetex_gets_an_error(client: Client) -> None:
     assert isinstance(client("MSETEX", 2, "a", "1"), Error)
 
 
@@ -312,7 +312,7 @@ def test_client_side_caching(router: int, client: Client) -> None:
         ("OPTOUT", "CLIENT CACHING NO; PING; GET a"),
     ],
 )
-def test_caching_is_chosen_for_the_next_request_of_any_kind(
+def test_client_caching_applies_to_the_next_request_of_any_kind(
     router: int, client: Client, mode: str, requests: str
 ) -> None:
     with Client(router, 3) as reader:

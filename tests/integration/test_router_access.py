@@ -75,7 +75,7 @@ def test_the_rights_of_a_user_apply_at_all_nodes(router: int) -> None:
         assert fails(client("SUBSCRIBE", "channel"), b"NOPERM")
 
 
-def test_a_changed_password_counts_at_once(router: int) -> None:
+def test_password_change_takes_effect_immediately(router: int) -> None:
     with Client(router) as admin, Client(router) as client:
         assert admin("AUTH", PASSWORD) == OK
         assert admin("ACL", "SETUSER", "eve", "on", ">old", "~*", "+@all") == OK
@@ -159,7 +159,7 @@ def test_redirected_tracking_needs_no_right_to_client_id(router: int) -> None:
         assert client("CLIENT", "TRACKING", "ON", "REDIRECT", number) == OK
 
 
-def test_a_first_password_keeps_new_clients_out() -> None:
+def test_setting_requirepass_makes_new_clients_authenticate() -> None:
     """A node leaves its connections logged in, also those that the router's clients share."""
     with (
         make_cluster([OURS]) as cluster,
@@ -246,7 +246,7 @@ def test_clients_are_not_the_user_of_the_routers_certificate(secure_router: Rout
         assert client("MSET", "a", 1, "b", 2) == OK
 
 
-def test_requests_are_those_of_the_user_that_hello_has_accepted(router: int) -> None:
+def test_requests_run_as_the_user_of_hello_auth(router: int) -> None:
     with Client(router) as client:
         assert not isinstance(client("HELLO", 2, "PROXY", "AUTH", "bob", "pw"), Error)
         assert client("ACL", "WHOAMI") == b"bob"

@@ -39,7 +39,7 @@ def scene() -> Iterator[Scene]:
         yield Scene(cluster, router, inquirer, subscriber)
 
 
-def test_a_request_for_all_masters_ends_with_the_verdict(scene: Scene) -> None:
+def test_request_for_all_masters_completes_once_the_master_has_failed(scene: Scene) -> None:
     assert isinstance(scene.inquirer.read(), Verbatim)
 
 
@@ -49,7 +49,7 @@ def client(scene: Scene) -> Iterator[Client]:
         yield connected
 
 
-def test_subscriptions_go_to_one_other_node(scene: Scene, client: Client) -> None:
+def test_subscriptions_move_to_one_live_node(scene: Scene, client: Client) -> None:
     assert client("SUBSCRIBE", "news") == Push([b"subscribe", b"news", 1])
     scene.cluster.wait_until(
         lambda: call(scene.cluster[1], "PUBSUB", "NUMSUB", "news") == [b"news", 2]
@@ -59,11 +59,11 @@ def test_subscriptions_go_to_one_other_node(scene: Scene, client: Client) -> Non
     assert client.read() == scene.subscriber.read() == Push([b"message", b"news", b"hello"])
 
 
-def test_a_transaction_without_keys(client: Client) -> None:
+def test_keyless_transaction_avoids_the_dead_master(client: Client) -> None:
     assert client.pipeline([[b"MULTI"], [b"PUBLISH", b"other", b""], [b"EXEC"]])[-1] == [0]
 
 
-def test_a_script_of_the_router(client: Client) -> None:
+def test_router_script_avoids_the_dead_master(client: Client) -> None:
     assert client("EVAL", "return redis.call('PUBLISH', 'other', '')", 2, "a", "c") == 0
 
 
@@ -71,7 +71,7 @@ def test_tracking(client: Client) -> None:
     assert client("CLIENT", "TRACKING", "ON") == OK
 
 
-def test_wait_counts_no_replicas_for_it(client: Client) -> None:
+def test_wait_counts_no_replicas_for_the_dead_master(client: Client) -> None:
     assert client("SET", "a", 1) == OK
     assert client("WAIT", 0, 0) == client("WAIT", 1, 10) == 0
     assert client("WAITAOF", 0, 1, 10) == [0, 0]
@@ -91,7 +91,9 @@ def test_blocked_commands_end_at_their_timeouts(scene: Scene) -> None:
     scene.cluster.wait_until(lambda: scene.router.info()["router_transactions"] == "0")
 
 
-def test_listeners_to_all_masters_begin_without_it(scene: Scene, client: Client) -> None:
+def test_keyspace_events_and_bcast_start_without_the_dead_master(
+    scene: Scene, client: Client
+) -> None:
     """They hear of its keys when it is back. So this is the last test."""
     cluster, channel = scene.cluster, b"__keyspace@0__:b"
     with Client(scene.router, 3) as follower:

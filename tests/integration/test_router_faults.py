@@ -185,7 +185,7 @@ def test_a_wait_without_a_timeout_ends_if_the_master_is_killed() -> None:
         assert "UNCONFIRMED" in str(reply)
 
 
-def test_an_unblocked_wait_ends_at_the_masters(router: RouterProcess) -> None:
+def test_client_unblock_also_ends_wait_on_the_masters(router: RouterProcess) -> None:
     """Or else the client's next blocking command would be queued behind it."""
     with Client(router) as client, Client(router) as other:
         number = client("CLIENT", "ID")
@@ -215,7 +215,7 @@ def test_writes_wait_while_a_proxy_answers_for_a_dead_node() -> None:
             assert client.read() == 1
 
 
-def test_an_idle_router_asks_a_new_master_too() -> None:
+def test_idle_router_includes_a_new_master_in_dbsize_and_flushall() -> None:
     with (
         make_cluster([OURS] * 2) as cluster,
         RouterProcess(cluster.form(1).nodes) as router,
@@ -230,7 +230,7 @@ def test_an_idle_router_asks_a_new_master_too() -> None:
         assert [call(node, "DBSIZE") for node in cluster.nodes] == [0, 0]
 
 
-def test_a_frozen_master_is_left(cluster: Cluster, router: RouterProcess) -> None:
+def test_clients_continue_while_a_master_is_frozen(cluster: Cluster, router: RouterProcess) -> None:
     with Crowd(router.port) as crowd:
         victim = list_masters(cluster)[0]
         victim.pause()
@@ -278,7 +278,7 @@ def test_requests_wait_for_a_master_for_a_limited_time() -> None:
             assert failing("LLEN", "b") == 1
 
 
-def test_settings_reach_all_nodes_or_the_log() -> None:
+def test_settings_reach_all_nodes_and_missed_nodes_are_logged() -> None:
     """CLUSTER SLOTS leaves out masters without slots, and replicas that are new or have failed."""
     with (
         make_cluster([OURS] * 3) as cluster,
@@ -296,7 +296,7 @@ def test_settings_reach_all_nodes_or_the_log() -> None:
         assert f"'config|set' has not reached 127.0.0.1:{cluster[1].port}" in router.log
 
 
-def test_a_frozen_master_without_a_replica_is_given_up() -> None:
+def test_frozen_master_without_a_replica_fails_only_its_own_requests() -> None:
     directives = ("--cluster-require-full-coverage", "no")
     with (
         make_cluster([OURS] * 3, directives=directives) as cluster,

@@ -119,7 +119,7 @@ def test_a_watch_outlasts_the_connection_to_a_replica(cluster: Cluster) -> None:
         assert client.pipeline([[b"MULTI"], [b"INCR", b"a"], [b"EXEC"]])[-1] == [1]
 
 
-def test_a_client_waits_at_a_master_without_slots() -> None:
+def test_blpop_keeps_waiting_at_an_importing_master_without_slots() -> None:
     """The router leaves a former master that is silent for a second, but not a future one."""
     slot = key_slot(b"a")
     with make_cluster([OURS] * 2) as cluster:

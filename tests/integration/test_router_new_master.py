@@ -22,7 +22,7 @@ def scan_all(client: Client) -> set[bytes]:
             return found
 
 
-def test_commands_for_all_keys_include_it() -> None:
+def test_keyspace_wide_commands_include_a_master_without_slots() -> None:
     directives = ("--cluster-allow-replica-migration", "no")
     with make_cluster([OURS] * 2, directives=directives) as cluster:
         source, target = cluster.form(1).nodes

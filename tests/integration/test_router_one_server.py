@@ -187,7 +187,7 @@ def test_backup_and_top_know_other_databases(
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_reports_have_the_shape_of_one_servers(
+def test_server_reports_have_the_same_shape_as_in_redis(
     cluster: Cluster, oracle: ServerProcess, protocol: int
 ) -> None:
     reports = (
@@ -326,7 +326,7 @@ def test_clients_of_all_routers_and_nodes(cluster: Cluster, other_router: Router
         assert [app.read_rest() for app in apps] == [b""] * 3
 
 
-def test_no_application_hides_behind_a_name(cluster: Cluster) -> None:
+def test_applications_cannot_use_reserved_client_names(cluster: Cluster) -> None:
     with Client(cluster.router) as app:
         for name in ("sentrio-router", "sentinel-0123abcd-cmd"):
             assert b"another name" in get_error(app("CLIENT", "SETNAME", name))
@@ -351,7 +351,7 @@ def test_a_pause_holds_writes_at_all_routers(other_router: RouterProcess, client
         assert writer.read() == OK
 
 
-def test_no_touch_reaches_the_nodes(cluster: Cluster, client: Client) -> None:
+def test_client_no_touch_is_forwarded_to_nodes(cluster: Cluster, client: Client) -> None:
     for mode in ("ON", "OFF", "ON"):
         assert client("CLIENT", "NO-TOUCH", mode) == OK
         assert client("STRLEN", "b") == 0

@@ -80,7 +80,7 @@ def test_single_keys_are_served_on_both_sides(half_moved: HalfMoved) -> None:
     ],
     ids=["write", "read", "split", "script", "transaction", "before a transaction", "no replies"],
 )
-def test_several_keys_are_not_overtaken(
+def test_multi_key_request_keeps_its_order_during_a_slot_move(
     half_moved: HalfMoved, requests: str, replies: list[Reply]
 ) -> None:
     """The first request has to wait until its keys are on one node, and the others need not."""
@@ -108,7 +108,7 @@ def test_a_moved_key_is_watched_where_exec_runs(half_moved: HalfMoved) -> None:
     assert [client.read() for _ in range(6)] == [OK, 2, OK, QUEUED, NULL_ARRAY, b"1"]
 
 
-def test_requests_that_wait_outlast_their_client(half_moved: HalfMoved) -> None:
+def test_waiting_requests_complete_after_a_half_close(half_moved: HalfMoved) -> None:
     client, complete = half_moved
     send(client, "MSET {t}moved 2 {t}left 2; INCR {t}left; MGET {t}moved {t}left; INCR {t}left")
     client.socket.shutdown(socket.SHUT_WR)

@@ -50,7 +50,7 @@ def take_down(cluster: Cluster, node: ClusterNode) -> None:
     cluster.wait_until(lambda: not node.is_up, "the outage")
 
 
-def test_a_node_refuses_what_follows_a_refused_request_of_a_proxy(cluster: Cluster) -> None:
+def test_node_refuses_a_proxys_later_requests_after_a_refusal(cluster: Cluster) -> None:
     master = cluster.owner_of(0)
     with Client(master) as proxy:
         assert not isinstance(proxy("HELLO", 2, "PROXY"), Error)

@@ -42,7 +42,7 @@ def get_error(reply: Reply) -> bytes:
     return reply.text
 
 
-def test_steps_follow_the_nodes_restrictions(admin: Client) -> None:
+def test_transaction_steps_refuse_disallowed_commands(admin: Client) -> None:
     head = ("CLUSTER", "TRANSACTION", "id", "TRY", "", "", "RELEASE", "", "AS", 2, 0, 2, "READ")
     for step in (("DEBUG", "HELP"), ("KEYS", "*"), ("EVAL", "return 1", 0)):
         assert "cannot be a step" in repr(admin(*head, len(step), *step))
@@ -58,7 +58,9 @@ def test_a_disabled_command_aborts_a_transaction(cluster: Cluster) -> None:
         assert client("DBSIZE") == 0
 
 
-def test_who_may_use_the_routers_commands(cluster: Cluster, admin: Client) -> None:
+def test_internal_commands_need_permission_and_are_denied_to_scripts(
+    cluster: Cluster, admin: Client
+) -> None:
     requests = (
         # Shared locks alone, as a backup takes them, need no right to keys.
         ("CLUSTER", "TRANSACTION", "id", "TRY", "", "0", "RELEASE", ""),
@@ -80,7 +82,9 @@ def test_who_may_use_the_routers_commands(cluster: Cluster, admin: Client) -> No
     assert admin("ACL", "DELUSER", "limited") == 1
 
 
-def test_the_right_to_list_routers_adds_none(cluster: Cluster, admin: Client) -> None:
+def test_permission_to_list_routers_does_not_allow_announcing_one(
+    cluster: Cluster, admin: Client
+) -> None:
     """Routers send their clients' passwords to the listed addresses."""
     assert admin("ACL", "SETUSER", "viewer", "on", ">pass", "+cluster|routers") == OK
     with Client(cluster[0]) as viewer:

@@ -78,7 +78,7 @@ def text_of(reply: Reply) -> bytes:
     "error",
     ["MOVED x", "ASK 1 x:y", "MOVED 1 :1", "TRYAGAIN later", "LOADING trucks", "READONLY account"],
 )
-def test_errors_of_scripts_are_no_redirections(client: Client, error: str) -> None:
+def test_script_errors_are_not_treated_as_redirections(client: Client, error: str) -> None:
     script = "redis.call('INCR', KEYS[1]) return redis.error_reply(ARGV[1])"
     assert client("EVAL", script, 1, "a", error) == Error(error.encode())
     assert client("GET", "a") == b"1"
@@ -117,7 +117,7 @@ def test_commands_for_one_node_are_refused(client: Client, words: str) -> None:
     assert client("MSET", "a", 1, "b", 2) == OK
 
 
-def test_a_database_that_the_router_lacks(process: RouterProcess) -> None:
+def test_select_beyond_the_routers_databases_is_refused(process: RouterProcess) -> None:
     with Client(process) as client:
         assert client("MSET", "a", 1, "b", 2) == OK
         assert b"--databases" in text_of(client("SELECT", 20))
@@ -214,7 +214,7 @@ def test_waiting_for_replicas_ends_with_the_client(
 
 
 @pytest.mark.parametrize("words", [("BLPOP", "c", "b"), ("BRPOPLPUSH", "b", "c")], ids=" ".join)
-def test_nothing_is_taken_for_a_client_that_has_left(
+def test_disconnected_blocked_client_consumes_no_element(
     cluster: Cluster, router: int, client: Client, words: tuple[str, ...]
 ) -> None:
     """It leaves while its list is locked by the transaction that adds the element."""
@@ -305,7 +305,7 @@ def test_a_client_that_does_not_read_can_leave(router: int, client: Client) -> N
     assert client("GET", "b") == b"last"
 
 
-def test_a_push_is_no_reply(router: int) -> None:
+def test_push_message_is_not_mistaken_for_a_reply(router: int) -> None:
     with Client(router, 3) as client:
         assert client("DEBUG", "PROTOCOL", "push") == b"Some real reply following the push reply"
         assert client("MGET", "x", "y") == [NULL, NULL]
@@ -353,7 +353,7 @@ def test_a_node_resumes_a_proxy_that_has_almost_caught_up() -> None:
         wait_until(lambda: node.call("EXISTS", "next"), "the request after the large reply")
 
 
-def test_replies_on_their_way_count_towards_the_limit(cluster: Cluster) -> None:
+def test_replies_held_in_the_router_count_towards_the_output_limit(cluster: Cluster) -> None:
     """They wait in the router behind a write that a paused node does not answer."""
     limit = ("--client-output-buffer-limit", "normal 1mb 0 0", "--router-order", "key")
     with RouterProcess(cluster.nodes, *limit) as router, Client(router) as client:
@@ -434,7 +434,9 @@ def test_requests_behind_a_blocking_command_are_counted_and_limited(cluster: Clu
         assert "max query buffer length" in router.log
 
 
-def test_a_group_may_be_called_streams(cluster: Cluster, router: int, client: Client) -> None:
+def test_xreadgroup_accepts_a_group_named_streams(
+    cluster: Cluster, router: int, client: Client
+) -> None:
     assert client("XGROUP", "CREATE", "a", "streams", "$", "MKSTREAM") == OK
     with Client(router) as reader:
         reader.send("XREADGROUP", "GROUP", "streams", "me", "BLOCK", 0, "STREAMS", "a", ">")
@@ -443,7 +445,7 @@ def test_a_group_may_be_called_streams(cluster: Cluster, router: int, client: Cl
         assert reader.read() == [[b"a", [[b"1-1", [b"field", b"value"]]]]]
 
 
-def test_few_rights_suffice_to_wait_for_several_slots(
+def test_cross_slot_blpop_needs_only_list_permissions(
     cluster: Cluster, router: int, client: Client
 ) -> None:
     """The router tracks the keys with its own login."""
@@ -460,7 +462,9 @@ def test_few_rights_suffice_to_wait_for_several_slots(
 @pytest.mark.parametrize(
     "words", ["HELLO 3", "AUTH default any", "SELECT 1", "CLIENT TRACKING OFF", "WAIT 0 0"]
 )
-def test_a_watch_is_not_forgotten(router: int, client: Client, words: str) -> None:
+def test_watch_survives_a_change_of_node_connections(
+    router: int, client: Client, words: str
+) -> None:
     """These requests may give the client other connections."""
     with Client(router) as watcher:
         assert watcher("WATCH", "a") == OK
@@ -471,7 +475,7 @@ def test_a_watch_is_not_forgotten(router: int, client: Client, words: str) -> No
         assert replies[2] in (NULL, NULL_ARRAY)
 
 
-def test_a_superfluous_password_is_not_kept(client: Client) -> None:
+def test_unneeded_auth_does_not_break_later_requests(client: Client) -> None:
     """Some libraries only warn of this error, and go on."""
     assert b"without any password configured" in text_of(client("AUTH", "superfluous"))
     assert client("MSET", "a", 1, "b", 2) == OK
@@ -516,7 +520,9 @@ def read_news(reader: Client) -> Reply:
     return message
 
 
-def test_broadcasts_may_begin_at_once(cluster: Cluster, process: RouterProcess) -> None:
+def test_bcast_tracking_handles_an_immediate_invalidation(
+    cluster: Cluster, process: RouterProcess
+) -> None:
     """The beginning of a long message arrives with the node's reply to CLIENT TRACKING."""
     writes = [[b"SET", b"{a}%5000d" % number, b""] for number in range(300)]
     with Client(cluster[1]) as writer:

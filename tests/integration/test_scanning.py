@@ -63,7 +63,9 @@ COLLECTIONS = [
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("collection", COLLECTIONS, ids=lambda each: each.scan)
-def test_what_stays_is_returned(node: ServerProcess, collection: Collection, seed: int) -> None:
+def test_scan_returns_all_stable_elements_despite_changes(
+    node: ServerProcess, collection: Collection, seed: int
+) -> None:
     chance = random.Random(f"{collection.scan} {seed}")
     stable = {f"stable:{n}" for n in range(STABLE)}
     key = [collection.key] if collection.key else []
@@ -100,7 +102,9 @@ def test_what_stays_is_returned(node: ServerProcess, collection: Collection, see
 
 
 @pytest.mark.parametrize("collection", COLLECTIONS, ids=lambda each: each.scan)
-def test_a_quiet_collection_is_returned_whole(node: ServerProcess, collection: Collection) -> None:
+def test_scan_returns_all_of_an_unchanged_collection(
+    node: ServerProcess, collection: Collection
+) -> None:
     names = [f"name:{n}" for n in range(5000)]
     key = [collection.key] if collection.key else []
     with Client(node) as client:

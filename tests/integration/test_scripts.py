@@ -180,7 +180,7 @@ def test_signal_ends_the_server_after_the_script(start_node: StartServer, writes
             assert client("GET", "counter") == reply
 
 
-def test_forced_end_saves_no_half_of_a_script(start_node: StartServer) -> None:
+def test_forced_shutdown_saves_no_partial_script(start_node: StartServer) -> None:
     server = start_node("--shutdown-on-sigterm", "save force")
     with Client(server) as client, running(server, "EVAL", COUNTING, 0, 500) as caller:
         await_script(client)
@@ -282,7 +282,7 @@ def test_script_goes_on_without_its_client(server: ServerProcess) -> None:
         assert client("PING") == PONG
 
 
-def test_replicas_get_whole_scripts_and_wait_for_their_own(start_node: StartServer) -> None:
+def test_replica_catches_up_after_its_own_busy_script_is_killed(start_node: StartServer) -> None:
     debugging = ["--enable-debug-command", "yes"]
     master = start_node(*debugging)
     host, port = master.address

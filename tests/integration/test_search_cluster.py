@@ -165,7 +165,7 @@ def test_a_waiting_command_holds_up_no_other_client_of_the_router() -> None:
         assert [client.read(), client.read()] == [OK, 1]
 
 
-def test_a_shard_of_redis_is_named() -> None:
+def test_ft_create_error_names_the_redis_shard() -> None:
     with make_cluster([OURS, REAL], require_oracle()) as cluster:
         ours, theirs = cluster.form(2).nodes
         with pytest.raises(ErrorReply, match=f"{theirs.port} is no Sentrio node"):

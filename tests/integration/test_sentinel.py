@@ -88,7 +88,7 @@ def my_id(sentinel: SentinelProcess) -> str:
     return reply.decode()
 
 
-def test_all_find_each_other(guarded: Sentinels) -> None:
+def test_sentinels_discover_each_other_and_the_replicas(guarded: Sentinels) -> None:
     ids = {my_id(sentinel) for sentinel in guarded.sentinels}
     assert len(ids) == 3
     ports = {str(server.port) for server in guarded.nodes}
@@ -139,7 +139,7 @@ def test_a_requested_failover_loses_no_write(guarded: Sentinels) -> None:
 
 
 @pytest.mark.parametrize("leader", [0, 1], ids=["ours", "redis"])
-def test_a_failover_that_was_asked_for(guarded: Sentinels, leader: int) -> None:
+def test_manual_failover_logs_its_steps_in_order(guarded: Sentinels, leader: int) -> None:
     old = guarded.master
     sentinel = guarded.sentinels[leader]
     before = len(sentinel.log)
@@ -239,7 +239,9 @@ def test_a_vote_survives_a_kill(guarded: Sentinels) -> None:
 
 
 @pytest.mark.parametrize("first", ["ours", "redis"])
-def test_one_goes_on_with_the_others_file(guarded: Sentinels, first: str) -> None:
+def test_sentrio_and_redis_sentinels_load_each_others_config(
+    guarded: Sentinels, first: str
+) -> None:
     commands = {"ours": sentinel_command(), "redis": require_oracle_sentinel()}
     second = "redis" if first == "ours" else "ours"
     sentinel = next(s for s in guarded.sentinels if s.is_ours == (first == "ours"))
@@ -267,7 +269,7 @@ def test_one_goes_on_with_the_others_file(guarded: Sentinels, first: str) -> Non
     assert peer_ids(sentinel) == known
 
 
-def test_a_process_that_stood_still_is_in_tilt(guarded: Sentinels) -> None:
+def test_paused_sentinel_enters_and_leaves_tilt(guarded: Sentinels) -> None:
     sentinel = guarded.sentinels[0]
     words = ("tilt-trigger", 300, "tilt-period", 500)
     assert ask(sentinel, "SENTINEL", "DEBUG", *words) == OK
@@ -394,7 +396,7 @@ def test_redis_cli_hears_the_events(guarded: Sentinels, tmp_path: Path) -> None:
         listener.wait()
 
 
-def test_scripts_and_one_replica_at_a_time(tmp_path: Path) -> None:
+def test_failover_runs_notification_and_reconfig_scripts(tmp_path: Path) -> None:
     notify, reconfigure = tmp_path / "notify", tmp_path / "reconfigure"
     for script in (notify, reconfigure):
         script.write_text(f'#!/bin/sh\necho "$@" >> {script}.out\n')

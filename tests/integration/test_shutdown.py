@@ -81,7 +81,7 @@ def lock(server: ServerProcess, locked: bool) -> None:
         path.rmdir()
 
 
-def test_what_cannot_be_saved_keeps_the_server_up(start_node: StartServer) -> None:
+def test_failed_save_aborts_shutdown_unless_forced(start_node: StartServer) -> None:
     server = start_node()
     lock(server, True)
     with Client(server) as client:
@@ -128,7 +128,7 @@ def test_shutdown_is_not_for_transactions(start_node: StartServer) -> None:
         assert isinstance(client("EXEC"), Error)
 
 
-def test_other_clients_get_what_they_are_owed(start_node: StartServer) -> None:
+def test_shutdown_flushes_pending_output_to_other_clients(start_node: StartServer) -> None:
     server = start_node()
     with Client(server) as reader, Client(server) as client:
         assert reader("SET", "big", "x" * 1000) == OK
@@ -174,7 +174,7 @@ def test_a_signal_while_the_first_log_is_written(start_node: StartServer) -> Non
 
 
 @pytest.mark.parametrize("first", [signal.SIGTERM, signal.SIGINT])
-def test_who_insists_does_not_wait(start_node: StartServer, first: signal.Signals) -> None:
+def test_second_signal_exits_immediately(start_node: StartServer, first: signal.Signals) -> None:
     server = start_node("--enable-debug-command", "yes", "--save", "3600 1")
     with Client(server) as client:
         assert client("SET", "key", "value") == OK
@@ -190,7 +190,7 @@ def test_who_insists_does_not_wait(start_node: StartServer, first: signal.Signal
     assert not (server.folder / "dump.rdb").exists()
 
 
-def test_who_insists_leaves_no_half_of_a_snapshot(start_node: StartServer) -> None:
+def test_second_signal_leaves_no_partial_snapshot(start_node: StartServer) -> None:
     server = start_node("--save", "3600 1", "--rdb-key-save-delay", "1000000000")
     with Client(server) as client:
         assert client("MSET", "a", "1", "b", "2") == OK
@@ -202,14 +202,14 @@ def test_who_insists_leaves_no_half_of_a_snapshot(start_node: StartServer) -> No
     assert not list(server.folder.glob("*.rdb"))
 
 
-def test_a_terminal_that_goes_away_ends_nothing(start_node: StartServer) -> None:
+def test_sighup_is_ignored(start_node: StartServer) -> None:
     server = start_node()
     server.send_signal(signal.SIGHUP)
     with Client(server) as client:
         assert client("SET", "key", "value") == OK
 
 
-def test_a_signal_that_asks_for_the_impossible(start_node: StartServer) -> None:
+def test_failed_shutdown_on_a_signal_keeps_the_server_running(start_node: StartServer) -> None:
     server = start_node("--shutdown-on-sigint", "save")
     lock(server, True)
     server.send_signal(signal.SIGINT)
@@ -238,7 +238,7 @@ def without_bug_log(monkeypatch: pytest.MonkeyPatch) -> None:
         ("ASSERT", signal.SIGABRT),
     ],
 )
-def test_crashes_for_those_who_test_what_comes_after(
+def test_debug_crash_commands_crash_with_a_report(
     start_node: StartServer, name: str, number: signal.Signals
 ) -> None:
     server = start_node("--enable-debug-command", "yes")
@@ -290,7 +290,7 @@ def follow(replica: Client, master: ServerProcess, upper: Client) -> None:
 
 
 @pytest.mark.parametrize("how", ["SHUTDOWN", "SIGTERM"])
-def test_replicas_get_everything_first(
+def test_shutdown_waits_for_replicas_to_catch_up(
     start_node: StartServer, start_oracle: StartServer, how: str
 ) -> None:
     """When the master has restarted, a partial resync is enough."""
@@ -318,7 +318,9 @@ def test_replicas_get_everything_first(
             assert again("GET", "key") == b"value"
 
 
-def test_replicas_that_do_not_come(start_node: StartServer, start_oracle: StartServer) -> None:
+def test_shutdown_waits_for_a_lagging_replica_until_timeout_or_abort(
+    start_node: StartServer, start_oracle: StartServer
+) -> None:
     """The shutdown waits for them until `shutdown-timeout`, or until SHUTDOWN ABORT."""
     master, replica = start_node(*REPLICATING), start_oracle(*REPLICATING)
     with (

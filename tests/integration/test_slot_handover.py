@@ -62,7 +62,7 @@ def reshard(
     assert not steps
 
 
-def test_target_has_not_heard_of_the_epoch(
+def test_reshard_works_if_the_target_missed_the_sources_epoch(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Redis's target would keep its epoch, lose the slot again, and delete the key."""
@@ -79,7 +79,7 @@ def test_target_has_not_heard_of_the_epoch(
 
 
 @pytest.mark.parametrize("cluster", [REAL], indirect=True)
-def test_source_hears_the_claim_before_the_tool(
+def test_source_learns_the_targets_claim_before_setslot_node(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise Redis 7.0.15 may delete the slot's keys when they come back."""

@@ -112,7 +112,7 @@ def test_a_source_that_cannot_fork(shards: Cluster, obstacle: Path) -> None:
     check_failed(shards, before)
 
 
-def test_a_replica_that_comes_during_an_import(shards: Cluster) -> None:
+def test_replica_added_during_an_import_gets_all_data(shards: Cluster) -> None:
     """It gets its data when the import has ended, and lacks nothing."""
     everything = {**read_all(shards[0]), **read_all(shards[1])}
     late = shards.add(node_command())

@@ -107,7 +107,7 @@ def test_other_slots_are_written_during_the_pause(pair: Cluster) -> None:
         assert writer.read() == Error(b"MOVED %d 127.0.0.1:%d" % (SLOT, target.port))
 
 
-def test_nothing_writes_through_the_pause(pair: Cluster) -> None:
+def test_handover_pause_blocks_writes_to_undeclared_keys(pair: Cluster) -> None:
     """Scripts may write keys that they have not declared, and some commands name no keys."""
     source, target = pair.nodes
     body = "return redis.call('INCR', 'b')"

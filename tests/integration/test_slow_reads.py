@@ -131,7 +131,7 @@ def fill_all_types(client: Client) -> None:
     client("SETBIT", "zeros", 20_000_000, 1)
 
 
-def test_a_child_gives_the_reply_of_its_parent(node: ServerProcess) -> None:
+def test_child_and_inline_reads_give_the_same_reply(node: ServerProcess) -> None:
     with Client(node) as old, Client(node, protocol=3) as new:
         assert old("SELECT", 1) == new("SELECT", 1) == OK
         fill_all_types(old)
@@ -151,7 +151,7 @@ def test_a_child_gives_the_reply_of_its_parent(node: ServerProcess) -> None:
                 assert found[0] == found[1], text
 
 
-def test_children_draw_different_members_and_hide_what_has_expired(node: ServerProcess) -> None:
+def test_children_reseed_random_members_and_hide_expired_data(node: ServerProcess) -> None:
     with Client(node) as client:
         client("CONFIG", "SET", "slow-read-threshold", 0)
         assert client("SRANDMEMBER", "{a}few", -20) != client("SRANDMEMBER", "{a}few", -20)
@@ -182,7 +182,7 @@ def test_cheap_reads_transactions_scripts_and_writes_need_no_child(node: ServerP
     assert count(node, "total_slow_reads") == 0
 
 
-def test_a_reply_is_of_one_instant_and_in_its_place(node: ServerProcess) -> None:
+def test_slow_read_is_a_snapshot_and_keeps_reply_order(node: ServerProcess) -> None:
     with Client(node, protocol=3) as reader, Client(node) as other:
         other("COPY", "{a}long", "copy")
         other("CONFIG", "SET", "slowlog-log-slower-than", 0)
@@ -208,7 +208,7 @@ def test_a_reply_is_of_one_instant_and_in_its_place(node: ServerProcess) -> None
         assert node.info("commandstats")["cmdstat_lrange"].startswith("calls=1,")
 
 
-def test_reads_beyond_the_limit_wait_but_not_for_a_client_that_sleeps(node: ServerProcess) -> None:
+def test_queued_slow_reads_do_not_wait_for_a_client_that_does_not_read(node: ServerProcess) -> None:
     node.call("CONFIG", "SET", "slow-read-max-children", 1)
     with Client(node) as first, Client(node) as sleeping, Client(node) as last:
         child = freeze(node, first)

@@ -65,7 +65,7 @@ def fill(client: Client) -> None:
 
 @pytest.mark.parametrize("compression", ["yes", "no"])
 @pytest.mark.parametrize("ours_first", [True, False])
-def test_snapshots_travel(compression: str, ours_first: bool) -> None:
+def test_snapshots_load_in_both_sentrio_and_redis(compression: str, ours_first: bool) -> None:
     commands = [node_command(), require_oracle()]
     names = ["node", "oracle"]
     if not ours_first:
@@ -132,7 +132,7 @@ def test_log_lines_of_a_snapshot(start_node: StartServer) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_signals_save_where_there_are_save_points(
+def test_signal_saves_a_snapshot_if_save_points_are_set(
     start_node: StartServer, number: signal.Signals
 ) -> None:
     node = start_node("--save", "3600", "1000", "--rdb-key-save-delay", "0")
@@ -161,7 +161,7 @@ def test_signals_save_where_there_are_save_points(
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the policy")
-def test_a_child_gives_way_to_its_parent(start_node: StartServer) -> None:
+def test_snapshot_child_uses_sched_batch(start_node: StartServer) -> None:
     node = start_node("--rdb-key-save-delay", "10000000")
     with Client(node) as client:
         assert client("SET", "key", "value") == OK
@@ -209,7 +209,7 @@ def test_kill_while_saving_leaves_the_old_snapshot(start_node: StartServer, vict
         assert client("GET", "key") == b"old"
 
 
-def test_a_snapshot_is_of_one_moment(start_node: StartServer) -> None:
+def test_snapshot_is_point_in_time(start_node: StartServer) -> None:
     """Keys that are always written together are equal in it, however long it takes."""
     node = start_node(*DEBUG)
     with Client(node) as client, Client(node) as writer:
@@ -239,7 +239,7 @@ def test_a_snapshot_is_of_one_moment(start_node: StartServer) -> None:
             assert client("LLEN", f"list:{number}") == 1
 
 
-def test_who_leaves_while_a_snapshot_is_written_is_gone(start_node: StartServer) -> None:
+def test_quit_closes_the_socket_during_bgsave(start_node: StartServer) -> None:
     """The child inherits the sockets, but must not keep them open."""
     node = start_node()
     with Client(node) as client, Client(node) as leaver:
@@ -309,7 +309,9 @@ def test_clients_while_loading(loading_node: ServerProcess) -> None:
 
 
 @pytest.mark.parametrize("how", ["SHUTDOWN", "SHUTDOWN SAVE", "SIGTERM", "SIGINT"])
-def test_the_end_while_loading(loading_node: ServerProcess, how: str) -> None:
+def test_shutdown_while_loading_leaves_the_snapshot_unchanged(
+    loading_node: ServerProcess, how: str
+) -> None:
     path = loading_node.folder / "dump.rdb"
     before = path.read_bytes(), path.stat().st_mtime_ns
     with connect(loading_node) as client:
@@ -326,7 +328,7 @@ def test_the_end_while_loading(loading_node: ServerProcess, how: str) -> None:
 
 
 @pytest.mark.parametrize("damage", ["cut", "flipped", "empty"])
-def test_a_damaged_snapshot_ends_the_start(damage: str) -> None:
+def test_damaged_snapshot_fails_startup(damage: str) -> None:
     node = ServerProcess(node_command(), *DEBUG)
     path = node.folder / "dump.rdb"
     with node, Client(node) as client:

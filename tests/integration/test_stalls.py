@@ -54,7 +54,7 @@ def pending(client: Client) -> bool:
 
 
 @pytest.mark.parametrize("kind", VALUES)
-def test_a_value_of_a_million_goes(server: ServerProcess, kind: str) -> None:
+def test_removing_a_million_element_value_does_not_stall(server: ServerProcess, kind: str) -> None:
     """It expires, is deleted, or is overwritten by SET or RENAME."""
     how = {
         "list": ["PEXPIRE big 1"],

@@ -140,7 +140,7 @@ def test_a_missing_file_stops_the_start(tmp_path: Path) -> None:
     )
 
 
-def test_files_input_and_options_come_together(tmp_path: Path) -> None:
+def test_config_files_stdin_and_options_are_merged(tmp_path: Path) -> None:
     port = free_port()
     (tmp_path / "conf.d").mkdir()
     (tmp_path / "conf.d" / "1.conf").write_text("hz 11\ntimeout 11\nmaxmemory 11mb\n")
@@ -202,7 +202,7 @@ def test_a_taken_port_ends_the_start(tmp_path: Path) -> None:
     assert not (tmp_path / "pid").exists()
 
 
-def test_nowhere_to_listen(tmp_path: Path) -> None:
+def test_startup_fails_without_a_listener(tmp_path: Path) -> None:
     result = run("--port", "0", folder=tmp_path)
     assert result.returncode == 1
     assert "# Configured to not listen anywhere, exiting." in result.stdout
@@ -288,7 +288,7 @@ def test_renamed_commands(start_node: StartServer) -> None:
             assert reply.text.startswith(b"ERR unknown command")
 
 
-def test_changes_while_running(start_node: StartServer) -> None:
+def test_config_set_changes_dir_and_port_and_rolls_back_on_errors(start_node: StartServer) -> None:
     node = start_node("--enable-protected-configs", "yes")
     (node.folder / "sub").mkdir()
     other = free_port()
@@ -365,7 +365,7 @@ def title_of(pid: int) -> str:
 
 
 @pytest.mark.skipif(not Path("/proc/self/cmdline").exists(), reason="needs /proc")
-def test_processes_are_called_what_they_are(start_node: StartServer) -> None:
+def test_process_titles_show_role_and_address(start_node: StartServer) -> None:
     node = start_node("--save", "900 1", "--requirepass", "", "--rdb-key-save-delay", "1000000")
     name = f"sentrio 127.0.0.1:{node.port}"
     assert title_of(node.pid) == name
@@ -382,7 +382,7 @@ def test_processes_are_called_what_they_are(start_node: StartServer) -> None:
         os.kill(int(child), signal.SIGKILL)
 
 
-def test_a_sentinel_by_its_flag(tmp_path: Path) -> None:
+def test_sentinel_flag_starts_a_sentinel(tmp_path: Path) -> None:
     port = free_port()
     path = tmp_path / "sentinel.conf"
     path.write_text("bind 127.0.0.1\nsentinel monitor m 127.0.0.1 1 1\n")

@@ -155,7 +155,7 @@ def test_a_write_without_enough_copies_is_not_acknowledged(
         assert client("MGET", "old", "refused") == [b"v", Null(b"$-1")]
 
 
-def test_a_master_that_cannot_remove_a_replica_fails_what_waits(group: Sentinels) -> None:
+def test_stalled_master_fails_requests_that_await_confirmation(group: Sentinels) -> None:
     master, (replica,) = group.master, group.replicas
     master.call("SET", "large", "x" * 100_000)
     with Client(master) as first, Client(master) as writer, Client(master) as reader:
@@ -264,7 +264,7 @@ def test_sync_replication_needs_sentinels(node: ServerProcess) -> None:
     assert code(ask(node, "FAILOVER", "ACCEPT-LOSS")) == b"REFUSED"
 
 
-def test_switching_it_off_releases_the_replies_and_empties_the_set(group: Sentinels) -> None:
+def test_disabling_sync_replication_releases_replies_and_empties_the_set(group: Sentinels) -> None:
     master, (replica,) = group.master, group.replicas
     with Client(master) as client, suspended(replica):
         send_and_see_held(master, client, ["INCR", "k"])

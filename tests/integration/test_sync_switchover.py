@@ -116,7 +116,7 @@ def remove_sync_lines(server: ServerProcess) -> None:
     ("kind", "restarts"),
     [(Sentinels, True), long(Cluster, False), long(Sentinels, False), long(Cluster, True)],
 )
-def test_one_process_at_a_time(kind: type[Group], restarts: bool) -> None:
+def test_rolling_switchover_loses_no_writes(kind: type[Group], restarts: bool) -> None:
     """With ``restarts``, as in an upgrade: each process starts from its asynchronous files."""
     shape: dict[str, Any] = {"shards": 1} if kind is Cluster else {}
     with kind(replicas=1, sync_replication=False, **shape) as group:
@@ -191,7 +191,9 @@ def test_upgrade_from_an_older_version_and_back(kind: type[Group], former: list[
 
 
 @pytest.mark.long
-def test_a_folder_of_an_older_sentrio_up(former: list[str], tmp_path: Path) -> None:
+def test_up_switches_an_older_versions_folder_to_sync_replication(
+    former: list[str], tmp_path: Path
+) -> None:
     port = free_port_range(2)
     words = ("--shards", "1", "--router", "no")
     for number, (before, guarantee) in enumerate([(former, None), ([], "replicas")]):
@@ -203,7 +205,7 @@ def test_a_folder_of_an_older_sentrio_up(former: list[str], tmp_path: Path) -> N
             assert run.end(signal.SIGTERM) == 0
 
 
-def test_a_replaced_master_does_not_begin_the_set_from_its_old_files() -> None:
+def test_replaced_master_does_not_create_the_set_from_stale_files() -> None:
     directives = {"cluster-node-timeout": 60_000}
     with Cluster(shards=1, sync_replication=False, directives=directives) as cluster:
         old, new = cluster.nodes
@@ -235,7 +237,7 @@ def test_a_replica_in_its_handshake_does_not_stay_asynchronous() -> None:
 
 
 @pytest.mark.long
-def test_a_folder_of_sentrio_up(tmp_path: Path) -> None:
+def test_up_keeps_its_data_when_sync_replication_is_toggled(tmp_path: Path) -> None:
     """Each start finds all earlier writes, and the same master."""
     port = free_port_range(2)
     runs = [

@@ -69,7 +69,7 @@ def test_a_slow_network(sentrio_server: Server) -> None:
         assert time.monotonic() - began >= 0.3
 
 
-def test_a_server_without_its_clients(sentrio_server: Server) -> None:
+def test_cut_off_server_is_unreachable_for_clients(sentrio_server: Server) -> None:
     client = sentrio_server.client(socket_timeout=0.1, retry=Retry(NoBackoff(), 0))
     client.ping()
     with sentrio_server.cut_off(), pytest.raises(TimeoutError):
@@ -216,7 +216,7 @@ def test_a_cluster_replaces_a_killed_master(sentrio_cluster: Cluster) -> None:
     assert client.get("order:1") == "paid"
 
 
-def test_a_shard_fails_as_a_whole(sentrio_cluster: Cluster) -> None:
+def test_killing_a_shard_stops_all_its_members(sentrio_cluster: Cluster) -> None:
     client = sentrio_cluster.client(decode_responses=True)
     client.set("order:1", "new")
     shard = sentrio_cluster.shard_of("order:1")
@@ -225,7 +225,7 @@ def test_a_shard_fails_as_a_whole(sentrio_cluster: Cluster) -> None:
     assert client.get("order:1") == "new"
 
 
-def test_a_master_without_the_others(sentrio_cluster: Cluster) -> None:
+def test_master_cut_off_from_the_cluster_is_replaced(sentrio_cluster: Cluster) -> None:
     master = sentrio_cluster.master_of("order:1")
     others = [node for node in sentrio_cluster.members if node is not master]
     with master.cut_off(*others):
@@ -265,7 +265,7 @@ def test_a_reshard_moves_slots_and_keys(sentrio_cluster: Cluster) -> None:
     assert sentrio_cluster.masters[place] is sentrio_cluster.master_of("order:1")
 
 
-def test_a_whole_cluster_has_all_replicas_in_sync(sentrio_cluster: Cluster) -> None:
+def test_emptying_returns_all_replicas_to_the_in_sync_set(sentrio_cluster: Cluster) -> None:
     master, replica = sentrio_cluster.shard_of("order:1").members
     replica.call("CONFIG", "SET", "sync-eligible", "no")
     wait_until(lambda: master.info()["sync_guarantee"] == "disk", "the replica's removal")

@@ -36,7 +36,7 @@ def run_project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> R
     return run
 
 
-def test_nothing_to_configure(run_project: RunProject) -> None:
+def test_fixtures_work_without_configuration(run_project: RunProject) -> None:
     run_project(
         """
         class Shop:
@@ -251,7 +251,7 @@ def test_the_engine_in_the_configuration_file(
     ).assert_outcomes(passed=1)
 
 
-def test_projects_without_servers_hardly_pay() -> None:
+def test_plugin_imports_no_server_or_client_modules() -> None:
     """The plugin imports neither the program nor a client library."""
     program = f"""
 import sys, pytest

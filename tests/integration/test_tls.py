@@ -105,7 +105,9 @@ def test_openssl_client(server: ServerProcess, certificates: Certificates, port:
         assert "+PONG" in answer, answer
 
 
-def test_tls_alone(start_node: StartServer, certificates: Certificates, port: int) -> None:
+def test_tls_works_with_the_plain_port_disabled(
+    start_node: StartServer, certificates: Certificates, port: int
+) -> None:
     server = start_node(*certificates.directives(port))
     with Client(server) as plain:
         assert plain("CONFIG", "SET", "port", 0) == OK
@@ -160,7 +162,7 @@ def fail_foreign(certificates: Certificates, port: int) -> None:
         (fail_foreign, "certificate verify failed"),
     ],
 )
-def test_client_is_refused(
+def test_failed_handshake_is_logged_and_spares_other_clients(
     server: ServerProcess,
     certificates: Certificates,
     port: int,
@@ -272,7 +274,7 @@ def test_config_set_loads_renewed_certificates(
     ],
 )
 @pytest.mark.parametrize("kind", ["ours", "redis"])
-def test_server_does_not_start(
+def test_invalid_tls_config_fails_startup(
     start_node: StartServer,
     start_oracle: StartServer,
     certificates: Certificates,

@@ -121,7 +121,7 @@ def await_sentinels(port: int) -> None:
 
 
 @pytest.mark.parametrize("command", ["ours"], indirect=True)
-def test_it_comes_stays_and_goes(command: str, tmp_path: Path) -> None:
+def test_up_starts_stops_and_resumes_a_cluster(command: str, tmp_path: Path) -> None:
     port = free_port_range(NODES)
     folder = tmp_path / "cluster"
     with up(command, port, folder) as first:
@@ -173,7 +173,7 @@ def test_it_comes_stays_and_goes(command: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("victim", ["the command", "its supervisor"])
-def test_nothing_is_left_when_it_is_killed(command: str, tmp_path: Path, victim: str) -> None:
+def test_killing_up_leaves_no_processes(command: str, tmp_path: Path, victim: str) -> None:
     if victim == "its supervisor" and sys.platform != "linux":
         pytest.skip("needs prctl")
     port = free_port_range(NODES)
@@ -196,7 +196,7 @@ def test_nothing_is_left_when_it_is_killed(command: str, tmp_path: Path, victim:
     assert "is not running" in stopped.stdout
 
 
-def test_a_node_that_does_not_start(command: str, tmp_path: Path) -> None:
+def test_up_reports_a_node_that_fails_to_start(command: str, tmp_path: Path) -> None:
     port = free_port_range(NODES)
     with up(command, port, tmp_path / "cluster", "--", "--maxmemory", "much") as run:
         assert run.process.wait(scale_timeout(LIMIT)) == 1
@@ -215,7 +215,9 @@ def occupy(server: ServerProcess, port: int) -> Client:
     return Client(("127.0.0.1", port))
 
 
-def test_servers_that_are_there_are_left_alone(start_oracle: StartServer, tmp_path: Path) -> None:
+def test_up_refuses_a_used_port_without_contacting_its_server(
+    start_oracle: StartServer, tmp_path: Path
+) -> None:
     port = free_port_range(NODES)
     with occupy(start_oracle(), port + 3) as client:
         before = info(client, "stats")["total_connections_received"]
@@ -398,7 +400,7 @@ def test_it_runs_in_the_background(background: Callable[..., Any], tmp_path: Pat
     assert listeners(port) == []
 
 
-def test_nothing_is_left_if_it_does_not_start(
+def test_failed_background_start_leaves_no_cluster_running(
     background: Callable[..., Any], tmp_path: Path
 ) -> None:
     failed = background("--maxmemory", "much")
@@ -410,7 +412,7 @@ def test_nothing_is_left_if_it_does_not_start(
     assert "is not running" in stopped.stdout
 
 
-def test_ctrl_c_while_it_waits(command: str, tmp_path: Path) -> None:
+def test_ctrl_c_during_wait_stops_the_cluster(command: str, tmp_path: Path) -> None:
     port = free_port_range(NODES)
     with up(command, port, tmp_path / "cluster", "--wait") as run:
         run.wait_for(" started (process", NODES)
@@ -482,7 +484,7 @@ def test_too_few_masters_without_sentinels(command: str, tmp_path: Path) -> None
         assert "needs at least 3 masters" in run.output
 
 
-def test_it_has_a_port_for_clients_without_cluster_support(tmp_path: Path) -> None:
+def test_up_starts_a_router_on_a_free_port(tmp_path: Path) -> None:
     """At 6379, or at the next free port, as here: another program uses the first one."""
     command = " ".join(node_command())
     folder = tmp_path / "cluster"
@@ -525,7 +527,7 @@ def test_nodes_of_redis_get_no_router(tmp_path: Path) -> None:
         assert "Without cluster support" not in running.output
 
 
-def test_of_two_at_once_one_runs(command: str, tmp_path: Path) -> None:
+def test_only_one_of_two_concurrent_ups_gets_the_ports(command: str, tmp_path: Path) -> None:
     port = free_port_range(NODES + 1)
     for name in ("one", "two"):
         (tmp_path / name).mkdir()
@@ -579,7 +581,7 @@ def read_until(terminal: int, text: bytes) -> bytes:
     return shown
 
 
-def test_on_a_terminal_it_is_a_table(command: str, tmp_path: Path) -> None:
+def test_up_shows_a_live_table_on_a_terminal(command: str, tmp_path: Path) -> None:
     port = free_port_range(NODES)
     words = [*up_words(command, port, tmp_path / "cluster"), "--", "--maxmemory", "100mb"]
     with in_terminal(*words) as (process, terminal):
@@ -598,7 +600,7 @@ def test_on_a_terminal_it_is_a_table(command: str, tmp_path: Path) -> None:
     assert listeners(port) == []
 
 
-def test_it_ends_with_its_terminal(command: str, tmp_path: Path) -> None:
+def test_up_exits_with_its_terminal_unless_in_the_background(command: str, tmp_path: Path) -> None:
     port = free_port_range(NODES)
     folder = tmp_path / "cluster"
     words = up_words(command, port, folder)

@@ -79,7 +79,7 @@ def test_replicas_and_sentinels(kind: str) -> None:
                 assert read_denials(client) == []
 
 
-def test_nodes_at_their_sentinels() -> None:
+def test_documented_node_user_suffices_at_sentinels() -> None:
     """A master has itself recorded, and nothing that it has asked was denied."""
     rights = ("--user", "node", *RIGHTS["node"], "--requirepass", PASSWORD)
     sentinel = SentinelProcess(SENTINEL, (), *rights)
@@ -172,7 +172,7 @@ def test_an_exporter_reads_no_data() -> None:
             assert b"NOPERM" in getattr(client(*request.split()), "text", b""), request
 
 
-def test_a_router_only_asks() -> None:
+def test_documented_router_user_serves_clients_but_not_flushall() -> None:
     with make_cluster([OURS]) as cluster, Client(cluster.form(1)[0]) as admin:
         assert admin("ACL", "SETUSER", "router", *RIGHTS["router"]) == OK
         words = ("--masteruser", "router", "--masterauth", PASSWORD)

@@ -39,7 +39,7 @@ def test_what_is_refused(start_node: StartServer) -> None:
         )
 
 
-def test_the_own_disk(start_node: StartServer) -> None:
+def test_waitaof_waits_for_the_local_fsync(start_node: StartServer) -> None:
     node = start_node(*LOGGED)
     with Client(node) as client, Client(node) as other:
         assert client("WAITAOF", 1, 0, 0) == [1, 0]
@@ -73,7 +73,7 @@ def test_the_own_disk(start_node: StartServer) -> None:
         assert client("WAITAOF", 1, 0, 0) == [1, 0]
 
 
-def test_the_disks_of_replicas(start_node: StartServer) -> None:
+def test_waitaof_waits_for_the_fsync_of_replicas(start_node: StartServer) -> None:
     master, replica, other = start_node(*AT_ONCE), start_node(*LOGGED), start_node(*AT_ONCE)
     with (
         Client(master) as upper,
@@ -107,7 +107,7 @@ def test_the_disks_of_replicas(start_node: StartServer) -> None:
             assert lower_again("GET", "key") == b"safe"
 
 
-def test_a_redis_that_does_not_know_of_it(
+def test_replication_works_with_a_redis_that_lacks_waitaof(
     start_oracle: StartServer, start_node: StartServer
 ) -> None:
     """redis-server 7.0 works with our node, as its master and as its replica."""

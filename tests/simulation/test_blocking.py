@@ -125,7 +125,7 @@ def test_a_command_for_one_node_keeps_its_place_among_others(spanning: str, loca
     play_with_workers(scenario)
 
 
-def test_commands_return_to_their_node_when_none_has_spanned_shards_for_a_while() -> None:
+def test_blocking_returns_to_the_node_after_cross_shard_waits_stop() -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
         await workers.add(POP)
         await workers.add("BRPOP {b}jobs 0")
@@ -330,7 +330,7 @@ def test_a_frozen_router_delays_an_element_only_briefly() -> None:
 
 
 @pytest.mark.parametrize("timeout", ["0.0001", "0.02"])
-def test_a_pop_does_not_time_out_beside_an_element_that_is_left_to_another_router(
+def test_pop_takes_an_element_left_to_a_frozen_router_before_timing_out(
     timeout: str,
 ) -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:

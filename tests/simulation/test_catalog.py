@@ -248,7 +248,7 @@ def test_a_manual_failover_needs_no_link_to_other_shards(options: tuple[str, ...
     run_scenario(scenario, SPARSE)
 
 
-def test_a_hub_does_not_back_off_from_a_node_that_may_restart() -> None:
+def test_hub_keeps_redialing_a_crashed_node_without_backoff() -> None:
     async def scenario(cluster: TwoShards) -> None:
         hub, publisher = cluster.second[1], cluster.first[1]
         await await_catalog(cluster)

@@ -75,7 +75,7 @@ def test_a_script_returns_to_the_node_of_its_undeclared_keys() -> None:
 
 
 @pytest.mark.parametrize("line", ["router-colocation no", "router-colocation-threshold 15"])
-def test_the_switch_and_the_threshold_keep_slots_in_place(line: str) -> None:
+def test_no_slots_move_if_disabled_or_below_the_threshold(line: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         async with trio.open_nursery() as nursery:
             with scene.connect() as one, scene.connect() as other:
@@ -112,7 +112,7 @@ def test_nothing_moves_while_an_operator_has_a_slot_open() -> None:
     play_colocating(scenario)
 
 
-def test_a_group_is_not_split_for_a_later_partner() -> None:
+def test_new_partner_slot_joins_the_existing_group() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await increment(client, 5, "{a}", "{b}")
         partner = "{c}" if count_owners(scene, "{a}", "{c}") == 2 else "{d}"
@@ -124,7 +124,7 @@ def test_a_group_is_not_split_for_a_later_partner() -> None:
     play_colocating(scenario)
 
 
-def test_the_keys_of_a_slot_that_moves_during_a_check_are_no_strays() -> None:
+def test_keys_of_a_slot_moved_during_a_check_are_not_reported_as_stray() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         platform = scene.cluster.platform
         entry = Address(scene.master.host, platform.port)

@@ -124,7 +124,7 @@ def test_no_client_sees_half_a_transaction(loser: int, other_restarts: bool) -> 
     run(scenario)
 
 
-def test_what_depends_on_a_lost_transaction_goes_and_the_rest_stays() -> None:
+def test_rollback_undoes_only_writes_that_depend_on_a_lost_transaction() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         first, second = scene.cluster.shards
         await client.pipeline([OPENING, ("RPUSH", "{a}list", 1, 2), ("SET", "{a}gone", 1)])
@@ -173,7 +173,7 @@ def test_keys_of_other_databases_and_unrelated_large_values_stay() -> None:
     run(scenario, CHUNKS, "cluster-databases 2", "cluster-recovery-timeout 1000")
 
 
-def test_a_lost_deadline_deletes_no_key_and_a_genuine_one_prevents_no_rollback() -> None:
+def test_rollback_undoes_a_lost_ttl_and_honors_an_earlier_one() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         first, second = scene.cluster.shards
         await client.pipeline([OPENING, ("SET", "{a}brief", 1, "PX", 4000)])
@@ -211,7 +211,7 @@ def test_a_dependent_transaction_goes_from_all_its_shards() -> None:
 
 
 @pytest.mark.parametrize("is_rewritten", [False, long(True)])
-def test_a_prepared_part_whose_commit_is_lost_and_forgotten(is_rewritten: bool) -> None:
+def test_lost_and_forgotten_commit_is_rolled_back_or_reported(is_rewritten: bool) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         first, second = scene.cluster.shards
         await client.call(*OPENING)
@@ -307,7 +307,7 @@ async def sort_by_pattern(scene: Scene, client: AsyncConnection) -> None:
     ("event", "reason"),
     [(write_late, "rollback-window"), long(rewrite, "base of the"), long(sort_by_pattern, "SORT")],
 )
-def test_what_cannot_be_rolled_back_is_reported(event: Scenario, reason: str) -> None:
+def test_impossible_rollback_is_reported(event: Scenario, reason: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         first, second = scene.cluster.shards
         await client.call(*OPENING)
@@ -341,7 +341,7 @@ def test_a_slot_move_tears_nothing() -> None:
     run(scenario)
 
 
-def test_a_shard_serves_in_the_end_although_another_stays_down() -> None:
+def test_shard_serves_after_the_recovery_timeout_if_another_stays_down() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         first, second = scene.cluster.shards
         await client.call(*OPENING)

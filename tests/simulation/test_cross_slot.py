@@ -84,7 +84,7 @@ async def read_both(scene: Scene) -> list[Reply]:
     ("step", "fault"),
     [(s, f) if (s, f) in QUICK else long(s, f) for s in STEPS for f in FAULTS],
 )
-def test_a_fault_at_a_step(step: str, fault: str) -> None:
+def test_transaction_is_atomic_with_a_fault_at_any_step(step: str, fault: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster
         await client.call("MGET", PREPARED_KEY, DECIDING_KEY)  # the router learns the tokens
@@ -144,7 +144,7 @@ async def stay_prepared(scene: Scene, client: AsyncConnection) -> AsyncIterator[
 
 @pytest.mark.long
 @pytest.mark.parametrize("preamble", ["yes", "no"])
-def test_a_rewritten_file_has_the_transaction(preamble: str) -> None:
+def test_prepared_transaction_survives_an_aof_rewrite(preamble: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster
         async with stay_prepared(scene, client):
@@ -159,7 +159,7 @@ def test_a_rewritten_file_has_the_transaction(preamble: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("load", ["disabled", "swapdb"])
-def test_a_full_resync_has_the_transaction(load: str) -> None:
+def test_prepared_transaction_survives_a_full_resync(load: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster
         async with stay_prepared(scene, client):

@@ -55,7 +55,7 @@ def test_a_file_that_is_replaced_in_the_right_order_is_the_old_or_the_new_one() 
     assert outcomes("flush", "rename", "folder") == {b"new"}
 
 
-def test_what_is_not_flushed_may_be_lost_in_part() -> None:
+def test_unflushed_data_may_be_partly_lost() -> None:
     parts = {b"", b"n", b"ne", b"new"}
     assert outcomes("rename", "folder") == parts | {bytes(len(part)) for part in parts}
 
@@ -76,7 +76,7 @@ def test_any_sector_that_is_not_flushed_may_be_lost() -> None:
     assert found == {a, a + lost + lost, a + lost + b, a + b + lost, a + b + b}
 
 
-def test_a_process_that_is_gone_changes_nothing() -> None:
+def test_dead_process_cannot_change_files() -> None:
     disk, files = open_disk(1)
     descriptor = files.create("file")
     files.write_all(descriptor, b"content")
@@ -88,7 +88,7 @@ def test_a_process_that_is_gone_changes_nothing() -> None:
     assert reread(disk, "file") == b"content"
 
 
-def test_what_a_child_does_takes_effect_step_by_step() -> None:
+def test_childs_file_operations_take_effect_step_by_step() -> None:
     disk, files = open_disk(1)
 
     def work() -> None:

@@ -128,7 +128,7 @@ def test_a_script_that_meets_a_remote_key_restarts_without_a_trace(is_queued: bo
     play(scenario, "notify-keyspace-events El")
 
 
-def test_a_script_is_tried_at_its_node_again_once_it_stays_there() -> None:
+def test_script_returns_to_its_node_once_its_keys_stay_local() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.call("RPUSH", "{b}queues", "{a}queue", *["{c}queue"] * 12)
         for _ in range(13):
@@ -318,7 +318,7 @@ def test_the_rules_of_memory_are_those_of_one_server() -> None:
     play(scenario)
 
 
-def test_all_shards_see_one_time() -> None:
+def test_all_shards_of_a_transaction_use_the_same_time() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         script = "for _, key in ipairs(KEYS) do redis.call('SET', key, 1, 'PX', 60000) end"
         await client.call("EVAL", script, 2, "{a}1", "{b}1")

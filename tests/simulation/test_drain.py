@@ -103,7 +103,7 @@ def test_a_busy_client_is_closed_after_a_reply_and_its_next_request_is_not_execu
     run_scenario(scenario)
 
 
-def test_a_client_that_never_pauses_gets_a_reply_to_all_that_was_executed() -> None:
+def test_nonstop_client_gets_a_reply_for_every_executed_request() -> None:
     async def scenario(cluster: TwoShards) -> None:
         router, link = await start_router(cluster)
 

@@ -219,7 +219,7 @@ def test_a_read_that_is_already_sent_is_recorded_for_a_later_write() -> None:
 
 
 @pytest.mark.long
-def test_a_reply_that_was_not_kept_is_unconfirmed() -> None:
+def test_reply_too_large_to_record_is_unconfirmed() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.call("RPUSH", QUEUE, b"x" * (MAX_RECORD_BYTES + 1), "second")
         scene.lose_replies()
@@ -288,7 +288,7 @@ def test_watched_transactions_return_their_reply_or_null() -> None:
 
 
 @pytest.mark.long
-def test_a_connection_breaks_after_synchronous_replication_was_off() -> None:
+def test_writes_run_once_after_sync_replication_is_re_enabled() -> None:
     """The router's connections outlive both switches, and must be recorded again."""
 
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
@@ -349,7 +349,7 @@ def test_the_table_stays_small(monkeypatch: pytest.MonkeyPatch) -> None:
     play(scenario)
 
 
-def test_the_command_comes_with_a_right_to_write_and_ends_the_stream() -> None:
+def test_completions_needs_write_permission_and_fetch_closes_the_stream() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         words = ("CLUSTER", "COMPLETIONS")
         with pytest.raises(ErrorReply):

@@ -33,7 +33,7 @@ def find_seed(fault: str, turn: int) -> int:
         for fault in FAULTS
     ],
 )
-def test_the_shard_serves_again_in_time(fault: str, turn: int) -> None:
+def test_shard_recovers_in_time_from_each_gray_failure(fault: str, turn: int) -> None:
     run_gray(find_seed(fault, turn), None)
 
 

@@ -56,7 +56,7 @@ class Healing:
 
 @pytest.mark.parametrize("timeout", [long(2000), 15000])
 @pytest.mark.parametrize("cut", [(0,), (0, 4), (0, 4, 5), (3,)])
-def test_nodes_agree_soon(timeout: int, cut: tuple[int, ...]) -> None:
+def test_nodes_agree_soon_after_a_partition_heals(timeout: int, cut: tuple[int, ...]) -> None:
     healing = Healing(1, timeout)
     for seconds in (45, 60, 70):
         healing.cut(seconds, *cut)

@@ -114,7 +114,7 @@ def test_values_of_all_types_move_with_their_deadlines() -> None:
 
 
 @pytest.mark.parametrize("chunks", [CHUNKS, long("cluster-transaction-chunk-size 256kb")])
-def test_commands_give_what_they_give_on_one_shard(chunks: str) -> None:
+def test_cross_shard_commands_match_single_shard_results(chunks: str) -> None:
     """In the requests, x and y stand for the tags of two shards, and then both for one."""
     places: list[Word] = [
         word for n, item in enumerate(ITEMS) for word in (str(n / 100), "1", item)
@@ -248,7 +248,7 @@ def test_a_fault_during_a_move(step: str, fault: str) -> None:
         *(long(0, each) for each in ("DEBUG RELOAD", "BGREWRITEAOF", "CLIENT KILL TYPE replica")),
     ],
 )
-def test_a_move_survives_what_concerns_all_keys(place: int, request_: str) -> None:
+def test_transfer_survives_concurrent_keyspace_wide_commands(place: int, request_: str) -> None:
     """KEYS takes back the transaction's change of the source while that is being sent."""
 
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
@@ -362,7 +362,7 @@ def test_a_flush_in_the_same_transaction_keeps_a_later_value() -> None:
     play(scenario, CHUNKS)
 
 
-def test_a_look_at_a_staged_key_during_the_commit_does_not_delete_it() -> None:
+def test_peeking_at_a_staged_key_during_commit_does_not_delete_it() -> None:
     """The locks are released before the changes are executed."""
 
     class Onlooker(KeyspaceObserver):
@@ -491,7 +491,7 @@ def test_a_staged_value_is_not_counted_drawn_or_tracked() -> None:
     play(scenario, "cluster-transaction-chunk-size 128")
 
 
-def test_the_successor_of_a_master_deletes_what_that_has_staged() -> None:
+def test_promoted_replica_deletes_the_old_masters_staged_values() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await scene.cluster.call(scene.replica, "DEBUG", "SET-ACTIVE-EXPIRE", 0)
         await client.call("RPUSH", "{a}old", *ITEMS)

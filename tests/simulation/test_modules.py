@@ -145,7 +145,7 @@ def test_a_change_outlasts_a_failover_of_another_shard() -> None:
 
 
 @pytest.mark.parametrize("request_", ["FLUSHALL", "SPAN.DROP a"])
-def test_a_master_that_was_away_brings_nothing_back(request_: str) -> None:
+def test_returning_master_does_not_restore_deleted_metadata(request_: str) -> None:
     async def scenario(cluster: TwoShards) -> None:
         await cluster.call(cluster.second[0], "SPAN.DEFINE", "a", 1)
         await cluster.call(cluster.second[0], "FLUSHALL")  # it has no slots, and so no say

@@ -66,7 +66,7 @@ async def ask_waiting(client: LocalClient, *words: str) -> object:
     return client.read()
 
 
-async def test_a_replica_that_loads_has_not_acknowledged_anything(
+async def test_wait_does_not_count_a_loading_replica(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """WAIT does not count a loading replica, even for writes from before the history began."""
@@ -84,7 +84,7 @@ async def test_a_replica_that_loads_has_not_acknowledged_anything(
         assert replica.link.connected
 
 
-async def test_a_log_can_be_loaded_when_the_power_fails_during_its_rewrite(
+async def test_aof_loads_after_a_power_cut_during_its_rewrite(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """Only the last file may be incomplete: the one before it is flushed first."""
@@ -103,7 +103,7 @@ async def test_a_log_can_be_loaded_when_the_power_fails_during_its_rewrite(
 
 
 @pytest.mark.parametrize("role", ["master", "replica"])
-async def test_what_flushall_saves_is_at_no_place_of_the_history(
+async def test_snapshot_saved_by_flushall_allows_no_partial_resync(
     autojump_clock: trio.testing.MockClock, role: str
 ) -> None:
     """The snapshot that FLUSHALL saves has no offset in the history.
@@ -137,7 +137,7 @@ async def test_what_flushall_saves_is_at_no_place_of_the_history(
         assert machine.command("DBSIZE") == other.command("DBSIZE") == 0
 
 
-async def test_a_master_that_comes_back_is_reached_soon(
+async def test_replica_reconnects_soon_after_its_master_returns(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """The kernel repeats a connection attempt at growing intervals. A new one must follow."""

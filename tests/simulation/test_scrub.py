@@ -106,7 +106,7 @@ async def test_a_replica_that_differs_sets_its_log_aside_and_resyncs(
         assert any(".incr.aof.diverged-" in name for name in replica.disk.names)
 
 
-async def test_other_encodings_expiry_and_concurrent_writes_are_no_difference(
+async def test_encodings_expiry_and_concurrent_writes_are_not_divergences(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with story() as world:
@@ -175,7 +175,7 @@ async def test_a_damaged_file_is_set_aside_and_written_again(
         assert machine.command("GET", "balance") == b"2"
 
 
-async def test_without_a_pace_only_the_command_starts_a_pass(
+async def test_zero_cpu_budget_disables_automatic_passes(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with story() as world:
@@ -221,7 +221,7 @@ def test_the_companions_of_the_cluster_file_are_repaired(ending: str) -> None:
 @pytest.mark.parametrize(
     "ending", ["incr.aof", ".manifest", ".synced", "sync-state.json", "nodes.conf", ".settings"]
 )
-def test_damage_that_is_found_at_the_start_is_a_finding(ending: str) -> None:
+def test_damage_found_at_startup_is_reported_in_scrub_stats(ending: str) -> None:
     async def scenario(cluster: SyncCluster) -> None:
         node = cluster.homes[TAGS[0]][1]
         assert isinstance(node, Machine)

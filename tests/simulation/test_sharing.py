@@ -80,7 +80,7 @@ def test_all_nodes_have_a_change_when_it_is_acknowledged(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["user", "directive", "library"])
-def test_a_shard_that_is_down_and_a_restart_of_everything_miss_nothing(kind: str) -> None:
+def test_change_reaches_a_down_shard_after_a_full_restart(kind: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster
         for node in cluster.first:
@@ -186,7 +186,7 @@ def test_the_catalog_does_not_undo_a_library_of_a_cluster_client() -> None:
     play(scenario)
 
 
-def test_an_edited_file_overrides_only_the_entries_before_it() -> None:
+def test_config_file_edit_overrides_only_older_catalog_entries() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         async def read(name: str) -> Reply:
             await scene.cluster.settle()
@@ -223,7 +223,7 @@ def test_a_node_that_starts_serves_no_data_before_it_has_the_users() -> None:
     play(scenario)
 
 
-def test_a_catalog_that_anyone_can_use_gets_no_password_and_creates_no_user() -> None:
+def test_unprotected_catalog_stores_no_password_and_creates_no_user() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster, closed = scene.cluster, scene.cluster.second[1]
         await client.call("CONFIG", "SET", "masterauth", "hidden")
@@ -268,7 +268,7 @@ def test_an_edit_of_the_default_user_removes_its_entry() -> None:
     play(scenario)
 
 
-def test_what_a_start_depends_on_stays_out_of_the_catalog() -> None:
+def test_startup_critical_settings_stay_out_of_the_catalog() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.call("CONFIG", "SET", "appendonly", "no")
         await client.call("ACL", "SETUSER", "default", "-keys")

@@ -90,7 +90,7 @@ def simulate(world: str, seeds: int) -> list[str]:
 
 @pytest.mark.timeout(scale_timeout(900))
 @pytest.mark.parametrize("world", WORLDS)
-def test_nothing_breaks(world: str) -> None:
+def test_each_world_keeps_its_invariants(world: str) -> None:
     simulate(world, SEEDS.get(world, 1))
 
 
@@ -185,7 +185,7 @@ def run_until_broken(world: str) -> None:
         ("guarded", ClusterPromotion, "_find_blocking_slots", _block_nothing),
     ],
 )
-def test_a_lie_is_found(
+def test_simulation_detects_an_injected_bug(
     monkeypatch: pytest.MonkeyPatch, world: str, part: object, method: str, lie: object
 ) -> None:
     """Check that the simulation fails if a part of the program has a deliberate bug."""

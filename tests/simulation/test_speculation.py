@@ -124,7 +124,7 @@ def test_a_wrong_prediction_leaves_no_trace(capsys: pytest.CaptureFixture[str]) 
     assert (log.count("guard passed in run 1"), log.count("guard passed in run 2")) == (1, 0)
 
 
-def test_a_reply_that_has_misled_a_script_is_awaited_for_a_while() -> None:
+def test_mispredicted_call_is_not_predicted_again_for_a_while() -> None:
     script = "redis.call('SET', KEYS[2], redis.call('INCR', KEYS[1])) return 1"
 
     async def scenario(scene: Scene, client: AsyncConnection) -> None:

@@ -131,7 +131,7 @@ async def write_unconfirmed(deployment: SyncDeployment, master: Process) -> None
 @pytest.mark.parametrize(
     ("kind", "delay"), [(SyncMonitored, 0.0), (SyncMonitored, 0.5), (SyncCluster, 0.0)]
 )
-def test_a_master_that_only_reaches_others_is_replaced(
+def test_master_with_blocked_inbound_ports_is_replaced(
     kind: type[SyncDeployment], delay: float
 ) -> None:
     """Its replica seems to lag. If it removed that, no node could be promoted."""

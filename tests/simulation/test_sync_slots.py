@@ -216,7 +216,7 @@ async def lose_shard(cluster: TwoShards, step: str, victims: list[Process]) -> N
 
 
 @pytest.mark.parametrize("step", ["taken", long("granting")])
-def test_no_timeout_decides_a_grant(step: str) -> None:
+def test_grant_stays_undecided_until_the_target_shard_returns(step: str) -> None:
     async def scenario(cluster: TwoShards) -> None:
         source = cluster.first[0]
         await lose_shard(cluster, step, [*cluster.second, cluster.sentinel])

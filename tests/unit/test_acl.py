@@ -611,7 +611,7 @@ def test_without_an_acl_file(admin: LocalClient) -> None:
         assert b"not configured to use an ACL file" in reply.text
 
 
-def test_inquiries(admin: LocalClient) -> None:
+def test_informational_subcommands(admin: LocalClient) -> None:
     categories = admin("ACL", "CAT")
     assert isinstance(categories, list)
     assert (len(categories), categories[0]) == (23, b"keyspace")
@@ -637,11 +637,11 @@ def test_inquiries(admin: LocalClient) -> None:
     patterns=st.lists(st.text("ab:*?", min_size=1, max_size=5).map(str.encode), max_size=6),
     text=st.text("ab:", max_size=6).map(str.encode),
 )
-def test_patterns_together_match_what_one_of_them_does(patterns: list[bytes], text: bytes) -> None:
+def test_pattern_set_matches_if_any_pattern_does(patterns: list[bytes], text: bytes) -> None:
     assert Patterns(patterns).match(text) == any(glob.compile(each)(text) for each in patterns)
 
 
-def test_what_was_allowed_before_is_checked_again(server: LocalServer, admin: LocalClient) -> None:
+def test_rule_change_revokes_earlier_access(server: LocalServer, admin: LocalClient) -> None:
     user = User(server, "ada", "+get +select ~a:* ~b:*")
     for _ in range(3):
         assert user("GET", "a:1") == NULL_BULK

@@ -125,7 +125,7 @@ assert dirty == 0 and 0 <= unused <= active < empty + 1_000_000, heap.measure()
     [PROGRAM, SMALL_PROGRAM, REUSING_PROGRAM, RANDOM_PROGRAM],
     ids=["objects", "small", "reused", "random"],
 )
-def test_objects_come_and_go(program: str, tmp_path: Path) -> None:
+def test_allocation_and_freeing_workloads(program: str, tmp_path: Path) -> None:
     """Also after objects were freed, a small process has small pages, and a large one huge ones."""
     done = subprocess.run(
         [sys.executable, "-c", program],

@@ -50,7 +50,7 @@ def test_order(client: LocalClient, start: str, end: str, size: int) -> None:
         assert client("LRANGE", key, 0, -1) == client("LRANGE", "one", 0, -1)
 
 
-def test_how_many(client: LocalClient) -> None:
+def test_count_and_exactly_options(client: LocalClient) -> None:
     client("RPUSH", "a", 1, 2, 3, 4)
     assert client("LMOVEM", "a", "b", "LEFT", "RIGHT") == [b"1"]
     assert client("LMOVEM", "a", "b", "LEFT", "RIGHT", "EXACTLY", 4, "BULK") == NULL_ARRAY
@@ -134,7 +134,7 @@ def test_log_and_events(server: LocalServer, client: LocalClient) -> None:
 # --- waiting -------------------------------------------------------------------------------------
 
 
-def test_up_to_a_count(server: LocalServer, client: LocalClient) -> None:
+def test_blocked_count_accepts_fewer_elements(server: LocalServer, client: LocalClient) -> None:
     waiting = wait(server, "BLMOVEM", "a", "b", "LEFT", "RIGHT", 0, "COUNT", 3, "BULK")
     client("RPUSH", "a", 1, 2)
     assert waiting.read() == [b"1", b"2"]
@@ -154,7 +154,7 @@ def test_up_to_a_count(server: LocalServer, client: LocalClient) -> None:
         "COPY numbers a REPLACE",
     ],
 )
-def test_until_there_are_enough(server: LocalServer, client: LocalClient, growth: str) -> None:
+def test_exactly_waits_for_its_count(server: LocalServer, client: LocalClient, growth: str) -> None:
     client("RPUSH", "a", 1, 2)
     client("RPUSH", "other", 3)
     client("RPUSH", "numbers", 1, 2, 3)
@@ -171,7 +171,7 @@ def test_until_there_are_enough(server: LocalServer, client: LocalClient, growth
     assert not server.keyspace.databases[0].blocking_keys
 
 
-def test_while_the_key_changes(server: LocalServer, client: LocalClient) -> None:
+def test_wait_survives_deletion_and_type_change(server: LocalServer, client: LocalClient) -> None:
     """Neither a deleted list nor a value of another type ends the wait."""
     client("RPUSH", "a", 1, 2)
     waiting = wait(server, "BLMOVEM", "a", "b", "LEFT", "RIGHT", 0, "EXACTLY", 3, "BULK")
@@ -186,7 +186,7 @@ def test_while_the_key_changes(server: LocalServer, client: LocalClient) -> None
     assert waiting.read() == [b"1", b"2", b"3"]
 
 
-def test_those_who_need_less_are_served(server: LocalServer, client: LocalClient) -> None:
+def test_large_waiter_does_not_block_others(server: LocalServer, client: LocalClient) -> None:
     """Clients are served in order, but one that needs more does not hold up the others."""
     client("RPUSH", "a", 1)
     many = wait(server, "BLMOVEM", "a", "b", "LEFT", "RIGHT", 0, "EXACTLY", 4, "BULK")
@@ -201,7 +201,7 @@ def test_those_who_need_less_are_served(server: LocalServer, client: LocalClient
     assert not again.has_input()
 
 
-def test_from_one_to_the_next(server: LocalServer, client: LocalClient) -> None:
+def test_moved_elements_serve_the_next_waiter(server: LocalServer, client: LocalClient) -> None:
     """What one client moves is enough for another."""
     client("RPUSH", "b", 0)
     last = wait(server, "BLMOVEM", "b", "c", "LEFT", "RIGHT", 0, "EXACTLY", 3, "BULK")

@@ -51,7 +51,7 @@ def run_transaction(client: LocalClient, *requests: list[str | int]) -> list[Rep
 # --- being served --------------------------------------------------------------------------------
 
 
-def test_no_wait_where_there_is_something(server: LocalServer, pusher: LocalClient) -> None:
+def test_nonempty_list_is_popped_without_blocking(server: LocalServer, pusher: LocalClient) -> None:
     pusher("RPUSH", "k", "a", "b", "c", "d")
     assert pusher("BLPOP", "k", 0) == [b"k", b"a"]
     assert pusher("BRPOP", "missing", "k", 0) == [b"k", b"d"]
@@ -59,7 +59,7 @@ def test_no_wait_where_there_is_something(server: LocalServer, pusher: LocalClie
     assert pusher("EXISTS", "k") == 0
 
 
-def test_oldest_first(server: LocalServer, pusher: LocalClient) -> None:
+def test_clients_are_served_in_fifo_order(server: LocalServer, pusher: LocalClient) -> None:
     clients = [wait(server, "BLPOP", "k", 0) for _ in range(4)]
     assert pusher("RPUSH", "k", "a", "b") == 2
     assert [client.read() for client in clients[:2]] == [[b"k", b"a"], [b"k", b"b"]]
@@ -76,7 +76,7 @@ def test_oldest_first(server: LocalServer, pusher: LocalClient) -> None:
     assert not server.keyspace.databases[0].blocking_keys
 
 
-def test_the_reply_of_the_push_counts_what_is_taken_at_once(
+def test_push_reply_counts_elements_popped_by_waiters(
     server: LocalServer, pusher: LocalClient
 ) -> None:
     client = wait(server, "BLPOP", "k", 0)
@@ -85,7 +85,7 @@ def test_the_reply_of_the_push_counts_what_is_taken_at_once(
     assert pusher("LLEN", "k") == 0
 
 
-def test_what_is_left_stays(server: LocalServer, pusher: LocalClient) -> None:
+def test_unpopped_elements_stay_in_the_list(server: LocalServer, pusher: LocalClient) -> None:
     client = wait(server, "BRPOP", "k", 0)
     pusher("RPUSH", "k", "a", "b", "c")
     assert client.read() == [b"k", b"c"]
@@ -117,7 +117,7 @@ def test_the_same_key_twice(server: LocalServer, pusher: LocalClient) -> None:
     assert not server.keyspace.databases[0].blocking_keys
 
 
-def test_the_first_named_of_keys_that_appear_together(
+def test_first_named_key_is_popped_if_several_appear_together(
     server: LocalServer, pusher: LocalClient
 ) -> None:
     # The whole command is executed again, as in Redis since 7.2. Before, the key created first won.
@@ -127,7 +127,7 @@ def test_the_first_named_of_keys_that_appear_together(
     assert pusher("LLEN", "k2") == 1
 
 
-def test_waiters_of_different_keys_are_served_as_the_keys_came(
+def test_waiters_are_served_in_the_order_their_keys_appeared(
     server: LocalServer, pusher: LocalClient
 ) -> None:
     log = follow_log(server)
@@ -139,7 +139,7 @@ def test_waiters_of_different_keys_are_served_as_the_keys_came(
     assert [argv[0:2] for argv in read_log(log)[-2:]] == [[b"LPOP", b"k2"], [b"LPOP", b"k1"]]
 
 
-def test_databases_are_apart(server: LocalServer, pusher: LocalClient) -> None:
+def test_push_in_another_db_wakes_no_client(server: LocalServer, pusher: LocalClient) -> None:
     client = wait(server, "BLPOP", "k", 0)
     pusher("SELECT", 1)
     pusher("RPUSH", "k", "a")
@@ -159,7 +159,7 @@ def test_databases_are_apart(server: LocalServer, pusher: LocalClient) -> None:
     ],
     ids=lambda request_: str(request_[0]),
 )
-def test_ways_to_appear(
+def test_commands_that_create_the_key_wake_a_client(
     server: LocalServer, pusher: LocalClient, request_: list[str | int]
 ) -> None:
     pusher("RPUSH", "full", "x")
@@ -168,7 +168,7 @@ def test_ways_to_appear(
     assert client.read() == [b"k", b"x"]
 
 
-def test_moved_and_swapped_in(server: LocalServer, pusher: LocalClient) -> None:
+def test_move_and_swapdb_wake_clients(server: LocalServer, pusher: LocalClient) -> None:
     pusher("SELECT", 1)
     pusher("RPUSH", "k1", "x")
     pusher("RPUSH", "k2", "y")
@@ -184,7 +184,7 @@ def test_moved_and_swapped_in(server: LocalServer, pusher: LocalClient) -> None:
 # --- not being served ----------------------------------------------------------------------------
 
 
-def test_a_key_of_another_type(server: LocalServer, pusher: LocalClient) -> None:
+def test_key_of_another_type_wakes_no_client(server: LocalServer, pusher: LocalClient) -> None:
     client = wait(server, "BLPOP", "k", 0)
     popper = wait(server, "BZPOPMIN", "k", 0)
     pusher("SET", "k", "x")
@@ -200,7 +200,7 @@ def test_a_key_of_another_type(server: LocalServer, pusher: LocalClient) -> None
     assert client.read() == [b"k", b"a"]
 
 
-def test_another_key_of_another_type(server: LocalServer, pusher: LocalClient) -> None:
+def test_woken_client_checks_all_key_types(server: LocalServer, pusher: LocalClient) -> None:
     # Executed again, the command finds the string first, and replies with its error.
     client = wait(server, "BLPOP", "k1", "k2", 0)
     pusher("SET", "k1", "x")
@@ -210,7 +210,7 @@ def test_another_key_of_another_type(server: LocalServer, pusher: LocalClient) -
     assert pusher("LLEN", "k2") == 1
 
 
-def test_wrong_type_at_once(server: LocalServer, pusher: LocalClient) -> None:
+def test_wrong_type_fails_without_blocking(server: LocalServer, pusher: LocalClient) -> None:
     pusher("SET", "k", "x")
     assert pusher("BLPOP", "missing", "k", 0) == WRONG_TYPE
     assert pusher("BLMPOP", 0, 1, "k", "LEFT") == WRONG_TYPE
@@ -218,7 +218,7 @@ def test_wrong_type_at_once(server: LocalServer, pusher: LocalClient) -> None:
     assert pusher.session.blocked is None
 
 
-def test_a_destination_of_another_type(server: LocalServer, pusher: LocalClient) -> None:
+def test_blmove_to_a_wrong_type_fails(server: LocalServer, pusher: LocalClient) -> None:
     first = wait(server, "BLMOVE", "k", "d", "LEFT", "LEFT", 0)
     second = wait(server, "BRPOPLPUSH", "k", "other", 0)
     pusher("SET", "d", "x")
@@ -230,7 +230,7 @@ def test_a_destination_of_another_type(server: LocalServer, pusher: LocalClient)
     assert pusher("LRANGE", "other", 0, -1) == [b"a"]
 
 
-def test_gone_before_the_end_of_the_transaction(server: LocalServer, pusher: LocalClient) -> None:
+def test_key_deleted_within_exec_wakes_no_client(server: LocalServer, pusher: LocalClient) -> None:
     client = wait(server, "BLPOP", "k", 0)
     run_transaction(pusher, ["RPUSH", "k", "a"], ["LPOP", "k"])
     run_transaction(pusher, ["RPUSH", "k", "a"], ["PEXPIREAT", "k", 1])
@@ -252,7 +252,7 @@ def test_gone_before_the_end_of_the_transaction(server: LocalServer, pusher: Loc
     ],
     ids=lambda words: words[0],
 )
-def test_expired_before_the_end_of_the_transaction(
+def test_key_expired_within_exec_wakes_no_client(
     blocking: list[str | int], push: list[str | int]
 ) -> None:
     with LocalServer("--enable-debug-command", "yes") as server:
@@ -280,7 +280,7 @@ def test_a_list_that_grows_in_a_transaction_is_served_after_it(
     assert client.read() == [b"k", b"b"]
 
 
-def test_inside_a_transaction_nobody_waits(server: LocalServer, pusher: LocalClient) -> None:
+def test_commands_do_not_block_in_a_transaction(server: LocalServer, pusher: LocalClient) -> None:
     replies = run_transaction(
         pusher,
         ["BLPOP", "k", 0],
@@ -297,7 +297,7 @@ def test_inside_a_transaction_nobody_waits(server: LocalServer, pusher: LocalCli
 # --- chains --------------------------------------------------------------------------------------
 
 
-def test_moved_elements_serve_the_next(server: LocalServer, pusher: LocalClient) -> None:
+def test_moved_element_serves_the_next_waiter(server: LocalServer, pusher: LocalClient) -> None:
     log = follow_log(server)
     last = wait(server, "BLPOP", "c", 0)
     second = wait(server, "BLMOVE", "b", "c", "RIGHT", "LEFT", 0)
@@ -315,7 +315,7 @@ def test_moved_elements_serve_the_next(server: LocalServer, pusher: LocalClient)
     ]
 
 
-def test_a_ring(server: LocalServer, pusher: LocalClient) -> None:
+def test_cycle_of_blmoves_serves_each_client_once(server: LocalServer, pusher: LocalClient) -> None:
     clients = [
         wait(server, "BLMOVE", "a", "b", "LEFT", "RIGHT", 0),
         wait(server, "BLMOVE", "b", "c", "LEFT", "RIGHT", 0),
@@ -326,14 +326,14 @@ def test_a_ring(server: LocalServer, pusher: LocalClient) -> None:
     assert pusher("LRANGE", "a", 0, -1) == [b"x"]
 
 
-def test_onto_itself(server: LocalServer, pusher: LocalClient) -> None:
+def test_blmove_to_the_same_key_rotates_the_list(server: LocalServer, pusher: LocalClient) -> None:
     clients = [wait(server, "BLMOVE", "a", "a", "LEFT", "RIGHT", 0) for _ in range(3)]
     pusher("RPUSH", "a", "x", "y")
     assert [client.read() for client in clients] == [b"x", b"y", b"x"]
     assert pusher("LRANGE", "a", 0, -1) == [b"y", b"x"]
 
 
-def test_an_element_passes_those_who_take_and_give_back(
+def test_woken_client_prefers_its_first_key_filled_by_blmove(
     server: LocalServer, pusher: LocalClient
 ) -> None:
     giver = wait(server, "BLMOVE", "a", "b", "LEFT", "RIGHT", 0)
@@ -382,7 +382,7 @@ def test_without_a_timeout(server: LocalServer) -> None:
     assert is_waiting(client)
 
 
-def test_hours(server: LocalServer, pusher: LocalClient) -> None:
+def test_huge_timeout_keeps_the_client_blocked(server: LocalServer, pusher: LocalClient) -> None:
     client = wait(server, "BLPOP", "k", "9000000000000000")
     server.advance(1e9)
     assert is_waiting(client)
@@ -390,7 +390,7 @@ def test_hours(server: LocalServer, pusher: LocalClient) -> None:
     assert client.read() == [b"k", b"a"]
 
 
-def test_the_earliest_deadline_is_told(server: LocalServer) -> None:
+def test_listeners_are_notified_of_an_earlier_deadline(server: LocalServer) -> None:
     told: list[int] = []
     blocking = server.engine.blocking
     blocking.on_deadline_change.append(
@@ -420,7 +420,7 @@ def test_the_earliest_deadline_is_told(server: LocalServer) -> None:
         ("9223372036854775807", b"ERR timeout is out of range"),
     ],
 )
-def test_timeouts_that_are_none(pusher: LocalClient, timeout: str, error: bytes) -> None:
+def test_invalid_timeouts_are_rejected(pusher: LocalClient, timeout: str, error: bytes) -> None:
     # The timeout is checked even if the command does not block.
     pusher("RPUSH", "k", "a")
     for request in (
@@ -433,7 +433,7 @@ def test_timeouts_that_are_none(pusher: LocalClient, timeout: str, error: bytes)
         assert pusher(*request) == Error(error)
 
 
-def test_unblocked(server: LocalServer, pusher: LocalClient) -> None:
+def test_client_unblock(server: LocalServer, pusher: LocalClient) -> None:
     first = wait(server, "BLPOP", "k", 100)
     second = wait(server, "BLMOVE", "k", "l", "LEFT", "LEFT", 0)
     assert pusher("CLIENT", "UNBLOCK", pusher.session.id) == 0
@@ -449,7 +449,7 @@ def test_unblocked(server: LocalServer, pusher: LocalClient) -> None:
     assert server.engine.blocking.next_deadline == 0
 
 
-def test_unblocked_in_the_transaction_that_would_have_served(
+def test_client_unblock_wins_over_a_push_in_the_same_transaction(
     server: LocalServer, pusher: LocalClient
 ) -> None:
     client = wait(server, "BLPOP", "k", 0)
@@ -494,7 +494,7 @@ def wait_fail(ctx: Session, argv: list[bytes]) -> HandlerReply:
     return ctx.engine.blocking.wait_for_keys(ctx, argv, [argv[1]], None, 0, NULL_ARRAY_REPLY)
 
 
-def test_in_vain(server: LocalServer, pusher: LocalClient) -> None:
+def test_reblocked_client_keeps_its_deadline(server: LocalServer, pusher: LocalClient) -> None:
     server.engine.table.install(GROUP)
     waiter = wait(server, "WAITLONG", "k", 3)
     other = wait(server, "WAITLONG", "k", 2)
@@ -509,7 +509,7 @@ def test_in_vain(server: LocalServer, pusher: LocalClient) -> None:
     assert waiter.read() == Error(b"ERR too late")
 
 
-def test_in_vain_keeps_its_place(server: LocalServer, pusher: LocalClient) -> None:
+def test_reblocked_client_keeps_its_place(server: LocalServer, pusher: LocalClient) -> None:
     server.engine.table.install(GROUP)
     first = wait(server, "WAITLONG", "k", 2)
     second = wait(server, "WAITLONG", "k", 2)
@@ -522,7 +522,7 @@ def test_in_vain_keeps_its_place(server: LocalServer, pusher: LocalClient) -> No
 
 
 @pytest.mark.provokes_bug
-def test_a_bug_hurts_nobody_else(server: LocalServer, pusher: LocalClient) -> None:
+def test_bug_in_one_waiter_does_not_affect_others(server: LocalServer, pusher: LocalClient) -> None:
     server.engine.table.install(GROUP)
     broken = wait(server, "WAITFAIL", "k")
     client = wait(server, "BLPOP", "k", 0)
@@ -534,9 +534,7 @@ def test_a_bug_hurts_nobody_else(server: LocalServer, pusher: LocalClient) -> No
 # --- the gate ------------------------------------------------------------------------------------
 
 
-def test_taken_up_the_command_passes_the_gate_again(
-    server: LocalServer, pusher: LocalClient
-) -> None:
+def test_resumed_command_passes_the_guards_again(server: LocalServer, pusher: LocalClient) -> None:
     client = wait(server, "BLMOVE", "k", "l", "LEFT", "LEFT", 0)
     popper = wait(server, "BLPOP", "k", 0)
 
@@ -550,7 +548,7 @@ def test_taken_up_the_command_passes_the_gate_again(
     assert server.engine.table.commands[b"blmove"].rejected == 1
 
 
-def test_short_of_memory(pusher: LocalClient, server: LocalServer) -> None:
+def test_resumed_command_can_fail_with_oom(pusher: LocalClient, server: LocalServer) -> None:
     client = wait(server, "BLMOVE", "k", "l", "LEFT", "LEFT", 0)
     run_transaction(pusher, ["RPUSH", "k", "a"], ["CONFIG", "SET", "maxmemory", 1])
     reply = client.read()
@@ -559,7 +557,7 @@ def test_short_of_memory(pusher: LocalClient, server: LocalServer) -> None:
     assert pusher("LLEN", "k") == 1
 
 
-def test_paused(server: LocalServer, pusher: LocalClient) -> None:
+def test_write_pause_postpones_a_woken_client(server: LocalServer, pusher: LocalClient) -> None:
     client = wait(server, "BLPOP", "k", 0)
     run_transaction(pusher, ["CLIENT", "PAUSE", 1000, "WRITE"], ["RPUSH", "k", "a"])
     assert not client.has_input()
@@ -569,7 +567,7 @@ def test_paused(server: LocalServer, pusher: LocalClient) -> None:
     assert client.read() == [b"k", b"a"]
 
 
-def test_gone_while_paused(server: LocalServer, pusher: LocalClient) -> None:
+def test_disconnect_during_a_pause_pops_nothing(server: LocalServer, pusher: LocalClient) -> None:
     client = wait(server, "BLPOP", "k", 0)
     run_transaction(pusher, ["CLIENT", "PAUSE", 1000, "WRITE"], ["RPUSH", "k", "a"])
     client.close()
@@ -629,7 +627,7 @@ def test_nothing_is_logged_of_waiting(server: LocalServer, pusher: LocalClient) 
     assert read_log(log) == [[b"SET", b"k", b"x"]]
 
 
-def test_a_call_is_counted_once_and_at_its_end(server: LocalServer, pusher: LocalClient) -> None:
+def test_blocked_call_is_counted_once_at_its_end(server: LocalServer, pusher: LocalClient) -> None:
     command = server.engine.table.commands[b"blpop"]
     served = wait(server, "BLPOP", "k", 0)
     late = wait(server, "BLPOP", "k", 1)
@@ -647,7 +645,7 @@ def test_a_call_is_counted_once_and_at_its_end(server: LocalServer, pusher: Loca
     assert server.engine.statistics.error_counts == {b"UNBLOCKED": 1}
 
 
-def test_a_skipped_reply_is_the_one_that_comes_later(
+def test_reply_skip_applies_to_the_blocked_command(
     server: LocalServer, pusher: LocalClient
 ) -> None:
     client = server.connect()

@@ -34,7 +34,7 @@ def node(tmp_path: Path) -> Iterator[LocalServer]:
         yield local
 
 
-def test_source_that_changes_and_comes_back() -> None:
+def test_reply_is_rebuilt_only_when_its_source_changes() -> None:
     made: list[tuple[object, int]] = []
 
     def make(source: object, protocol: int) -> bytes:
@@ -52,7 +52,7 @@ def test_source_that_changes_and_comes_back() -> None:
 
 @pytest.mark.parametrize("words", ASKED, ids=" ".join)
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_in_a_transaction_as_outside(
+def test_cached_reply_is_the_same_in_a_transaction(
     node: LocalServer, words: tuple[str, ...], protocol: int
 ) -> None:
     other, client = node.connect(5 - protocol), node.connect(protocol)
@@ -75,7 +75,7 @@ def fields(client: LocalClient, *words: str | int) -> dict[bytes, Reply]:
     return dict(zip(flat[::2], flat[1::2], strict=True))  # type: ignore[arg-type]
 
 
-def test_hello_tells_each_client_its_own(node: LocalServer) -> None:
+def test_hello_reports_each_clients_id_and_protocol(node: LocalServer) -> None:
     clients = [node.connect() for _ in range(3)]
     for client in clients:
         for protocol in (2, 3, 2):
@@ -86,7 +86,7 @@ def test_hello_tells_each_client_its_own(node: LocalServer) -> None:
             assert "ReJSON" in repr(told[b"modules"])
 
 
-def test_configuration_is_told_as_it_is_now(node: LocalServer) -> None:
+def test_config_get_is_never_stale(node: LocalServer) -> None:
     draw = random.Random(5)
     client = node.connect()
     config = node.config
@@ -109,7 +109,7 @@ def test_configuration_is_told_as_it_is_now(node: LocalServer) -> None:
             assert value == config.formatted(name.lower().decode())
 
 
-def test_questions_about_the_configuration_are_not_all_kept(node: LocalServer) -> None:
+def test_config_get_cache_is_bounded(node: LocalServer) -> None:
     client = node.connect()
     for i in range(3 * MAX_CACHED_REPLIES):
         assert fields(client, "CONFIG", "GET", "port", f"nothing-{i}") == {b"port": b"6379"}
@@ -117,7 +117,7 @@ def test_questions_about_the_configuration_are_not_all_kept(node: LocalServer) -
     assert 0 < len(replies) <= MAX_CACHED_REPLIES
 
 
-def test_hello_tells_the_role_of_now(tmp_path: Path) -> None:
+def test_hello_reports_the_current_role(tmp_path: Path) -> None:
     with LocalServer("--dir", str(tmp_path)) as node:
         client = node.connect()
         assert fields(client, "HELLO")[b"role"] == b"master"

@@ -65,7 +65,7 @@ def test_no_request_follows_a_failed_login(output: bytes, kind: type[Exception],
     assert b"FLUSHALL" not in network.sent.get_data_nowait()
 
 
-def test_a_connection_opens_again_without_what_the_last_one_left() -> None:
+def test_reconnect_discards_a_partial_reply() -> None:
     network = ScriptedNetwork([b"$5\r\nha", b"-ERR no\r\n"])
     connection = AsyncConnection(network, Address("h", 1), Credentials(), 3.0)
     with pytest.raises(Unreachable):

@@ -79,7 +79,7 @@ def test_invalid_routes(words: str, why: str) -> None:
         parse_routes(words.split())
 
 
-def test_all_that_is_announced_fits_into_one_word() -> None:
+def test_announced_addresses_round_trip_as_one_word() -> None:
     routes = parse_routes(["10.0.0.0/8", "host", "1", "2", "fd00::/8", "fd00::1", "3"])
     for announced in (
         ClientAddresses("192.0.2.1", "2001:db8::1", 7000, 7001, routes),

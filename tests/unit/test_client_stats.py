@@ -45,7 +45,7 @@ def count_steps(act: Callable[[], object]) -> int:
     "inquiry",
     ["INFO", "INFO everything", "INFO clients", "MEMORY STATS", "MEMORY DOCTOR", "CLIENT INFO"],
 )
-def test_an_inquiry_costs_the_same_with_many_clients(server: LocalServer, inquiry: str) -> None:
+def test_stats_commands_cost_the_same_with_many_clients(server: LocalServer, inquiry: str) -> None:
     client = server.connect()
     crowd = [server.connect() for _ in range(2 * CLIENTS_PER_INFO)]
 
@@ -80,7 +80,7 @@ def test_memory_is_counted_as_it_changes(server: LocalServer) -> None:
     assert client_stats.clients_memory == 2 * SESSION_MEMORY
 
 
-def test_kinds_are_counted_apart(server: LocalServer) -> None:
+def test_client_classes_are_counted_separately(server: LocalServer) -> None:
     client_stats = server.engine.client_stats
     client, replica, master = (server.connect().session for _ in range(3))
     replica.client_class = CLASS_REPLICA
@@ -92,7 +92,7 @@ def test_kinds_are_counted_apart(server: LocalServer) -> None:
     assert client_stats.replicas_memory == replica.memory
 
 
-def test_all_are_looked_at_in_turn(server: LocalServer) -> None:
+def test_clients_are_recounted_round_robin(server: LocalServer) -> None:
     client_stats = server.engine.client_stats
     clients: list[LocalClient] = [server.connect() for _ in range(100)]
     for client in clients:
@@ -117,7 +117,7 @@ def test_large_buffers_are_forgotten_after_some_seconds(server: LocalServer) -> 
     assert client_stats.max_input_bytes == 0
 
 
-def test_the_periodic_work_counts_everybody(server: LocalServer) -> None:
+def test_periodic_work_recounts_client_memory(server: LocalServer) -> None:
     """With maxmemory, it counts the memory of all clients without an inquiry."""
     client = server.connect()
     client("CONFIG", "SET", "maxmemory", "1gb")

@@ -13,7 +13,7 @@ from sentrio.node.protocol.slots import SLOTS, find_ranges, iterate_slots
 LINE = "a 10.0.0.1:7000@17001,one.example,shard-id=s myself,master - 0 0 3 connected 0-99 200"
 
 
-def test_a_line() -> None:
+def test_parse_line() -> None:
     line = parse_line(f"{LINE} [5->-b] [7-<-c]".split(" "))
     assert (line.id, line.host, line.port, line.bus_port) == ("a", "10.0.0.1", 7000, 17001)
     assert (line.hostname, line.shard_id, line.epoch) == ("one.example", "s", 3)

@@ -78,7 +78,7 @@ FIELDS = [
 ]
 
 
-def test_every_field_of_a_line(server: LocalServer) -> None:
+def test_client_list_fields(server: LocalServer) -> None:
     client, asker = visit(server, 1001, 3), visit(server, 1002)
     client("CLIENT", "SETNAME", "me")
     client("CLIENT", "SETINFO", "LIB-NAME", "lettuce")
@@ -310,7 +310,7 @@ def test_replies_are_off_on_or_skipped(server: LocalServer) -> None:
     assert client("CLIENT", "REPLY", "x") == SYNTAX_ERROR
 
 
-def test_a_skipped_reply_may_come_late(server: LocalServer) -> None:
+def test_reply_skip_applies_to_a_blocked_command(server: LocalServer) -> None:
     client, other = server.connect(), server.connect()
     client.send("CLIENT", "REPLY", "SKIP")
     client.send("BLPOP", "list", 0)
@@ -424,7 +424,7 @@ def tick(server: LocalServer, seconds: float) -> None:
         component.tick(server.engine.ended_ns)
 
 
-def test_writes_are_put_off(server: LocalServer) -> None:
+def test_write_pause_postpones_writes(server: LocalServer) -> None:
     client, other = server.connect(), server.connect()
     assert client("CLIENT", "PAUSE", 1000, "WRITE") == OK
     assert other("GET", "key") == NULL_BULK
@@ -442,7 +442,7 @@ def test_writes_are_put_off(server: LocalServer) -> None:
     assert not server.engine.guards.is_active
 
 
-def test_everything_is_put_off(server: LocalServer) -> None:
+def test_full_pause_postpones_all_commands(server: LocalServer) -> None:
     client, other = server.connect(), server.connect()
     client("CLIENT", "PAUSE", 1000)
     other.send("PING")
@@ -453,7 +453,7 @@ def test_everything_is_put_off(server: LocalServer) -> None:
     assert client.read() == OK
 
 
-def test_errors_are_not_put_off(server: LocalServer) -> None:
+def test_pause_does_not_postpone_errors(server: LocalServer) -> None:
     client, other = server.connect(), server.connect()
     client("CLIENT", "PAUSE", 1000)
     assert isinstance(other("NOSUCH"), Error)
@@ -472,7 +472,7 @@ def test_unpause_serves_in_order(server: LocalServer) -> None:
     assert client("CLIENT", "UNPAUSE") == OK
 
 
-def test_transactions_that_write_are_put_off(server: LocalServer) -> None:
+def test_write_pause_postpones_writing_transactions(server: LocalServer) -> None:
     client, writer, reader = server.connect(), server.connect(), server.connect()
     writer("MULTI")
     writer("SET", "key", "1")
@@ -491,7 +491,7 @@ def test_transactions_that_write_are_put_off(server: LocalServer) -> None:
     assert reader("EXEC") == [OK]
 
 
-def test_publish_is_put_off(server: LocalServer) -> None:
+def test_write_pause_postpones_publish(server: LocalServer) -> None:
     client, other = server.connect(), server.connect()
     client("CLIENT", "PAUSE", 10_000, "WRITE")
     other.send("PUBLISH", "a", "x")
@@ -565,7 +565,7 @@ def test_the_longer_and_stricter_pause_holds(server: LocalServer) -> None:
     assert other.read() == OK
 
 
-def test_a_pause_of_no_time(server: LocalServer) -> None:
+def test_zero_length_pause_has_no_effect(server: LocalServer) -> None:
     client = server.connect()
     client("CLIENT", "PAUSE", 0)
     assert client("PING") == PONG
@@ -587,7 +587,7 @@ def test_nothing_expires_in_a_pause(server: LocalServer) -> None:
     assert listener.has_input()
 
 
-def test_who_has_gone_is_not_served_afterwards(server: LocalServer) -> None:
+def test_postponed_command_is_dropped_on_disconnect(server: LocalServer) -> None:
     client, other = server.connect(), server.connect()
     client("CLIENT", "PAUSE", 10_000, "WRITE")
     other.send("SET", "key", "1")
@@ -596,7 +596,7 @@ def test_who_has_gone_is_not_served_afterwards(server: LocalServer) -> None:
     assert client("EXISTS", "key") == 0
 
 
-def test_paused_again_by_one_that_was_put_off(server: LocalServer) -> None:
+def test_postponed_client_pause_starts_a_new_pause(server: LocalServer) -> None:
     client, one, other = (server.connect() for _ in range(3))
     client("CLIENT", "PAUSE", 1000, "ALL")
     one.send("CLIENT", "PAUSE", 1000, "WRITE")
@@ -701,7 +701,7 @@ def test_hello_before_authentication(locked: LocalServer) -> None:
     client.close()
 
 
-def test_a_password_that_comes_and_goes(server: LocalServer) -> None:
+def test_setting_and_clearing_requirepass_at_runtime(server: LocalServer) -> None:
     early = Arrival(server)
     assert early("CONFIG", "SET", "requirepass", "secret") == OK
     late = Arrival(server)
@@ -868,7 +868,7 @@ def test_monitors_stay_out_of_the_keyspace(server: LocalServer) -> None:
     assert monitor("PING") == PONG
 
 
-def test_a_silent_monitor_is_shown_nothing(server: LocalServer) -> None:
+def test_monitor_with_reply_off_receives_nothing(server: LocalServer) -> None:
     monitor, client = server.connect(), server.connect()
     monitor.send("CLIENT", "REPLY", "OFF")
     monitor.send("MONITOR")
@@ -885,7 +885,7 @@ def test_no_monitor_in_a_transaction(server: LocalServer) -> None:
 
 
 @pytest.mark.parametrize("end", ["RESET", "close"])
-def test_the_last_monitor_costs_nothing_more(server: LocalServer, end: str) -> None:
+def test_guard_is_removed_with_the_last_monitor(server: LocalServer, end: str) -> None:
     one, other = server.connect(), server.connect()
     one("MONITOR")
     other("MONITOR")
@@ -906,7 +906,7 @@ def test_quoting() -> None:
         assert len(shown) <= 6
 
 
-def test_replies_together_reach_the_hard_limit() -> None:
+def test_hard_limit_counts_all_pending_replies() -> None:
     """Small ones do not: Redis keeps 16 kB of replies outside the account."""
     with LocalServer("--client-output-buffer-limit", "normal 100 0 0") as server:
         session = server.connect().session

@@ -16,7 +16,7 @@ from sentrio.node.system.clock import (
 )
 
 
-def test_a_clock_jumps_and_comes_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shifted_clock_follows_its_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     now = [10**9]
     monkeypatch.setattr(time, "monotonic_ns", lambda: now[0])
@@ -36,7 +36,7 @@ def test_a_clock_jumps_and_comes_back(tmp_path: Path, monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize("shift", ["", "shift"])
-def test_both_units_tell_the_same_time(shift: str) -> None:
+def test_monotonic_and_monotonic_ns_agree(shift: str) -> None:
     clock = choose_clock({SHIFT_VARIABLE: shift})
     before = clock.monotonic_ns()
     seconds = clock.monotonic()
@@ -44,5 +44,5 @@ def test_both_units_tell_the_same_time(shift: str) -> None:
 
 
 @pytest.mark.parametrize("environment", [{}, {SHIFT_VARIABLE: ""}])
-def test_a_clock_is_right_unless_somebody_asks(environment: dict[str, str]) -> None:
+def test_system_clock_is_the_default(environment: dict[str, str]) -> None:
     assert isinstance(choose_clock(environment), SystemClock)

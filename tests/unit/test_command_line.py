@@ -23,7 +23,7 @@ def run(*arguments: str) -> Result:
     return CliRunner().invoke(command_line.main, arguments, prog_name="sentrio")
 
 
-def test_alone_it_shows_its_commands() -> None:
+def test_no_arguments_lists_the_commands() -> None:
     result = run()
     assert result.exit_code == 0
     assert re.search(r"^  node +Run a data node", result.output, re.MULTILINE)
@@ -148,7 +148,7 @@ def test_a_node_with_the_flag_is_a_sentinel(tmp_path: Path, place: int) -> None:
     ("name", "program"),
     [("redis-server", "server"), ("valkey-server", "server"), ("redis-sentinel", "sentinel")],
 )
-def test_called_by_the_name_of_another_server(tmp_path: Path, name: str, program: str) -> None:
+def test_symlink_name_selects_the_program(tmp_path: Path, name: str, program: str) -> None:
     link = tmp_path / name
     link.symlink_to(shutil.which("sentrio", path=str(Path(sys.executable).parent)) or "")
     done = subprocess.run([link, "--version"], capture_output=True, text=True, check=True)
@@ -160,7 +160,7 @@ def test_a_sentinels_version_and_help() -> None:
     assert run("sentinel", "--help").stdout.startswith("Usage: sentrio sentinel /path/to/")
 
 
-def test_what_would_be_unsafe_to_pass_over(tmp_path: Path) -> None:
+def test_sentinel_directive_is_refused_outside_sentinel_mode(tmp_path: Path) -> None:
     line, reason = "sentinel myid 1", "sentinel directive while not in sentinel mode"
     with pytest.raises(ConfigFileError, match=f"at line 2\n>>> '{re.escape(line)}'") as caught:
         read(tmp_path / "conf", f"hz 20\n{line}\n")

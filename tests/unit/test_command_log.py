@@ -15,7 +15,7 @@ def logged(log: CommandLog, *requests: tuple[int, str], atomic: bool = True) -> 
     log.append([(db, text.encode().split()) for db, text in requests], atomic=atomic)
 
 
-def test_a_select_where_the_database_changes() -> None:
+def test_select_is_logged_when_the_database_changes() -> None:
     log = CommandLog()
     parts: list[bytes] = []
     log.attach(parts.append)
@@ -25,7 +25,7 @@ def test_a_select_where_the_database_changes() -> None:
     assert parts == [wire("SELECT 0", "SET a 1"), wire("SET a 2"), wire("SELECT 3", "SET a 3")]
 
 
-def test_units() -> None:
+def test_only_atomic_units_are_wrapped_in_multi() -> None:
     log = CommandLog()
     parts: list[bytes] = []
     log.attach(parts.append)
@@ -37,7 +37,7 @@ def test_units() -> None:
     ]
 
 
-def test_messages_are_for_those_who_want_them() -> None:
+def test_messages_go_only_to_readers_that_request_them() -> None:
     """Both readers see the right databases. A unit that is left with one change has no MULTI."""
     log = CommandLog()
     file: list[bytes] = []

@@ -210,7 +210,7 @@ def test_lengths(node: LocalServer) -> None:
 
 
 @pytest.mark.parametrize("limit", [3000, 5000])
-def test_replies_from_the_limit_on(plain: LocalServer, limit: int) -> None:
+def test_replies_at_or_above_the_limit_are_logged(plain: LocalServer, limit: int) -> None:
     """Limits above 4 KB are checked elsewhere than lower ones, with the same result."""
     client = plain.connect()
     client("CONFIG", "SET", "commandlog-reply-larger-than", limit)

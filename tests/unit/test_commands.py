@@ -55,7 +55,7 @@ def test_what_counts_as_a_call() -> None:
 
 
 @pytest.mark.parametrize("command", COMMANDS.values(), ids=COMMANDS)
-def test_declaration_is_whole(command: Command) -> None:
+def test_declaration_is_complete(command: Command) -> None:
     spec = command.spec
     assert spec.since.count(".") == 2
     assert spec.summary.endswith((".", "!"))

@@ -128,12 +128,12 @@ def test_save_lines_add_up(config: Config) -> None:
         ('bind "127.0.0.1 ::1"', b"127.0.0.1 ::1"),
     ],
 )
-def test_all_arguments_in_one_pair_of_quotes(config: Config, line: str, value: bytes) -> None:
+def test_arguments_may_share_one_quoted_string(config: Config, line: str, value: bytes) -> None:
     read(config, line)
     assert config.formatted(line.split(maxsplit=1)[0]) == value
 
 
-def test_two_options_of_one_word_each(config: Config) -> None:
+def test_repeated_save_options_accumulate(config: Config) -> None:
     config.read_options([b"--save", b"3600 1", b"--save", b"60 2"])
     assert config.save_points() == [(3600, 1), (60, 2)]
 
@@ -155,7 +155,7 @@ def test_event_classes_are_ordered(config: Config) -> None:
     assert config.text("notify-keyspace-events") == "AEn"
 
 
-def test_directory_is_where_it_is_read(config: Config, tmp_path: Path) -> None:
+def test_dir_takes_effect_while_the_file_is_read(config: Config, tmp_path: Path) -> None:
     (tmp_path / "sub" / "more").mkdir(parents=True)
     (tmp_path / "sub" / "more" / "hz.conf").write_text("hz 77\ndir ..\n")
     read(config, "dir sub", "include more/hz.conf")
@@ -269,13 +269,13 @@ def test_statements_are_kept_with_their_place(config: Config) -> None:
     assert put.refuse("no").line == "RENAME-COMMAND set ''"
 
 
-def test_client_topology_have_no_master(config: Config) -> None:
+def test_replicaof_is_refused_in_cluster_mode(config: Config) -> None:
     read(config, "cluster-enabled yes", "replicaof 127.0.0.1 6379")
     with pytest.raises(ConfigFileError, match="not allowed in cluster mode"):
         config.check()
 
 
-def test_idle_directives_are_told(config: Config) -> None:
+def test_ignored_directives_are_reported(config: Config) -> None:
     read(config, "io-threads 2", "port 1", "latency-tracking yes")
     assert config.ignored_directives() == ["io-threads"]
 
@@ -365,7 +365,7 @@ def test_refused_sets_change_nothing(
     assert told == []
 
 
-def test_loading_refuses_some(config: Config) -> None:
+def test_some_directives_cannot_be_set_while_loading(config: Config) -> None:
     config.set([("hz", "11")], loading=True)
     with pytest.raises(LoadingError):
         config.set([("hz", "12"), ("appendonly", "yes")], loading=True)
@@ -411,7 +411,7 @@ def test_an_interrupted_write_is_undone_before_the_file_is_edited(tmp_path: Path
     assert again.integer("maxmemory") == 500 << 20
 
 
-def test_listeners_are_told_once_and_only_of_changes(config: Config) -> None:
+def test_listeners_are_called_once_and_only_for_changes(config: Config) -> None:
     told: list[tuple[int, int]] = []
     config.on_change(
         ("hz", "timeout"), lambda: told.append((config.integer("hz"), config.integer("timeout")))
@@ -422,7 +422,7 @@ def test_listeners_are_told_once_and_only_of_changes(config: Config) -> None:
     assert told == [(20, 5)]
 
 
-def test_a_listener_can_take_everything_back(config: Config) -> None:
+def test_listener_refusal_rolls_back_all_changes(config: Config) -> None:
     warnings: list[str] = []
     seen: list[int] = []
     config.log_warnings(warnings.append)
@@ -451,7 +451,7 @@ def test_a_listener_can_take_everything_back(config: Config) -> None:
     ]
 
 
-def test_an_unexpected_error_takes_everything_back(config: Config) -> None:
+def test_unexpected_error_rolls_back_all_changes(config: Config) -> None:
     seen: list[int] = []
 
     def fail() -> None:
@@ -477,7 +477,7 @@ def test_a_zero_byte_ends_all_texts_but_passwords(config: Config) -> None:
 
 
 @pytest.mark.parametrize("accessor", ["integer", "boolean", "text", "values"])
-def test_accessors_insist_on_their_type(config: Config, accessor: str) -> None:
+def test_accessors_assert_the_directives_type(config: Config, accessor: str) -> None:
     names = {"integer": "bind", "boolean": "port", "text": "port", "values": "port"}
     method: Callable[[str], object] = getattr(config, accessor)
     with pytest.raises(AssertionError):

@@ -96,7 +96,7 @@ def test_repeated_directives(config: Config) -> None:
     assert 'save ""' in rewrite_text(config, before.encode()).decode().splitlines()
 
 
-def test_texts_that_are_empty_have_no_line(config: Config) -> None:
+def test_emptied_string_directive_loses_its_line(config: Config) -> None:
     before = "requirepass secret\nlogfile x"
     config.read_text(before.encode(), "test")
     config.set([("requirepass", "")])
@@ -182,7 +182,7 @@ def test_the_file_is_replaced_whole(config: Config, tmp_path: Path) -> None:
     assert sorted(entry.name for entry in tmp_path.iterdir()) == ["link.conf", "real.conf"]
 
 
-def test_a_file_that_is_gone_is_made(config: Config, tmp_path: Path) -> None:
+def test_missing_file_is_recreated(config: Config, tmp_path: Path) -> None:
     config.file = str(tmp_path / "gone.conf")
     rewrite_file(config, SYSTEM_FILES)
     assert f'dir "{tmp_path}"' in (tmp_path / "gone.conf").read_text().splitlines()

@@ -19,7 +19,7 @@ from sentrio.node.protocol.words import quote, split_words
 
 
 @given(st.lists(st.binary()))
-def test_quoted_words_come_back(words: list[bytes]) -> None:
+def test_quoted_words_round_trip(words: list[bytes]) -> None:
     line = b" ".join(map(quote, words))
     assert line.isascii()
     assert b"\n" not in line
@@ -27,7 +27,7 @@ def test_quoted_words_come_back(words: list[bytes]) -> None:
 
 
 @given(st.binary())
-def test_splitting_any_line_ends(line: bytes) -> None:
+def test_split_words_terminates_on_any_input(line: bytes) -> None:
     words = split_words(line)
     assert words is None or sum(map(len, words)) <= len(line)
 
@@ -99,7 +99,7 @@ def test_sizes(text: str, size: int | None) -> None:
 
 
 @given(st.integers(0, UINT64_MAX))
-def test_sizes_come_back(size: int) -> None:
+def test_sizes_round_trip(size: int) -> None:
     assert parse_memory(format_memory(size)) == size
 
 

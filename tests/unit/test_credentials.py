@@ -84,7 +84,7 @@ def test_a_damaged_record_prevents_the_start(
         start(tmp_path)
 
 
-def test_a_program_follows_the_secret(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_login_follows_secret_rotation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(FOLLOW_VARIABLE, str(tmp_path / "credentials.json"))
     with start(tmp_path) as server:
         for stage, accepted, login in (

@@ -125,7 +125,7 @@ async def test_the_stream_of_a_master_is_read_first(
                 sock.close()
 
 
-async def test_a_master_that_never_stops_leaves_the_crowd_its_time(tmp_path: Path) -> None:
+async def test_continuous_master_stream_does_not_starve_clients(tmp_path: Path) -> None:
     """Each chunk of its stream takes longer than a turn."""
     with trio.fail_after(scale_timeout(60)):
         async with (

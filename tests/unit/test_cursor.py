@@ -54,7 +54,7 @@ def test_flags_end_at_the_first_other_argument() -> None:
     assert args.take() == b"1"
 
 
-def test_a_choice_may_be_false() -> None:
+def test_take_choice_can_return_false() -> None:
     assert cursor(b"RIGHT").take_choice({b"left": True, b"right": False}) is False
 
 

@@ -83,7 +83,7 @@ def test_targets_are_the_servers_of_the_compose_files() -> None:
     assert targets == {name for name in services if name.startswith(servers)}
 
 
-def test_prometheus_accepts_it() -> None:
+def test_promtool_accepts_the_config_and_alerts() -> None:
     if shutil.which("promtool") is None:
         pytest.skip("needs promtool (Debian: apt-get install prometheus)")
     for words in (["config", "deploy/prometheus.yml"], ["rules", "deploy/alerts.yml"]):

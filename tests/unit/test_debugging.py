@@ -44,7 +44,7 @@ def test_switches(node: LocalServer) -> None:
     assert states() == (True, False)
 
 
-def test_a_history_that_nobody_continues(node: LocalServer) -> None:
+def test_change_repl_id_starts_a_new_history(node: LocalServer) -> None:
     before = node.info("replication")
     assert node.connect()("DEBUG", "CHANGE-REPL-ID") == OK
     after = node.info("replication")
@@ -59,7 +59,7 @@ def test_pattern(node: LocalServer) -> None:
     assert client("DEBUG", "STRINGMATCH-LEN", "h[^a-e]llo*", "hello world") == 0
 
 
-def test_populate_leaves_what_is_there(node: LocalServer) -> None:
+def test_populate_keeps_existing_keys(node: LocalServer) -> None:
     client = node.connect()
     client("SET", "key:1", "mine")
     client("WATCH", "key:2")
@@ -72,7 +72,7 @@ def test_populate_leaves_what_is_there(node: LocalServer) -> None:
     assert client("EXISTS", "p" * 127) == 1
 
 
-def test_the_whole_configuration_is_written(tmp_path: Path) -> None:
+def test_config_rewrite_force_all_writes_defaults(tmp_path: Path) -> None:
     file = tmp_path / "sentrio.conf"
     file.write_text("# kept\nmaxmemory 5mb\n")
     node = LocalServer("--enable-debug-command", "yes")
@@ -108,7 +108,7 @@ def test_printed_encodings(node: LocalServer, capsys: pytest.CaptureFixture[str]
     assert "quicklist of 3 elements\n0: b'a'\n" in capsys.readouterr().out
 
 
-def test_checksums_that_are_ignored(node: LocalServer) -> None:
+def test_set_skip_checksum_validation(node: LocalServer) -> None:
     client = node.connect()
     client("SET", "key", "value")
     payload = client("DUMP", "key")
@@ -122,7 +122,7 @@ def test_checksums_that_are_ignored(node: LocalServer) -> None:
     assert client("RESTORE", "other", 0, wrong) == refusal
 
 
-def test_a_command_for_replicas_only(node: LocalServer) -> None:
+def test_replicate_sends_a_command_only_to_replicas(node: LocalServer) -> None:
     log = node.engine.command_log
     file, replicas = hiredis.Reader(), hiredis.Reader()
     log.attach(file.feed)
@@ -134,7 +134,7 @@ def test_a_command_for_replicas_only(node: LocalServer) -> None:
     assert read_log(file) == []
 
 
-def test_a_crash_that_is_followed_by_a_start(node: LocalServer) -> None:
+def test_crash_and_recover_requests_a_restart(node: LocalServer) -> None:
     client = node.connect()
     assert client("DEBUG", "CRASH-AND-RECOVER") == Error(
         b"ERR failed to restart the server. Check server logs."
@@ -169,7 +169,7 @@ def test_digest_ignores_when_a_key_expires(node: LocalServer) -> None:
     assert client("DEBUG", "DIGEST") == Simple(b"0" * 40)
 
 
-def test_object_tells_how_long_it_is_idle(node: LocalServer) -> None:
+def test_object_reports_encoding_idle_time_and_length(node: LocalServer) -> None:
     client = node.connect()
     client("RPUSH", "key", "a", "bc")
     node.advance(7)
@@ -181,7 +181,7 @@ def test_object_tells_how_long_it_is_idle(node: LocalServer) -> None:
     assert fields[b"serializedlength"] == b"17"
 
 
-def test_tables(node: LocalServer) -> None:
+def test_htstats(node: LocalServer) -> None:
     assert describe_table([0, 0]) == "No stats available for empty dictionaries\n"
     assert "   0: 1 (25.00%)\n   2: 3 (75.00%)\n" in describe_table([2, 0, 2, 2])
     client = node.connect(3)

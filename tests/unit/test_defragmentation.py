@@ -82,7 +82,7 @@ def server() -> Iterator[LocalServer]:
 
 @pytest.mark.needs_c
 @pytest.mark.parametrize("is_cluster", [False, True], ids=["standalone", "cluster"])
-def test_clients_notice_nothing(is_cluster: bool, tmp_path: Path) -> None:
+def test_defragmentation_does_not_change_replies(is_cluster: bool, tmp_path: Path) -> None:
     """Steps alternate with commands, and a server that is not defragmented answers the same."""
     options = ["--rdbcompression", "no", "--cluster-enabled", "yes" if is_cluster else "no"]
     options += ["--dir", str(tmp_path), "--cluster-config-file"]
@@ -330,7 +330,7 @@ def test_a_pass_waits_for_a_child_and_can_be_stopped(scene: Scene) -> None:
     scene.play(script)
 
 
-def test_an_idle_server_gives_up_on_what_cannot_be_moved(scene: Scene) -> None:
+def test_idle_server_stops_after_an_ineffective_pass(scene: Scene) -> None:
     async def script() -> None:
         scene.unused, scene.is_movable = 50 * MEGABYTE, False
         await scene.wait(15)

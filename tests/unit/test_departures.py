@@ -151,7 +151,7 @@ async def test_a_transaction_is_executed(tmp_path: Path, leave: Leave) -> None:
 
 
 @LEAVINGS
-async def test_what_is_behind_a_blocked_command_is_executed(tmp_path: Path, leave: Leave) -> None:
+async def test_requests_behind_a_blocked_command_are_executed(tmp_path: Path, leave: Leave) -> None:
     """The wait ends as if it had timed out.
 
     A client that may have disconnected must not be given an element.
@@ -168,7 +168,7 @@ async def test_what_is_behind_a_blocked_command_is_executed(tmp_path: Path, leav
 
 
 @LEAVINGS
-async def test_what_a_pause_holds_back_is_dropped(tmp_path: Path, leave: Leave) -> None:
+async def test_requests_postponed_by_a_pause_are_dropped(tmp_path: Path, leave: Leave) -> None:
     """The client has timed out, and sends it again."""
     async with open_desk(tmp_path) as desk:
         stream = await desk.connect()
@@ -181,7 +181,7 @@ async def test_what_a_pause_holds_back_is_dropped(tmp_path: Path, leave: Leave) 
         await desk.ask("LLEN list", ":0")
 
 
-async def test_what_meets_a_pause_after_the_client_has_left_is_dropped(tmp_path: Path) -> None:
+async def test_requests_paused_after_the_disconnect_are_dropped(tmp_path: Path) -> None:
     async with open_desk(tmp_path) as desk, await desk.connect() as stream:
         await stream.send_all(b"BLPOP jobs 0\r\nCLIENT PAUSE 60000 WRITE\r\nINCR n\r\nPING\r\n")
         await desk.wait_blocked()
@@ -191,7 +191,7 @@ async def test_what_meets_a_pause_after_the_client_has_left_is_dropped(tmp_path:
         await desk.ask("EXISTS n", ":0")
 
 
-async def test_what_waits_for_a_script_is_executed(tmp_path: Path) -> None:
+async def test_requests_waiting_for_a_script_are_executed(tmp_path: Path) -> None:
     async with open_desk(tmp_path) as desk, await desk.connect() as caller:
         stream = await desk.connect()
         await caller.send_all(b'EVAL "while true do end" 0\r\n')
@@ -245,7 +245,7 @@ async def test_clients_that_have_gone_leave_room_for_others(tmp_path: Path) -> N
         assert desk.server.hub.statistics.refused == 0
 
 
-async def test_a_subscriber_that_has_closed_its_side_hears_nothing_more(tmp_path: Path) -> None:
+async def test_half_closed_subscriber_is_unsubscribed(tmp_path: Path) -> None:
     """It still receives earlier replies, but PUBLISH no longer counts it."""
     size = 20_000_000
     async with open_desk(tmp_path) as desk:
@@ -266,7 +266,7 @@ async def test_a_subscriber_that_has_closed_its_side_hears_nothing_more(tmp_path
 
 
 @pytest.mark.parametrize("end", [b"QUIT", b"CLIENT KILL ID %d SKIPME no"])
-async def test_nothing_is_executed_after_the_end(tmp_path: Path, end: bytes) -> None:
+async def test_nothing_is_executed_after_quit_or_kill(tmp_path: Path, end: bytes) -> None:
     """The end may be the last request in a client's share of a turn, with replies still unsent."""
     size = 20_000_000
     async with open_desk(tmp_path) as desk:
@@ -313,7 +313,7 @@ async def test_a_client_that_has_closed_its_side_gets_all_replies(tmp_path: Path
         await desk.wait_alone()
 
 
-async def test_replies_before_the_end_arrive_whatever_follows(tmp_path: Path) -> None:
+async def test_replies_before_quit_arrive_despite_unread_input(tmp_path: Path) -> None:
     """Closing a connection with unread input resets it, which loses replies in transit."""
     size, count = 1_000_000, 20
     async with open_desk(tmp_path) as desk:

@@ -218,7 +218,7 @@ def test_settings_are_in_the_env_file(names: tuple[str, ...]) -> None:
 
 
 @files
-def test_compose_accepts_it(names: tuple[str, ...]) -> None:
+def test_compose_accepts_the_files(names: tuple[str, ...]) -> None:
     """Compose itself checks the files, in version 1 or 2, if it is installed."""
     tried = False
     for command in (["docker-compose"], ["docker", "compose"]):
@@ -242,7 +242,7 @@ def test_compose_accepts_it(names: tuple[str, ...]) -> None:
         pytest.skip("needs Compose (Debian: apt-get install docker-compose)")
 
 
-def test_clients_of_a_containers_network_are_inside_and_its_gateway_is_not(
+def test_read_networks_separates_subnets_from_gateways(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The file is that of a container with two networks, on a little-endian machine."""

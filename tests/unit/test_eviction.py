@@ -78,7 +78,7 @@ def left_of(db: Database, prefix: bytes) -> int:
 # Refusals.
 
 
-def test_without_eviction_what_needs_memory_is_refused(server: LocalServer) -> None:
+def test_noeviction_refuses_commands_that_need_memory(server: LocalServer) -> None:
     client = server.connect()
     client("SET", "k", "v")
     client("RPUSH", "l", "a", "b")
@@ -146,7 +146,7 @@ def test_writes_during_a_pause_are_postponed_instead_of_refused(server: LocalSer
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_the_limit_holds(server: LocalServer, policy: str) -> None:
+def test_every_policy_keeps_memory_within_the_limit(server: LocalServer, policy: str) -> None:
     client = server.connect()
     db = server.keyspace.databases[0]
     add_keys(db, b"old", 2000, lambda i: 1_000_000 + i)
@@ -164,7 +164,7 @@ def test_the_limit_holds(server: LocalServer, policy: str) -> None:
     assert b"evicted_keys:%d\r\n" % server.keyspace.statistics.evicted in stats
 
 
-def test_only_changes_keep_a_key_under_lrm(server: LocalServer) -> None:
+def test_lrm_resets_idle_time_only_on_changes(server: LocalServer) -> None:
     client = server.connect()
     configure(client, maxmemory_policy="allkeys-lrm")
     reads = {"a": "GET a", "b": "MGET b", "c": "SETNX c 2", "d": "LREM d 0 other", "e": "TOUCH e"}
@@ -297,7 +297,7 @@ def test_lfu_keeps_what_is_used_often(server: LocalServer, policy: str) -> None:
     assert left_of(db, b"rare") < 1400
 
 
-def test_lfu_forgets(server: LocalServer) -> None:
+def test_lfu_counter_decays(server: LocalServer) -> None:
     client = server.connect()
     configure(client, maxmemory_policy="allkeys-lfu", lfu_log_factor=0, lfu_decay_time=1)
     client("SET", "k", "v")
@@ -312,7 +312,7 @@ def test_lfu_forgets(server: LocalServer) -> None:
     assert client("OBJECT", "FREQ", "k") == 25
 
 
-def test_ttl_takes_what_expires_next(server: LocalServer) -> None:
+def test_volatile_ttl_evicts_keys_closest_to_expiry(server: LocalServer) -> None:
     client = server.connect()
     db = server.keyspace.databases[0]
     order = list(range(2000))
@@ -329,7 +329,7 @@ def test_ttl_takes_what_expires_next(server: LocalServer) -> None:
 
 
 @pytest.mark.parametrize("policy", ["allkeys-random", "volatile-random"])
-def test_random_takes_anything(server: LocalServer, policy: str) -> None:
+def test_random_policies_evict_uniformly(server: LocalServer, policy: str) -> None:
     client = server.connect()
     db = server.keyspace.databases[0]
     configure(client, maxmemory_policy=policy)
@@ -342,7 +342,7 @@ def test_random_takes_anything(server: LocalServer, policy: str) -> None:
 
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-random", "volatile-ttl"])
-def test_all_databases_take_part(server: LocalServer, policy: str) -> None:
+def test_keys_are_evicted_from_all_databases(server: LocalServer, policy: str) -> None:
     client = server.connect()
     configure(client, maxmemory_policy=policy)
     for db in server.keyspace.databases:
@@ -355,7 +355,7 @@ def test_all_databases_take_part(server: LocalServer, policy: str) -> None:
     assert all(count > 5 for count in left[1:])
 
 
-def test_a_policy_set_later_judges_again(server: LocalServer) -> None:
+def test_policy_change_discards_old_candidates(server: LocalServer) -> None:
     client = server.connect()
     db = server.keyspace.databases[0]
     add_keys(db, b"persistent", 500, None)
@@ -437,7 +437,7 @@ def test_tenacity_bounds_the_time(server: LocalServer, tenacity: int, most: int)
     assert component.exceeded_ns > 0
 
 
-async def test_the_task_goes_on_with_what_is_left(
+async def test_background_task_evicts_down_to_a_lowered_limit(
     server: LocalServer, autojump_clock: trio.testing.MockClock
 ) -> None:
     client = server.connect()
@@ -474,7 +474,7 @@ def test_buffers_of_clients_count(server: LocalServer) -> None:
     assert client("SET", "k", "v") == OK
 
 
-def test_what_is_on_its_way_out_does_not_count(server: LocalServer) -> None:
+def test_memory_being_lazily_freed_does_not_count(server: LocalServer) -> None:
     client = server.connect()
     client("SADD", "big", *[f"member:{i}" for i in range(50_000)])
     component = eviction_of(server)

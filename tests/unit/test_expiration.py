@@ -69,7 +69,7 @@ def run_slices(server: LocalServer, db: Database, most: int) -> int:
     raise AssertionError("no end")
 
 
-def test_what_is_due_goes_and_the_rest_stays(server: LocalServer) -> None:
+def test_only_expired_keys_are_deleted(server: LocalServer) -> None:
     db = server.keyspace.databases[3]
     fill(db, 5000, 10, b"due")
     fill(db, 5000, 0, b"persistent")
@@ -97,7 +97,7 @@ def test_a_slice_ends_when_its_time_is_up(server: LocalServer) -> None:
     assert server.clock.ns <= until + 200_000
 
 
-def test_the_only_one_among_many_is_found_at_once(server: LocalServer) -> None:
+def test_only_volatile_key_is_found_in_one_slice(server: LocalServer) -> None:
     db = server.keyspace.databases[0]
     fill(db, 50_000, 0)
     db.set_deadline(b"key:1", server.keyspace.now + 1)
@@ -107,7 +107,7 @@ def test_the_only_one_among_many_is_found_at_once(server: LocalServer) -> None:
 
 
 @pytest.mark.parametrize("first", ["due", "lasting"])
-def test_the_order_in_which_keys_came_does_not_matter(server: LocalServer, first: str) -> None:
+def test_expiry_is_independent_of_insertion_order(server: LocalServer, first: str) -> None:
     """Expired keys are found even among long runs of others."""
     db = server.keyspace.databases[0]
     if first == "due":
@@ -121,7 +121,7 @@ def test_the_order_in_which_keys_came_does_not_matter(server: LocalServer, first
     assert db.volatile < 20_000 * 1.2
 
 
-def test_little_to_do_ends_early(server: LocalServer) -> None:
+def test_slice_ends_early_if_few_keys_have_expired(server: LocalServer) -> None:
     db = server.keyspace.databases[0]
     fill(db, 50_000, 100_000)
     fill(db, 1000, 10, b"due")
@@ -131,7 +131,7 @@ def test_little_to_do_ends_early(server: LocalServer) -> None:
     assert server.keyspace.statistics.expired <= 400
 
 
-def test_effort_leaves_less(server: LocalServer) -> None:
+def test_higher_effort_leaves_fewer_expired_keys(server: LocalServer) -> None:
     db = server.keyspace.databases[0]
     client = server.connect()
     client("CONFIG", "SET", "active-expire-effort", "10")
@@ -161,7 +161,7 @@ def test_the_average_time_to_live(server: LocalServer) -> None:
     assert b"db0:keys=10000,expires=10000,avg_ttl=%d\r\n" % db.average_ttl in info
 
 
-def test_small_databases_are_looked_at_once_a_slice(server: LocalServer) -> None:
+def test_small_database_is_sampled_once_per_slice(server: LocalServer) -> None:
     db = server.keyspace.databases[0]
     fill(db, 5, 60_000)
     clock = TickingClock(server.clock, 1000)
@@ -172,7 +172,7 @@ def test_small_databases_are_looked_at_once_a_slice(server: LocalServer) -> None
 
 
 @pytest.mark.parametrize(("lazy", "command"), [("no", b"DEL"), ("yes", b"UNLINK")])
-def test_the_log_names_each_key_by_itself(server: LocalServer, lazy: str, command: bytes) -> None:
+def test_expiries_are_logged_one_by_one(server: LocalServer, lazy: str, command: bytes) -> None:
     client = server.connect()
     client("CONFIG", "SET", "lazyfree-lazy-expire", lazy)
     logged: list[bytes] = []
@@ -211,7 +211,7 @@ async def test_the_task_expires_everything(
     assert server.keyspace.statistics.expired_time_cap_reached == 0
 
 
-async def test_a_cycle_keeps_to_its_share_of_the_time(
+async def test_cycle_stays_within_its_time_budget(
     server: LocalServer, autojump_clock: trio.testing.MockClock
 ) -> None:
     db = server.keyspace.databases[0]
@@ -242,7 +242,7 @@ async def test_a_cycle_keeps_to_its_share_of_the_time(
 
 
 @pytest.mark.parametrize("reason", ["DEBUG", "PAUSE"])
-async def test_the_task_does_nothing_while_it_must_not(
+async def test_task_is_idle_while_disabled_or_paused(
     server: LocalServer, autojump_clock: trio.testing.MockClock, reason: str
 ) -> None:
     client = server.connect()

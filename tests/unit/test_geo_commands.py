@@ -56,7 +56,7 @@ def test_refused_polygons(client: Client, words: list[str | int], error: bytes) 
         ("1e19", b"bp05b5048p0", b"4708116.0866"),
     ],
 )
-def test_scores_that_are_no_places(
+def test_out_of_range_scores_decode_as_in_redis(
     client: Client, score: str, name: bytes, distance: bytes
 ) -> None:
     """Redis reads any bits as a place."""

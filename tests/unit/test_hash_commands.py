@@ -31,7 +31,7 @@ def texts(reply: Reply) -> list[bytes]:
 # --- encodings -----------------------------------------------------------------------------------
 
 
-def test_many_fields_at_once_are_no_listpack_even_if_they_repeat(client: LocalClient) -> None:
+def test_many_fields_convert_to_hashtable_even_if_repeated(client: LocalClient) -> None:
     # Since 7.2, the number of arguments decides, before duplicates are found.
     client("CONFIG", "SET", "hash-max-listpack-entries", 4)
     assert client("HSET", "h", *(["f", "v"] * 4)) == 1
@@ -43,7 +43,7 @@ def test_many_fields_at_once_are_no_listpack_even_if_they_repeat(client: LocalCl
 
 
 @pytest.mark.parametrize("request_", [("HSET", "h", "f" * 65, "v"), ("HSETNX", "h", "f", "v" * 65)])
-def test_long_texts_are_no_listpack(client: LocalClient, request_: tuple[str, ...]) -> None:
+def test_long_strings_force_hashtable(client: LocalClient, request_: tuple[str, ...]) -> None:
     client("HSET", "h", "a" * 64, "b" * 64)
     assert client("OBJECT", "ENCODING", "h") == b"listpack"
     client(*request_)
@@ -54,7 +54,7 @@ def test_long_texts_are_no_listpack(client: LocalClient, request_: tuple[str, ..
 # --- HRANDFIELD ----------------------------------------------------------------------------------
 
 
-def test_shapes_of_draws(server: LocalServer) -> None:
+def test_hrandfield_reply_shapes(server: LocalServer) -> None:
     resp2, resp3 = server.connect(2), server.connect(3)
     resp2("HSET", "h", "a", "1")
     assert resp2("HRANDFIELD", "h") == b"a"
@@ -108,7 +108,7 @@ def test_draws_are_uniform(client: LocalClient, size: int, count: int | None) ->
     assert chi_squared < size - 1 + 5 * (2 * (size - 1)) ** 0.5
 
 
-def test_absurd_draws(client: LocalClient) -> None:
+def test_hrandfield_rejects_huge_counts(client: LocalClient) -> None:
     fill(client, "h", 3)
     bounds = (
         b"ERR value is out of range, value must between -9223372036854775807 "
@@ -132,7 +132,7 @@ def scan(client: LocalClient, cursor: bytes, *options: str | int) -> tuple[bytes
     return following, texts(found)
 
 
-def test_a_compact_hash_comes_whole(client: LocalClient) -> None:
+def test_hscan_returns_a_compact_hash_in_one_call(client: LocalClient) -> None:
     fields = fill(client, "h", 100)
     cursor, found = scan(client, b"0", "COUNT", 1)
     assert cursor == b"0"
@@ -140,7 +140,7 @@ def test_a_compact_hash_comes_whole(client: LocalClient) -> None:
 
 
 @pytest.mark.parametrize("size", [530, 5000])
-def test_steps_are_about_as_large_as_asked(client: LocalClient, size: int) -> None:
+def test_hscan_returns_about_count_fields_per_call(client: LocalClient, size: int) -> None:
     fields = fill(client, "h", size)
     cursor = b"0"
     seen: dict[bytes, bytes] = {}
@@ -157,7 +157,7 @@ def test_steps_are_about_as_large_as_asked(client: LocalClient, size: int) -> No
 
 
 @pytest.mark.parametrize("grow", [True, False])
-def test_what_is_there_throughout_is_returned(client: LocalClient, grow: bool) -> None:
+def test_hscan_returns_all_stable_fields_during_resizing(client: LocalClient, grow: bool) -> None:
     stays = fill(client, "h", 600).keys()
     rng = random.Random(5)
     if not grow:
@@ -179,7 +179,7 @@ def test_what_is_there_throughout_is_returned(client: LocalClient, grow: bool) -
     assert seen >= stays
 
 
-def test_match_looks_at_fields(client: LocalClient) -> None:
+def test_hscan_match_filters_by_field(client: LocalClient) -> None:
     fill(client, "h", 1000)
     cursor = b"0"
     seen: list[bytes] = []
@@ -196,7 +196,7 @@ def test_match_looks_at_fields(client: LocalClient) -> None:
 # --- log and memory ------------------------------------------------------------------------------
 
 
-def test_sums_are_logged_as_what_they_came_to(server: LocalServer, client: LocalClient) -> None:
+def test_hincrbyfloat_is_logged_as_hset(server: LocalServer, client: LocalClient) -> None:
     log = follow_log(server)
     assert client("HINCRBYFLOAT", "h", "f", "0.1") == b"0.1"
     assert client("HINCRBYFLOAT", "h", "f", "0.2") == b"0.3"
@@ -210,7 +210,7 @@ def test_sums_are_logged_as_what_they_came_to(server: LocalServer, client: Local
     ]
 
 
-def test_failed_sums_change_nothing(server: LocalServer, client: LocalClient) -> None:
+def test_failed_increments_change_nothing(server: LocalServer, client: LocalClient) -> None:
     client("HSET", "h", "text", "x", "large", "9223372036854775807", "huge", "1e4932")
     log = follow_log(server)
     dirty = server.keyspace.dirty

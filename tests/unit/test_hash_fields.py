@@ -116,7 +116,7 @@ def test_expired_fields_are_deleted_on_access(server: LocalServer, client: Local
     assert client("HGET", "h", "c") == b"8"
 
 
-def test_a_replica_hides_them_until_its_master_deletes_them(
+def test_replica_hides_expired_fields_without_deleting_them(
     server: LocalServer, client: LocalClient
 ) -> None:
     client("HSET", "h", "a", 1, "b", 2, "c", 3)

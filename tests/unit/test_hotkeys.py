@@ -136,7 +136,7 @@ def test_fields(node: LocalServer) -> None:
     assert fields.pairs[1:3] == [(b"sample-ratio", 3), (b"selected-slots", [[0, 16383]])]
 
 
-def test_it_stops_by_itself(node: LocalServer) -> None:
+def test_tracking_stops_after_its_duration(node: LocalServer) -> None:
     client = node.connect()
     component = find_component(node.engine.components, HotKeys)
     assert component.idle_time() == MAX_IDLE_SECONDS

@@ -100,7 +100,7 @@ async def test_a_large_request_after_many_small_ones(tmp_path: Path) -> None:
     ("seconds", "is_urgent", "least", "most"),
     [(b"0.00001", False, 300, 500), (b"0.00001", True, 150, 250), (b"0.005", False, 1, 1)],
 )
-def test_pauses_while_other_tasks_are_idle(
+def test_hub_yields_periodically_while_other_tasks_are_idle(
     seconds: bytes, is_urgent: bool, least: int, most: int
 ) -> None:
     """There is one after two turns of 2 ms.
@@ -167,7 +167,7 @@ async def test_a_half_closed_connection_gets_its_replies(tmp_path: Path) -> None
             assert await receive(stream, 15) == b"+PONG\r\n+PONG\r\n"
 
 
-async def test_what_others_read_comes_among_the_requests(tmp_path: Path) -> None:
+async def test_read_handler_is_called_until_it_is_removed(tmp_path: Path) -> None:
     """A read handler is called at once, even while it is delayed, but not after its removal."""
     came: list[bytes] = []
     rested = trio.Event()
@@ -253,7 +253,7 @@ async def test_a_protocol_error_is_answered_after_the_requests(tmp_path: Path, b
             assert replies.endswith(b":1\r\n-ERR Protocol error: invalid multibulk length\r\n")
 
 
-async def test_an_interval_that_the_system_refuses(tmp_path: Path) -> None:
+async def test_clients_are_served_despite_an_oversized_tcp_keepalive(tmp_path: Path) -> None:
     async with (
         serving(tmp_path / "log", b"--tcp-keepalive", b"100000") as (_, port),
         await trio.open_tcp_stream("127.0.0.1", port) as stream,
@@ -264,7 +264,7 @@ async def test_an_interval_that_the_system_refuses(tmp_path: Path) -> None:
 
 
 @pytest.mark.provokes_bug
-async def test_a_bug_in_the_reception_costs_one_connection(tmp_path: Path) -> None:
+async def test_error_in_an_accept_check_closes_only_that_connection(tmp_path: Path) -> None:
     log = tmp_path / "log"
     with trio.fail_after(scale_timeout(30)):
         async with serving(log) as (server, port):
@@ -330,7 +330,7 @@ async def test_queued_commands_count_towards_the_query_limit(tmp_path: Path) -> 
             assert server.hub.statistics.query_limit_disconnections == 1
 
 
-async def test_nothing_reaches_a_client_that_has_the_descriptor_of_another(tmp_path: Path) -> None:
+async def test_closed_connection_does_not_use_a_reused_descriptor(tmp_path: Path) -> None:
     """A closed connection stays closed, even if the system reuses its file descriptor."""
     with trio.fail_after(scale_timeout(30)):
         async with (

@@ -16,7 +16,7 @@ from tests.inprocess import LocalServer
 from tests.unit.cluster.test_routing import MINE, LocalNode
 
 
-def test_every_part_with_periodic_work_has_its_say(tmp_path: Path) -> None:
+def test_every_periodic_component_overrides_idle_time(tmp_path: Path) -> None:
     node = LocalNode(tmp_path)
     for component in node.engine.components:
         kind = type(component)
@@ -35,7 +35,7 @@ def test_every_part_with_periodic_work_has_its_say(tmp_path: Path) -> None:
         ("REPLICAOF 127.0.0.1 1", "REPLICAOF NO ONE"),
     ],
 )
-def test_what_must_not_wait(server: LocalServer, begin: str, end: str) -> None:
+def test_time_critical_state_prevents_idling(server: LocalServer, begin: str, end: str) -> None:
     client = server.connect()
     assert server.server.idle_time() == MAX_IDLE_SECONDS
     client(*begin.split())
@@ -44,7 +44,7 @@ def test_what_must_not_wait(server: LocalServer, begin: str, end: str) -> None:
     assert server.server.idle_time() == MAX_IDLE_SECONDS
 
 
-def test_a_node_of_a_cluster_rests_until_its_next_ping(tmp_path: Path) -> None:
+def test_cluster_node_idles_until_its_next_ping(tmp_path: Path) -> None:
     node = LocalNode(tmp_path)
     cluster, other = node.cluster, node.other
     half = cluster.machine.settings.node_timeout // 2
@@ -72,7 +72,7 @@ def test_a_node_of_a_cluster_rests_until_its_next_ping(tmp_path: Path) -> None:
     node.close()
 
 
-async def test_it_sleeps_and_wakes_at_once(
+async def test_idle_server_ticks_slowly_and_wakes_immediately(
     server: LocalServer,
     autojump_clock: trio.testing.MockClock,
     monkeypatch: pytest.MonkeyPatch,

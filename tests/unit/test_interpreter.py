@@ -186,7 +186,7 @@ def test_a_script_stops_the_collector_only_for_itself(interpreter: Interpreter) 
     assert run(interpreter, text) == b":1\r\n"
 
 
-def test_libraries_see_little_while_they_are_loaded(interpreter: Interpreter) -> None:
+def test_globals_are_restricted_while_a_library_loads(interpreter: Interpreter) -> None:
     def load(text: bytes) -> Reply:
         return interpreter.load(interpreter.compile(text, b"@library"))
 

@@ -33,7 +33,7 @@ def scan_all(client: Client, *options: str) -> list[bytes]:
 # --- expired keys --------------------------------------------------------------------------------
 
 
-def test_walks_do_not_show_expired_keys(server: LocalServer) -> None:
+def test_keys_and_scan_omit_expired_keys(server: LocalServer) -> None:
     client = server.connect()
     for i in range(50):
         client("SET", f"stays:{i}", "x", "EX", 100)
@@ -66,7 +66,7 @@ def test_a_random_key_is_not_an_expired_one(server: LocalServer) -> None:
     assert client("RANDOMKEY") == NULL_BULK
 
 
-def test_a_random_key_where_all_have_expired_and_none_may_go(server: LocalServer) -> None:
+def test_randomkey_returns_an_expired_key_if_expiry_is_paused(server: LocalServer) -> None:
     client = server.connect()
     client("SET", "a", "1", "PX", 10)
     server.advance(0.02)
@@ -183,7 +183,7 @@ def test_small_integers_count_as_shared(server: LocalServer) -> None:
 # --- databases -----------------------------------------------------------------------------------
 
 
-def test_flushing_nothing_is_logged(server: LocalServer) -> None:
+def test_flush_of_an_empty_database_is_logged(server: LocalServer) -> None:
     client = server.connect()
     reader = follow_log(server)
     assert client("FLUSHALL", "ASYNC") == OK
@@ -204,7 +204,7 @@ def test_a_flushed_database_is_freed_bit_by_bit_or_at_once(server: LocalServer) 
         assert (server.keyspace.used_memory > 0) == (mode == "ASYNC")
 
 
-def test_swapped_databases_serve_those_who_wait(server: LocalServer) -> None:
+def test_swapdb_serves_blocked_clients(server: LocalServer) -> None:
     client, waiting = server.connect(), server.connect()
     waiting.send("BLPOP", "list", 0)
     assert not waiting.has_input()
@@ -217,7 +217,7 @@ def test_swapped_databases_serve_those_who_wait(server: LocalServer) -> None:
 
 
 @pytest.mark.parametrize("request_", [("RENAME", "other", "list"), ("COPY", "other", "list")])
-def test_a_key_that_appears_serves_those_who_wait(
+def test_rename_and_copy_serve_blocked_clients(
     server: LocalServer, request_: tuple[str, ...]
 ) -> None:
     client, waiting = server.connect(), server.connect()
@@ -277,7 +277,7 @@ def test_sort_follows_strings_changed_in_place(server: LocalServer) -> None:
     assert client("SORT", "list", "BY", "w_*", "ALPHA", "DESC") == [b"a", b"b"]
 
 
-def test_a_set_is_stored_in_one_order(server: LocalServer) -> None:
+def test_sort_store_of_a_set_has_a_deterministic_order(server: LocalServer) -> None:
     client = server.connect()
     client("SADD", "set", "c", "a", "b", "10", "9")
     client("SORT", "set", "BY", "nothing", "STORE", "list")
@@ -286,7 +286,7 @@ def test_a_set_is_stored_in_one_order(server: LocalServer) -> None:
     assert client("LRANGE", "list", 0, -1) == [b"b", b"a"]
 
 
-def test_what_sort_stores_replaces_what_was_there(server: LocalServer) -> None:
+def test_sort_store_replaces_the_destination(server: LocalServer) -> None:
     client = server.connect()
     client("RPUSH", "list", "2", "1")
     client("SET", "target", "x", "EX", 100)

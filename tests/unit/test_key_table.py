@@ -165,7 +165,7 @@ def change_tables(draw: random.Random, objects: list[Value], end: str) -> None:
 
 
 @pytest.mark.needs_c
-def test_the_room_for_deadlines_is_given_back() -> None:
+def test_dropping_deadlines_frees_their_memory() -> None:
     table = make_table()
     keys = [b"%d" % number for number in range(30_000)]
     for key in keys:
@@ -239,7 +239,7 @@ def test_old_entries_stay_where_they_are_while_a_child_shares_them() -> None:
 
 
 @pytest.mark.needs_c
-def test_requests_that_name_no_key() -> None:
+def test_prefetch_tolerates_keyless_requests_and_checks_arguments() -> None:
     table = make_table()
     table.put(b"key", b"value", 0, False)
     requests = [[b"PING"], [b"GET", b"key"], [b"GET", b"x" * 1000], [b"SET", b"other", b"value"]]

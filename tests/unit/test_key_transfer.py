@@ -89,7 +89,7 @@ def test_a_large_value_is_serialized_bit_by_bit(
     assert loads >= (4 if kind != "SET" else 2)
 
 
-def test_a_large_value_that_goes_meanwhile(client: LocalClient, db: Database) -> None:
+def test_large_value_deleted_midway_is_skipped(client: LocalClient, db: Database) -> None:
     client("SADD", "large", *range(MAX_INLINE_ELEMENTS * 20))
     client("SET", "small", 1)
     transfer = ship(db, b"large", b"small")
@@ -131,7 +131,7 @@ WRONG_VERSION = b"-ERR DUMP payload version or checksum are wrong\r\n"
 
 @pytest.mark.parametrize("valkey", [False, True], ids=["redis", "valkey"])
 @pytest.mark.parametrize("count", [2, MAX_INLINE_ELEMENTS * 2])
-def test_a_target_that_reads_the_other_form(
+def test_rejected_hash_is_resent_in_the_other_format(
     client: LocalClient, db: Database, count: int, valkey: bool
 ) -> None:
     """Hashes with fields that expire are sent once more, and the following ones at once."""
@@ -159,7 +159,7 @@ def test_a_target_that_reads_the_other_form(
     assert [sent.key for sent in transfer.moved] == [b"a", b"b", b"c"]
 
 
-def test_a_target_that_reads_neither_form(client: LocalClient, db: Database) -> None:
+def test_transfer_fails_if_both_formats_are_rejected(client: LocalClient, db: Database) -> None:
     client("SET", "a", 1)
     client("HSET", "b", 1, 2)
     client("HPEXPIREAT", "b", 4_000_000_000_000, "FIELDS", 1, 1)
@@ -185,7 +185,7 @@ def test_a_target_that_reads_neither_form(client: LocalClient, db: Database) -> 
     ],
 )
 @pytest.mark.parametrize("step", [1, 7, 100])
-def test_answers(
+def test_replies_determine_moved_keys_and_error(
     client: LocalClient,
     db: Database,
     answer: bytes,
@@ -211,7 +211,7 @@ def test_answers(
     assert len(requests(transfer)) == 3
 
 
-def test_an_answer_without_an_end(client: LocalClient, db: Database) -> None:
+def test_overlong_reply_is_rejected(client: LocalClient, db: Database) -> None:
     client("SET", "a", 1)
     transfer = ship(db, b"a")
     transfer.next_batch()

@@ -97,7 +97,7 @@ def test_random_changes_keep_the_invariants(seed: int, implementation: Implement
 
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("trend", [-1, 0, 1])
-def test_scan_returns_all_that_is_there_throughout(
+def test_scan_returns_all_stable_keys_during_resizing(
     seed: int, trend: int, implementation: Implementation
 ) -> None:
     rng = random.Random(seed)
@@ -176,7 +176,7 @@ def test_random_key_is_uniform(implementation: Implementation) -> None:
     assert 800 < chi < 1200  # 999 degrees of freedom
 
 
-def test_lazy_expiry_tells_everyone(implementation: Implementation) -> None:
+def test_lazy_expiry_notifies_observers_and_updates_stats(implementation: Implementation) -> None:
     keyspace = make_keyspace(implementation=implementation)
     db = keyspace.databases[0]
     events: list[tuple[bytes, bytes]] = []
@@ -203,7 +203,7 @@ def test_lazy_expiry_tells_everyone(implementation: Implementation) -> None:
     check(db)
 
 
-def test_where_expiry_is_not_ours_keys_are_only_hidden(implementation: Implementation) -> None:
+def test_disabled_expiry_only_hides_expired_keys(implementation: Implementation) -> None:
     keyspace = make_keyspace(implementation=implementation)
     keyspace.expiring = False
     db = keyspace.databases[0]
@@ -290,7 +290,7 @@ def test_the_lfu_counter_grows_slowly_and_decays(implementation: Implementation)
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 47, 64, 1000, 5000])
-def test_room_made_in_advance(count: int, implementation: Implementation) -> None:
+def test_reserved_table_acts_like_a_grown_one(count: int, implementation: Implementation) -> None:
     """The table has the structure of one that has grown, and grows and shrinks from there."""
     db = make_keyspace(implementation=implementation).databases[0]
     db.table.reserve(count)
@@ -315,7 +315,7 @@ def test_room_made_in_advance(count: int, implementation: Implementation) -> Non
     assert db.table.size == (MAX_RESERVED_SLOTS if implementation.is_c else 1)
 
 
-def test_a_random_key_where_there_was_room_made_for_many(implementation: Implementation) -> None:
+def test_random_key_works_in_a_sparse_reserved_table(implementation: Implementation) -> None:
     db = make_keyspace(1, implementation=implementation).databases[0]
     db.table.reserve(1 << 40)
     db.put(b"a", b"")
@@ -326,7 +326,7 @@ def test_a_random_key_where_there_was_room_made_for_many(implementation: Impleme
 
 @pytest.mark.parametrize("lfu", [False, True])
 @pytest.mark.parametrize("seed", range(2))
-def test_keys_stored_at_once_are_as_those_stored_one_by_one(
+def test_put_many_matches_repeated_put(
     seed: int, lfu: bool, implementation: Implementation
 ) -> None:
     rng = random.Random(seed)
@@ -363,9 +363,7 @@ def test_keys_stored_at_once_are_as_those_stored_one_by_one(
 
 
 @pytest.mark.parametrize("lfu", [False, True])
-def test_many_keys_found_at_once_are_as_those_found_one_by_one(
-    lfu: bool, implementation: Implementation
-) -> None:
+def test_find_many_matches_repeated_find(lfu: bool, implementation: Implementation) -> None:
     rng = random.Random(1)
     pair = (
         make_keyspace(1, implementation=implementation),

@@ -75,7 +75,7 @@ def test_lengths_of_listpacks(client: LocalClient) -> None:
     assert encoding(client) == b"listpack"
 
 
-def test_counts_are_logged_as_what_was_taken(server: LocalServer, client: LocalClient) -> None:
+def test_lmpop_is_logged_with_the_actual_count(server: LocalServer, client: LocalClient) -> None:
     client("RPUSH", "l", "a", "b", "c")
     log = follow_log(server)
     assert client("LMPOP", 2, "missing", "l", "right", "count", 2) == [b"l", [b"c", b"b"]]
@@ -87,7 +87,7 @@ def test_counts_are_logged_as_what_was_taken(server: LocalServer, client: LocalC
     assert read_log(log) == [[b"RPOP", b"l", b"2"], [b"LPOP", b"l", b"1"]]
 
 
-def test_many_elements_at_the_cost_of_those_taken(client: LocalClient) -> None:
+def test_repeated_pops_and_trims_of_a_large_list(client: LocalClient) -> None:
     # Neither LPOP nor LTRIM visits the elements that remain.
     client("RPUSH", "l", *range(60_000))
     for i in range(20_000):

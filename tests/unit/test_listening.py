@@ -87,7 +87,7 @@ def test_all_listeners_are_closed_if_the_tls_port_is_in_use() -> None:
         assert [listener.fileno() for listener in network.opened] == [-1]
 
 
-def test_no_address_of_all_is_there(tmp_path: Path) -> None:
+def test_start_fails_if_no_bind_address_is_available(tmp_path: Path) -> None:
     with LocalServer("--bind", "-lost") as local:
         local.server.network = Machine({"lost": MISSING})
         local.server.log.path = str(tmp_path / "log")

@@ -22,7 +22,7 @@ REQUESTS: list[list[bytes]] = [
 ]
 
 
-def test_the_last_command_does_not_matter() -> None:
+def test_lookup_is_independent_of_the_previous_command() -> None:
     with LocalServer() as server:
 
         def ask(*requests: list[bytes]) -> Reply:

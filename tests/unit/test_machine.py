@@ -68,7 +68,7 @@ def stage(implementation: Implementation) -> Stage:
 
 
 @pytest.mark.needs_c
-def test_scripts_survive_the_end_of_memory_at_any_point(compiled: Stage) -> None:
+def test_scripts_survive_running_out_of_memory_at_any_point(compiled: Stage) -> None:
     interpreter, machine = compiled.interpreter, compiled.machine
     numbers = [interpreter.compile(text, b"@user_script") for text in ALLOCATING]
 
@@ -90,7 +90,7 @@ def test_scripts_survive_the_end_of_memory_at_any_point(compiled: Stage) -> None
 
 @pytest.mark.parametrize("more", [500, 1000, 2000, 3000])
 @pytest.mark.needs_c
-def test_no_script_is_lost_when_memory_ends(compiled: Stage, more: int) -> None:
+def test_no_script_is_lost_when_memory_runs_out(compiled: Stage, more: int) -> None:
     """Lua's table of functions must not be half changed: other scripts would run in their place."""
     interpreter, machine = compiled.interpreter, compiled.machine
     greedy = interpreter.compile(b"while true do redis.note(function() end) end", b"@user_script")

@@ -50,7 +50,9 @@ def empty_trash(server: LocalServer) -> None:
 @pytest.mark.parametrize("family", DATA_FAMILIES)
 @settings(max_examples=settings().max_examples // 2, suppress_health_check=list(HealthCheck))
 @given(data=st.data())
-def test_commands_keep_the_account(server: LocalServer, family: str, data: st.DataObject) -> None:
+def test_random_commands_are_accounted(
+    server: LocalServer, family: str, data: st.DataObject
+) -> None:
     client = server.connect()
     client("FLUSHALL", "SYNC")
     for argv in PROLOGUE:
@@ -74,7 +76,7 @@ def test_commands_keep_the_account(server: LocalServer, family: str, data: st.Da
     assert server.keyspace.trash.memory == 0
 
 
-def test_collections_of_some_size(server: LocalServer) -> None:
+def test_large_collections_are_accounted(server: LocalServer) -> None:
     """Collections of several hundred elements change their structure as they grow and shrink."""
     client = server.connect()
     client("FLUSHALL", "SYNC")

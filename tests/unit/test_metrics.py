@@ -32,7 +32,7 @@ def test_rate_is_the_mean_of_the_samples() -> None:
     assert rate.mean == pytest.approx(500)
 
 
-def test_rate_begins_at_nothing_and_survives_a_reset_counter() -> None:
+def test_rate_starts_at_zero_and_survives_a_counter_reset() -> None:
     rate = Rate()
     rate.sample(1000, 1)
     assert rate.mean == 0
@@ -42,7 +42,7 @@ def test_rate_begins_at_nothing_and_survives_a_reset_counter() -> None:
     assert rate.mean == pytest.approx((1000 + 400) / SAMPLES)
 
 
-def test_a_late_sample_counts_for_those_that_are_missing() -> None:
+def test_late_sample_fills_in_for_missed_periods() -> None:
     rate = Rate()
     rate.sample(0, 1)
     rate.sample(100, 1 + PERIOD_NS)
@@ -68,7 +68,7 @@ def test_percentiles_are_within_a_factor_of_two(calls: list[int], share: float) 
     assert calls[index] / 2 <= found <= calls[index] * 2 or found == sum(calls)
 
 
-def test_percentiles_grow() -> None:
+def test_percentiles_are_monotonic() -> None:
     counts = histogram(*range(100, 100_000, 77))
     figures = [percentile(counts, share, 10**9) for share in (0, 1, 10, 50, 90, 99, 99.9, 100)]
     assert figures == sorted(figures)

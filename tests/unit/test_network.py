@@ -22,7 +22,7 @@ from sentrio.node.system.wire import SocketWire, open_wire
 from tests.implementations import Implementation
 
 
-def test_a_connection_sends_again_each_second_what_is_lost() -> None:
+def test_retransmit_interval_is_capped() -> None:
     with socket.socket() as sock:
         try:
             assert sock.getsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS) > MIN_RTO_LIMIT_MS
@@ -64,7 +64,7 @@ NAMELESS = pytest.mark.parametrize("host", ["a..b", "a\0b", "x" * 100])
 
 
 @NAMELESS
-async def test_what_cannot_be_a_name_is_one_that_is_unknown(host: str) -> None:
+async def test_invalid_host_name_is_reported_as_unknown(host: str) -> None:
     """Such texts come from clients and other nodes."""
     network = SystemNetwork()
     with pytest.raises(OSError, match="Name or service not known"):
@@ -86,7 +86,7 @@ class SlowResolver(trio.abc.HostnameResolver):
         raise NotImplementedError
 
 
-async def test_to_find_a_name_takes_as_long_as_it_takes() -> None:
+async def test_connect_timeout_excludes_name_resolution() -> None:
     network = SystemNetwork()
     (listener,) = network.listen("127.0.0.1", 0, 1)
     before = trio.socket.set_custom_hostname_resolver(SlowResolver())

@@ -57,7 +57,7 @@ def test_slowlog_keeps_what_is_slow(make: Make) -> None:
     assert entries(node)[0][0] == 2
 
 
-def test_slowlog_of_everything_and_of_nothing(make: Make) -> None:
+def test_slowlog_threshold_extremes_and_max_len(make: Make) -> None:
     node = make("--slowlog-log-slower-than", "0", "--slowlog-max-len", "3")
     client = node.connect()
     for number in range(5):
@@ -91,7 +91,7 @@ def test_slowlog_shortens_requests(make: Make) -> None:
     ]
 
 
-def test_slowlog_leaves_out_what_it_must_not_show(make: Make) -> None:
+def test_slowlog_omits_secrets_and_exec(make: Make) -> None:
     node = make("--slowlog-log-slower-than", "0", "--requirepass", "secret")
     client = node.connect()
     client("AUTH", "secret")
@@ -217,7 +217,7 @@ def test_sections_are_chosen_and_ordered() -> None:
     assert book.print(["nosuch"], 0) == b""
 
 
-def test_fields_are_in_order_whoever_brings_them() -> None:
+def test_info_fields_are_ordered_across_providers() -> None:
     late: Fields = [("total_forks", 2), ("evicted_keys", 3), ("behind it", 4)]
     early: Fields = [("expired_keys", 1)]
     book = InfoFormatter([Section("Stats", lambda: late), Section("Stats", lambda: early)])
@@ -225,7 +225,7 @@ def test_fields_are_in_order_whoever_brings_them() -> None:
     assert book.print([], 0).decode().splitlines() == lines
 
 
-def test_fields_may_change_from_one_time_to_the_next() -> None:
+def test_info_fields_may_change_between_calls() -> None:
     fields: Fields = []
     book = InfoFormatter([Section("Other", lambda: fields)])
     assert book.print([], 0) == b"# Other\r\n"
@@ -237,7 +237,7 @@ def test_fields_may_change_from_one_time_to_the_next() -> None:
     assert book.print([], 0) == b"# Other\r\n100%:None\r\nmore:2.00\r\n"
 
 
-def test_what_is_watched_is_never_old() -> None:
+def test_change_of_a_watched_field_refreshes_cached_info() -> None:
     """The other fields may be kept for a millisecond."""
     figures = {"watched": 1, "other": 1}
     book = InfoFormatter(
@@ -260,7 +260,7 @@ def test_no_field_comes_twice(make: Make) -> None:
     assert sorted(names) == sorted(set(names))
 
 
-def test_info_is_kept_for_a_moment(make: Make) -> None:
+def test_info_is_cached_briefly(make: Make) -> None:
     """Many clients that connect at once get the same text. Any other change is reported at once."""
     node = make()
     client = node.connect()
@@ -323,7 +323,7 @@ def test_info_counts_commands_and_errors(make: Make) -> None:
     assert fields["latency_percentiles_usec_set"] == "p50=0.000,p99=0.000,p99.9=0.000"
 
 
-def test_percentiles_are_those_that_are_asked_for(make: Make) -> None:
+def test_latencystats_reports_the_configured_percentiles(make: Make) -> None:
     node = make("--latency-tracking-info-percentiles", "25", "99.99")
     client = node.connect()
     client("DEBUG", "SLEEP", "0.25")

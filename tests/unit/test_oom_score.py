@@ -36,7 +36,7 @@ def test_scores_are_relative_to_the_one_at_the_start(tmp_path: Path) -> None:
     assert change("no") == 50
 
 
-def test_what_the_system_refuses(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_unwritable_score_is_refused(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     config = make_config()
     OomScore(config, Log(FakeClock()), lambda: MASTER, tmp_path / "nowhere" / "score")
     with pytest.raises(SetError, match="Failed to set current oom_score_adj"):

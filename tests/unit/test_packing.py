@@ -214,7 +214,7 @@ def draw_creation(draw: Random, key: bytes) -> list[Argument]:
 
 
 @pytest.mark.parametrize("directives", [(), *THRESHOLDS])
-def test_commands_create_the_same_values_in_both_ways(directives: tuple[str, ...]) -> None:
+def test_commands_create_equal_values_packed_and_unpacked(directives: tuple[str, ...]) -> None:
     draw = Random(1)
     with open_pair(*directives) as pair:
         clients = [server.connect() for server in pair]
@@ -265,7 +265,7 @@ def fill(keyspace: Keyspace, count: int) -> Database:
     return db
 
 
-def test_the_last_hashes_in_use_are_objects() -> None:
+def test_only_recently_used_hashes_are_unpacked() -> None:
     db = fill(Keyspace(1, TYPES, Limits()), 3 * IN_USE)
     assert count_objects(db) == IN_USE
     memory = db.memory
@@ -279,7 +279,7 @@ def test_the_last_hashes_in_use_are_objects() -> None:
     check_account(db)
 
 
-def test_views_leave_values_packed_and_stay_as_they_are() -> None:
+def test_views_stay_valid_and_leave_values_packed() -> None:
     db = fill(Keyspace(1, TYPES, Limits()), 3 * IN_USE)
     memory = db.memory
     held = db.view(b"0")

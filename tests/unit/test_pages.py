@@ -47,7 +47,7 @@ def test_page_of_applications_is_fresh() -> None:
     assert hide(found) == hide(compatibility.write()), "run python -m docs.pages"
 
 
-def test_versions_are_hidden_and_nothing_else() -> None:
+def test_hide_versions_hides_only_versions() -> None:
     row = "| [Celery](https://docs.celeryq.dev) | {} | runs tasks | {} | works |\n"
     hide = compatibility.hide_versions
     assert hide(row.format("5.7.0", "works")) == hide(row.format("99.0", "works"))

@@ -27,7 +27,7 @@ def logged(log: Log) -> list[str]:
 
 
 @pytest.mark.parametrize("abstract", [False, True])
-def test_systemd_is_told(log: Log, tmp_path: Path, abstract: bool) -> None:
+def test_systemd_is_notified(log: Log, tmp_path: Path, abstract: bool) -> None:
     address = f"@sentrio-test-{os.getpid()}" if abstract else str(tmp_path / "notify")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
         listener.bind("\0" + address[1:] if abstract else address)
@@ -52,7 +52,7 @@ def test_systemd_is_told(log: Log, tmp_path: Path, abstract: bool) -> None:
         ("no", None),
     ],
 )
-def test_nobody_supervises(log: Log, mode: str, complaint: str | None) -> None:
+def test_missing_supervisor(log: Log, mode: str, complaint: str | None) -> None:
     supervisor = process.ServiceManager(mode, {}, log)
     assert supervisor.kind == ""
     supervisor.starting()

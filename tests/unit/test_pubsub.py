@@ -24,7 +24,7 @@ def test_a_message_in_both_protocols(server: LocalServer) -> None:
     assert new.read() == Push([b"message", b"news", b"it rains"])
 
 
-def test_a_client_with_channel_and_patterns_gets_it_several_times(server: LocalServer) -> None:
+def test_message_is_delivered_once_per_matching_subscription(server: LocalServer) -> None:
     client, publisher = server.connect(), server.connect()
     client("PSUBSCRIBE", "n*")
     client("SUBSCRIBE", "news")
@@ -56,13 +56,13 @@ def test_counts_of_confirmations(server: LocalServer) -> None:
     assert client("SUNSUBSCRIBE") == [b"sunsubscribe", b"s", 0]
 
 
-def test_nothing_to_unsubscribe_from(server: LocalServer) -> None:
+def test_unsubscribe_without_subscriptions(server: LocalServer) -> None:
     client = server.connect(3)
     for name in (b"unsubscribe", b"punsubscribe", b"sunsubscribe"):
         assert client(name) == Push([name, NULL, 0])
 
 
-def test_shard_channels_are_apart(server: LocalServer) -> None:
+def test_shard_channels_are_a_separate_namespace(server: LocalServer) -> None:
     client, publisher = server.connect(), server.connect()
     client("SSUBSCRIBE", "a")
     client("PSUBSCRIBE", "*")
@@ -113,7 +113,7 @@ def test_own_messages_follow_the_reply(server: LocalServer) -> None:
     ]
 
 
-def test_messages_to_oneself_within_one_transaction_only(server: LocalServer) -> None:
+def test_own_message_follows_exec_even_after_unsubscribe(server: LocalServer) -> None:
     client = server.connect()
     client("MULTI")
     client("SUBSCRIBE", "a")
@@ -127,7 +127,7 @@ def test_messages_to_oneself_within_one_transaction_only(server: LocalServer) ->
     assert client.session.gate == 0
 
 
-def test_messages_of_a_served_waiter(server: LocalServer) -> None:
+def test_order_of_events_and_reply_for_a_blocked_client(server: LocalServer) -> None:
     with LocalServer("--notify-keyspace-events", "KEA") as server:
         pusher, waiter = server.connect(3), server.connect(3)
         for client in (pusher, waiter):
@@ -163,7 +163,7 @@ def test_reply_off_silences_replies_only(server: LocalServer) -> None:
     assert client("CLIENT", "REPLY", "ON") == OK
 
 
-def test_skip_is_used_up_by_a_command_that_confirms(server: LocalServer) -> None:
+def test_subscribe_consumes_reply_skip_but_still_confirms(server: LocalServer) -> None:
     client = server.connect()
     client.send("CLIENT", "REPLY", "SKIP")
     assert client("SUBSCRIBE", "a") == [b"subscribe", b"a", 1]
@@ -171,7 +171,7 @@ def test_skip_is_used_up_by_a_command_that_confirms(server: LocalServer) -> None
 
 
 @pytest.mark.parametrize("end", ["RESET", "close", "unsubscribe"])
-def test_nothing_is_left_of_a_subscriber(server: LocalServer, end: str) -> None:
+def test_reset_close_and_unsubscribe_release_subscriptions(server: LocalServer, end: str) -> None:
     client, publisher = server.connect(), server.connect()
     parts = pubsub_of(server)
     client.send("SUBSCRIBE", "a", "b")
@@ -264,7 +264,7 @@ def test_both_channels_of_an_event(server: LocalServer) -> None:
     assert events_of(listener) == []
 
 
-def test_events_that_no_command_makes() -> None:
+def test_new_keymiss_expired_and_evicted_events() -> None:
     with LocalServer(
         "--notify-keyspace-events", "KEAmn", "--maxmemory-policy", "allkeys-random"
     ) as server:

@@ -71,7 +71,7 @@ def test_a_write_in_place_that_fails_leaves_the_old_content(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("old", [b"old\n", b"o\0ld", b""])
-def test_what_a_cut_off_write_has_left_goes_at_the_next_start(tmp_path: Path, old: bytes) -> None:
+def test_interrupted_write_is_rolled_back_at_the_next_start(tmp_path: Path, old: bytes) -> None:
     path = tmp_path / "file"
     path.write_bytes(old)
     interrupt_write(path, b"new content\n")
@@ -101,7 +101,7 @@ def test_a_file_that_is_no_text_is_left_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("length", [1, 2, 7, 8, 9, 400])
-def test_zeros_that_another_program_has_left_are_no_content(length: int) -> None:
+def test_recovery_strips_trailing_zeros(length: int) -> None:
     assert recover(b"content\n" + bytes(length)) == b"content\n"
 
 

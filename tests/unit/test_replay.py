@@ -185,7 +185,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_case(writer: Writer, case: str) -> None:
+def test_replay_reproduces_each_case(writer: Writer, case: str) -> None:
     for request in CASES[case].split("; "):
         if request[0].isdigit():
             writer.server.advance(float(request))
@@ -219,7 +219,7 @@ def test_replayed_library_has_no_time_limit(writer: Writer) -> None:
     assert reader.keyspace.libraries == [text.encode()]
 
 
-def test_script_is_no_replay(writer: Writer) -> None:
+def test_idempotent_xadd_in_a_script_is_not_treated_as_a_replay(writer: Writer) -> None:
     request = ("EVAL", "return redis.call('XADD', 's', 'IDMP', 'p', 1, '*', 'f', 'v')", 0)
     first = writer.client(*request)
     assert writer.client(*request) == first
@@ -247,7 +247,7 @@ def test_random_commands(shared: Writer, family: str, data: st.DataObject) -> No
     shared.check()
 
 
-def test_a_count_on_a_replica_changes_no_byte() -> None:
+def test_pfcount_on_a_replica_does_not_modify_the_value() -> None:
     with LocalServer() as server:
         client = server.connect()
         client("PFADD", "visitors", "a", "b")

@@ -45,14 +45,14 @@ def test_replies_are_whole_however_they_arrive(seed: int) -> None:
     assert splitter.size == 0
 
 
-def test_each_byte_alone() -> None:
+def test_replies_are_split_when_fed_byte_by_byte() -> None:
     splitter = ReplySplitter()
     data = b"".join(REPLIES[:-1])
     found = [reply for at in range(len(data)) for reply in splitter.feed(data[at : at + 1])]
     assert found == REPLIES[:-1]
 
 
-def test_only_the_incomplete_reply_counts() -> None:
+def test_size_counts_only_the_incomplete_reply() -> None:
     splitter = ReplySplitter()
     splitter.feed(b"$5\r\nab")
     splitter.feed(b"cde\r\n*2\r\n:1")

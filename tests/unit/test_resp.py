@@ -78,7 +78,7 @@ def test_inline_between_multibulk() -> None:
 
 
 @pytest.mark.parametrize("line", [b"#f", b"#t", b":0", b":7", b"_", b"$-1", b",1.5", b"(12"])
-def test_what_would_be_a_value_in_a_reply_is_an_inline_request(line: bytes) -> None:
+def test_line_with_a_reply_type_prefix_is_an_inline_request(line: bytes) -> None:
     first = [b"SET", b"key", b"x" * 400]
     data = encode_request(first) + line + b"\r\n" + encode_request([b"PING"])
     assert feed_all(data, []) == ([first, [line], [b"PING"]], None)
@@ -243,7 +243,7 @@ def test_long_strings_in_arrays() -> None:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_an_array_is_its_items_one_after_another(protocol: int) -> None:
+def test_array_encoding_is_the_concatenation_of_its_items(protocol: int) -> None:
     rng = random.Random(7)
     choice: list[Reply] = [b"", b"a", b"b", b"cc", b"x" * 2047, b"x" * 2048, bytearray(b"z")]
     choice += [7, -1, None, OK, True, 0.5, [], [b"a"], [b"a", [None]], NULL_ARRAY]

@@ -191,7 +191,7 @@ def test_an_interrupt_leaves_nothing(checkout: Checkout, number: int) -> None:
     assert not (checkout.root / ".venv").exists()
 
 
-def test_two_at_once_install_once(checkout: Checkout) -> None:
+def test_concurrent_runs_install_once(checkout: Checkout) -> None:
     for process in [checkout.start(), checkout.start()]:
         assert process.communicate(timeout=scale_timeout(60))[0] == "sentrio up\n"
     assert (checkout.root / "calls").read_text().split() == ["venv", "dependencies", "build"]

@@ -45,7 +45,7 @@ def test_scripts_see_the_globals_of_redis_and_those_of_the_caller(sandbox: Sandb
     )
 
 
-def test_the_caller_changes_globals_under_a_running_seal() -> None:
+def test_caller_can_change_globals_after_sealing() -> None:
     sandbox = Sandbox()
     variables = sandbox.seal({})
     for value in (b"one", b"two"):
@@ -82,7 +82,7 @@ def test_globals_cannot_be_changed(sandbox: Sandbox, text: str) -> None:
 
 
 @pytest.mark.parametrize("name", ABSENT)
-def test_what_leads_outside_does_not_exist(sandbox: Sandbox, name: str) -> None:
+def test_unsafe_globals_are_absent(sandbox: Sandbox, name: str) -> None:
     expected = f"user_script:1: Script attempted to access nonexistent global variable '{name}'"
     assert run(sandbox, f"return {name}") == expected
 
@@ -158,7 +158,7 @@ def test_unpack_gets_no_range_that_overflows(implementation: Implementation) -> 
         assert sandbox.runtime.execute(text % range_, libraries) == expected
 
 
-def test_names_of_compiled_text_end_at_a_zero(sandbox: Sandbox) -> None:
+def test_chunk_names_end_at_a_nul_byte(sandbox: Sandbox) -> None:
     text = "return select(2, loadstring('x x', 'a\\0b')), select(2, loadstring('x\\0 x')), "
     text += "select(2, load(function() return nil end, 'a')), select(2, loadstring('x x', 5))"
     assert run(sandbox, text) == (

@@ -27,7 +27,7 @@ def test_a_message_leaves_as_soon_as_all_changes_before_it_are_saved(deeds: list
         assert posted == [number for number in sent if number <= saved]
 
 
-def test_messages_of_nobody_are_forgotten() -> None:
+def test_dropped_messages_are_not_sent() -> None:
     posted: list[str] = []
     barrier = SaveBarrier(posted.append)
     barrier.close(1)

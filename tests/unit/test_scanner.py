@@ -42,7 +42,7 @@ def scan(scanner: object, data: bytes, limit: int) -> tuple[int, list[list[bytes
 
 
 @pytest.mark.needs_c
-def test_both_scanners_find_the_same() -> None:
+def test_c_and_python_scanners_agree() -> None:
     draw = random.Random(7)
     for _ in range(20_000):
         data = b"".join(draw.choices(FRAGMENTS, k=draw.randrange(6)))

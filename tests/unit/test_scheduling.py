@@ -16,7 +16,7 @@ def read_slice() -> int:
     return attributes.slice_ns if attributes else 0
 
 
-def test_a_server_has_short_slices_unless_it_gives_way() -> None:
+def test_server_has_short_slices_except_under_batch_policy() -> None:
     usual = read_slice()
     if not usual or os.sched_getscheduler(0) != os.SCHED_OTHER:
         pytest.skip("this system has no slices of different lengths, or the policy is another one")

@@ -62,7 +62,7 @@ def test_pop_is_logged_as_removal(server: LocalServer, client: LocalClient) -> N
 
 # Some members, and nearly all. If nearly all are popped, the others move to a new set.
 @pytest.mark.parametrize(("size", "count"), [(10, 3), (10, 9), (3000, 1030), (3000, 2990)])
-def test_pop_of_several(server: LocalServer, client: LocalClient, size: int, count: int) -> None:
+def test_spop_with_count(server: LocalServer, client: LocalClient, size: int, count: int) -> None:
     members = fill(client, "s", size)
     client("PEXPIRE", "s", 100_000)
     log = follow_log(server)
@@ -226,9 +226,7 @@ def test_operations_on_large_sets(client: LocalClient, sizes: tuple[int, int]) -
     assert set(items(client("SMEMBERS", "b"))) == first | second
 
 
-def test_a_stored_result_replaces_all_that_was_there(
-    server: LocalServer, client: LocalClient
-) -> None:
+def test_store_replaces_the_destination(server: LocalServer, client: LocalClient) -> None:
     fill(client, "s", 3)
     client("SET", "d", "text", "EX", 100)
     events = follow_events(server)
@@ -240,7 +238,7 @@ def test_a_stored_result_replaces_all_that_was_there(
     assert events == [(b"sunionstore", b"d"), (b"del", b"d")]
 
 
-def test_nothing_is_kept_for_a_log_that_nobody_reads(
+def test_effects_are_not_recorded_without_log_readers(
     server: LocalServer, client: LocalClient
 ) -> None:
     client.session.propagate([b"SREM", b"key", b"member"])
@@ -266,7 +264,7 @@ def test_nothing_is_kept_for_a_log_that_nobody_reads(
         "ZUNIONSTORE copy 1 set",
     ],
 )
-def test_what_is_stored_shares_nothing_with_its_source(
+def test_stored_result_is_independent_of_its_source_set(
     client: LocalClient, members: list[str], store: str
 ) -> None:
     client("SADD", "set", *members)
@@ -283,7 +281,7 @@ def test_what_is_stored_shares_nothing_with_its_source(
 
 @pytest.mark.parametrize("store", ["ZUNIONSTORE copy 1 zset", "ZRANGESTORE copy zset 0 -1"])
 @pytest.mark.parametrize("size", [3, 300])
-def test_what_is_stored_shares_nothing_with_a_sorted_set(
+def test_stored_result_is_independent_of_its_source_zset(
     client: LocalClient, size: int, store: str
 ) -> None:
     for i in range(size):
@@ -298,7 +296,7 @@ def test_what_is_stored_shares_nothing_with_a_sorted_set(
 # --- the numbers of members of 8.10 --------------------------------------------------------------
 
 
-def test_numbers_of_members(client: LocalClient) -> None:
+def test_sunioncard_and_sdiffcard(client: LocalClient) -> None:
     client("SADD", "a", *range(3000))
     client("SADD", "b", *range(2000, 6000))
     client("SADD", "c", "x", "1")
@@ -344,7 +342,7 @@ def test_an_estimate_is_that_of_a_hyperloglog(client: LocalClient) -> None:
         ("1 a b", b"ERR syntax error"),
     ],
 )
-def test_malformed_questions(client: LocalClient, words: str, error: bytes) -> None:
+def test_bad_cardinality_arguments(client: LocalClient, words: str, error: bytes) -> None:
     for command in ("SUNIONCARD", "SDIFFCARD", "SINTERCARD"):
         assert client(command, *words.split()) == Error(error)
     assert client("SDIFFCARD", 1, "a", "APPROX") == Error(b"ERR syntax error")

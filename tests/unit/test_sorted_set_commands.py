@@ -75,7 +75,7 @@ def test_scores_are_printed_short(
     assert client3("ZSCAN", "z", 0) == [b"0", [b"a", printed]]
 
 
-def test_encoding_by_the_number_given(client: LocalClient) -> None:
+def test_zadd_chooses_the_encoding_by_argument_count(client: LocalClient) -> None:
     client("ZADD", "z", *["1", "a"] * 129)
     assert client("ZCARD", "z") == 1
     assert client("OBJECT", "ENCODING", "z") == b"skiplist"
@@ -88,7 +88,7 @@ def test_encoding_by_the_number_given(client: LocalClient) -> None:
 # --- shapes --------------------------------------------------------------------------------------
 
 
-def test_shapes_of_popping(client: LocalClient, client3: LocalClient) -> None:
+def test_pop_reply_shapes(client: LocalClient, client3: LocalClient) -> None:
     fill(client, "z", 12)
     assert client("ZPOPMIN", "z") == [b"m00000", b"0"]
     assert client3("ZPOPMIN", "z") == [b"m00001", Double(b"1")]
@@ -214,7 +214,7 @@ def test_operations_on_large_sorted_sets(client: LocalClient) -> None:
     assert client("ZRANGE", "a", 0, -1) == first[600:]
 
 
-def test_sums_that_are_no_numbers_are_zero(client: LocalClient) -> None:
+def test_nan_is_zero_in_aggregates_and_an_error_in_zincrby(client: LocalClient) -> None:
     client("ZADD", "a", "inf", "x", 0, "y")
     client("ZADD", "b", "-inf", "x", 1, "y")
     assert client("ZUNION", 2, "a", "b", "WITHSCORES") == [b"x", b"0", b"y", b"1"]
@@ -237,7 +237,7 @@ def test_a_missing_key_does_not_excuse_another_of_a_wrong_type(client: LocalClie
 # --- waiting -------------------------------------------------------------------------------------
 
 
-def test_oldest_first_and_logged_as_pops(server: LocalServer, client: LocalClient) -> None:
+def test_waiters_are_served_in_order_and_logged(server: LocalServer, client: LocalClient) -> None:
     log = follow_log(server)
     clients = [
         wait(server, "BZPOPMAX", "k", 0),
@@ -270,7 +270,7 @@ def test_oldest_first_and_logged_as_pops(server: LocalServer, client: LocalClien
         "ZADD k INCR 1 a",
     ],
 )
-def test_whatever_makes_a_sorted_set_ends_the_wait(
+def test_commands_that_create_the_key_wake_bzpopmin(
     server: LocalServer, client: LocalClient, request_: str
 ) -> None:
     client("ZADD", "source", 1, "a")
@@ -280,7 +280,7 @@ def test_whatever_makes_a_sorted_set_ends_the_wait(
     assert client("EXISTS", "k") == 0
 
 
-def test_time_is_up(server: LocalServer, client: LocalClient) -> None:
+def test_blocking_pops_time_out(server: LocalServer, client: LocalClient) -> None:
     first = wait(server, "BZPOPMIN", "k", 0.5)
     second = wait(server, "BZMPOP", 2, 1, "k", "MAX", protocol=3)
     server.advance(0.4)
@@ -302,7 +302,7 @@ def test_no_waiting_in_a_transaction(client: LocalClient) -> None:
     assert client("EXEC") == [NULL_ARRAY, NULL_ARRAY, 1, [b"k", b"a", b"1"]]
 
 
-def test_a_transaction_that_takes_it_away_again(server: LocalServer, client: LocalClient) -> None:
+def test_zadd_undone_within_exec_wakes_no_client(server: LocalServer, client: LocalClient) -> None:
     waiting = wait(server, "BZPOPMIN", "k", 0)
     assert client("MULTI") == OK
     client("ZADD", "k", 1, "a")

@@ -165,7 +165,7 @@ def test_no_wake_without_claimable_entries(server: LocalServer, client: LocalCli
     ],
     ids=["XNACK", "XCLAIM", "SETID"],
 )
-def test_entry_is_due_earlier(
+def test_blocked_reader_notices_an_earlier_due_entry(
     server: LocalServer, client: LocalClient, requests: list[str], delay: int, expected: Reply
 ) -> None:
     """A blocked reader notices if another entry is due earlier than it has expected."""
@@ -267,7 +267,7 @@ def test_limits_for_groups(server: LocalServer, client: LocalClient) -> None:
 # --- XNACK ---------------------------------------------------------------------------------------
 
 
-def test_entries_are_given_back(server: LocalServer, client: LocalClient) -> None:
+def test_xnack_releases_entries_for_claiming(server: LocalServer, client: LocalClient) -> None:
     log = follow_log(server)
     assert client("XNACK", "s", "g", "FAIL", "IDS", 2, 2, 9) == 1
     assert client("XNACK", "s", "g", "SILENT", "IDS", 1, 1) == 1
@@ -306,7 +306,7 @@ def test_replica_forgets_deleted_entries(server: LocalServer, client: LocalClien
     assert pending(client) == []
 
 
-def test_free_entries_survive(client: LocalClient) -> None:
+def test_released_entries_survive_copy_restore_and_rewrite(client: LocalClient) -> None:
     """They keep their order in copies, payloads and rewritten append-only files."""
     read(client, "a")
     client("XNACK", "s", "g", "FAIL", "IDS", 3, 3, 1, 2)
@@ -361,7 +361,7 @@ def test_wrong_arguments(client: LocalClient, arguments: str, error: str) -> Non
 # --- the queue -----------------------------------------------------------------------------------
 
 
-def test_queue_drops_old_places() -> None:
+def test_claim_queue_drops_stale_entries() -> None:
     """Its size follows the number of pending entries, not that of deliveries."""
     value = Stream(LocalServer().keyspace.limits)
     value.create_group(b"g", 0, 0)

@@ -46,7 +46,7 @@ def test_ids_from_the_clock(server: LocalServer, client: LocalClient) -> None:
     assert logged[4][2:5] == [b"MAXLEN", b"=", b"5"]
 
 
-def test_sequence_numbers_end(client: LocalClient) -> None:
+def test_xadd_fails_when_sequence_numbers_are_exhausted(client: LocalClient) -> None:
     assert client("XADD", "s", "5-18446744073709551615", "f", "v") != OK
     reply = client("XADD", "s", "5-*", "f", "v")
     assert isinstance(reply, Error)
@@ -107,7 +107,7 @@ def test_lag_after_unread_entries_were_trimmed(server: LocalServer) -> None:
         client("XREADGROUP", "GROUP", "g", "c", "COUNT", 1, "STREAMS", "s", ">")
 
 
-def test_consumers_that_got_nothing(server: LocalServer) -> None:
+def test_consumers_are_created_even_without_deliveries(server: LocalServer) -> None:
     """Since 7.2, each command that names a consumer creates it, and there are two times.
 
     Since 8.8, replicas get the consumers that XREADGROUP has created.
@@ -142,7 +142,7 @@ def test_consumers_that_got_nothing(server: LocalServer) -> None:
     ]
 
 
-def test_position_at_the_ends(client: LocalClient) -> None:
+def test_xgroup_setid_accepts_minus_and_plus(client: LocalClient) -> None:
     """XGROUP SETID takes the ends of a range, which XGROUP CREATE refuses."""
     client("XADD", "s", "1", "f", "v")
     client("XGROUP", "CREATE", "s", "g", "$")
@@ -250,7 +250,7 @@ def test_all_readers_are_served(server: LocalServer, client: LocalClient, protoc
     assert not is_waiting(later)
 
 
-def test_nothing_since_the_last_id(server: LocalServer, client: LocalClient) -> None:
+def test_dollar_id_is_fixed_when_xread_blocks(server: LocalServer, client: LocalClient) -> None:
     """The ID "$" is the last ID when the wait began, even if the stream is created again."""
     client("XADD", "s", "5", "f", "v")
     waiting = wait(server, "XREAD", "BLOCK", 1000, "STREAMS", "s", "$")
@@ -319,7 +319,7 @@ def test_replacement_by_a_stream_with_the_group(server: LocalServer, client: Loc
     assert member.read() == [[b"s", [entry(b"1-0")]]]
 
 
-def test_a_client_that_sends_nothing_more(server: LocalServer, client: LocalClient) -> None:
+def test_half_closed_client_does_not_block(server: LocalServer, client: LocalClient) -> None:
     """It gets its entries, which stay pending, but does not wait for others."""
     client("XADD", "s", "1", "f", "v")
     client("XGROUP", "CREATE", "s", "g", 0)

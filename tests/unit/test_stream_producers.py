@@ -130,7 +130,7 @@ def test_memory_is_freed(server: LocalServer, client: LocalClient, still: int) -
     assert not db.value_indexes
 
 
-def test_replica_that_has_forgotten(client: LocalClient) -> None:
+def test_replica_accepts_a_retry_whose_id_it_has_forgotten(client: LocalClient) -> None:
     """Its clock may be ahead of its master's, which has recognized the entry."""
     client.session.from_master = True
     for _ in range(2):

@@ -56,7 +56,7 @@ def test_log() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
-def test_replicas_delete_the_same(seed: int) -> None:
+def test_replica_trims_the_same_entries_as_its_master(seed: int) -> None:
     """Their blocks end elsewhere."""
     rng = random.Random(seed)
     with (

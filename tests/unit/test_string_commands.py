@@ -59,7 +59,7 @@ def test_strings_grow_up_to_the_limit(server: LocalServer) -> None:
     assert client("STRLEN", "key") == MIB
 
 
-def test_what_the_master_has_is_not_refused(server: LocalServer) -> None:
+def test_size_limit_does_not_apply_to_the_master(server: LocalServer) -> None:
     client = server.connect()
     client.session.from_master = True
     assert client("SETRANGE", "key", 2 * MIB, "x") == 2 * MIB + 1
@@ -254,7 +254,7 @@ def test_writing_to_an_expired_key_starts_over(server: LocalServer) -> None:
         server.engine.command_log.readers.clear()
 
 
-def test_an_expired_key_that_may_not_go_is_overwritten(server: LocalServer) -> None:
+def test_set_overwrites_an_expired_key_while_expiry_is_paused(server: LocalServer) -> None:
     client = server.connect()
     client("SET", "key", "5", "PX", 50)
     server.advance(0.06)

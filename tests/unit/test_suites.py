@@ -42,5 +42,5 @@ def test_ci_runs_the_tests_that_the_guarantees_name(in_ci: list[pytest.Item]) ->
 
 
 def test_ci_runs_every_simulated_world(in_ci: list[pytest.Item]) -> None:
-    wanted = {f"test_nothing_breaks[{world}]" for world in WORLDS}
+    wanted = {f"test_each_world_keeps_its_invariants[{world}]" for world in WORLDS}
     assert wanted - {test.name for test in in_ci} == set()

@@ -64,7 +64,7 @@ def test_write_to_an_expired_key_is_logged_after_its_deletion(
     assert read_log(log) == [[b"MULTI"], [b"DEL", b"n"], [b"INCR", b"n"], [b"EXEC"]]
 
 
-def test_no_key_expires_under_the_script(server: LocalServer) -> None:
+def test_keys_do_not_expire_during_a_suspended_script(server: LocalServer) -> None:
     client = server.connect()
     client("SET", "k", "v", "PX", 10)
     caller = suspend(server, SPIN + "return redis.call('GET', 'k')")
@@ -124,7 +124,7 @@ def test_replaced_master_logs_the_script_and_does_not_acknowledge_it(server: Loc
     assert replication.history.offset > 0
 
 
-def test_change_that_breaks_the_rule_is_reported() -> None:
+def test_change_during_a_suspended_script_is_reported_as_a_bug() -> None:
     with LocalServer() as server:
         server.connect()("SET", "k", "v")
         suspend(server, SPIN)

@@ -12,7 +12,7 @@ from sentrio.testing import scale_timeout
 
 
 @pytest.mark.parametrize("first", ["waits", "reschedules"])
-async def test_a_timer_that_is_set_again_when_it_has_just_expired_goes_on(first: str) -> None:
+async def test_timer_survives_rescheduling_just_after_expiry(first: str) -> None:
     """The waiting and the rescheduling task are woken together, in an order that trio chooses."""
     timer = open_timer()
     rescheduled = trio.Event()

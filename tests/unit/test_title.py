@@ -41,7 +41,7 @@ def test_templates_that_are_refused(template: str) -> None:
 
 
 @pytest.mark.skipif(not Path("/proc/self/cmdline").exists(), reason="needs /proc")
-def test_a_title_that_is_no_utf_8() -> None:
+def test_invalid_utf_8_in_the_title_is_replaced() -> None:
     child = os.fork()
     if not child:
         try:

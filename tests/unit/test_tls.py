@@ -53,7 +53,7 @@ async def test_a_handshake_outlasts_the_timeout_for_connecting(autojump_clock: M
     assert autojump_clock.current_time() == 10
 
 
-async def test_python_that_hides_openssl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_tls_without_openssl_symbols(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def hide(name: str) -> None:
         raise tls.TlsConfigError(name)
 

@@ -30,7 +30,7 @@ def sweep(keys: TrackedKeys) -> None:
 @pytest.mark.parametrize(
     "count", [1, 2, MAX_TUPLE_READERS, MAX_TUPLE_READERS + 1, MAX_TUPLE_READERS + 2, 100]
 )
-def test_each_reader_is_told_once(count: int) -> None:
+def test_take_returns_each_reader_once(count: int) -> None:
     keys = TrackedKeys()
     trackers = make_trackers(keys, count + 5)[5:]
     order = trackers * 3
@@ -45,7 +45,7 @@ def test_each_reader_is_told_once(count: int) -> None:
     assert keys.take(b"key") is None
 
 
-def test_a_random_history_beside_a_plain_model() -> None:
+def test_random_operations_match_a_model() -> None:
     random = Random(1)
     keys = TrackedKeys()
     trackers = make_trackers(keys, 30)

@@ -44,7 +44,7 @@ def end_batch(server: LocalServer) -> None:
     server.server.hub.barriers.run()
 
 
-def test_a_change_is_told_once(server: LocalServer) -> None:
+def test_key_is_invalidated_once_per_read(server: LocalServer) -> None:
     client, other = track(server), server.connect()
     other("SET", "key", "1")
     assert read_all(client) == []
@@ -54,7 +54,7 @@ def test_a_change_is_told_once(server: LocalServer) -> None:
     assert read_all(client) == [changed(b"key")]
 
 
-def test_own_changes_follow_the_reply(server: LocalServer) -> None:
+def test_invalidation_of_own_write_follows_the_reply(server: LocalServer) -> None:
     client = track(server)
     client("GET", "key")
     client.send("SET", "key", "1")
@@ -84,7 +84,7 @@ def test_own_changes_follow_the_reply(server: LocalServer) -> None:
         ["EVAL", "redis.call('set', KEYS[1], 1)", 1, "key"],
     ],
 )
-def test_every_change_counts(server: LocalServer, change: list[str | int]) -> None:
+def test_every_kind_of_change_invalidates(server: LocalServer, change: list[str | int]) -> None:
     client, other = track(server), server.connect()
     other("MSET", "key", "1", "source", "2")
     client("GET", "key")
@@ -117,7 +117,7 @@ def test_eviction(server: LocalServer) -> None:
     assert read_all(client) == [changed(b"key")]
 
 
-def test_all_keys_at_once(server: LocalServer) -> None:
+def test_flush_and_swapdb_invalidate_all_keys(server: LocalServer) -> None:
     client, follower, other = track(server), track(server, "BCAST"), server.connect()
     for argv in (["FLUSHALL"], ["FLUSHDB"], ["SWAPDB", "0", "1"]):
         client("GET", "key")
@@ -138,7 +138,7 @@ def test_scripts_read_for_their_client(server: LocalServer) -> None:
     assert read_all(client) == []
 
 
-def test_a_client_without_push_needs_another(server: LocalServer) -> None:
+def test_resp2_client_needs_redirect_for_invalidations(server: LocalServer) -> None:
     listener = server.connect()
     listener("SUBSCRIBE", "__redis__:invalidate")
     silent = track(server, protocol=2)
@@ -200,7 +200,7 @@ def test_noloop(server: LocalServer) -> None:
     assert read_all(client) == [changed(b"key")]
 
 
-def test_caching_chooses_commands(server: LocalServer) -> None:
+def test_client_caching_with_optin_and_optout(server: LocalServer) -> None:
     choosy, other = track(server, "OPTIN"), server.connect()
     for argv in (["GET", "a"], ["CLIENT", "CACHING", "YES"], ["CLIENT", "ID"], ["GET", "b"]):
         choosy(*argv)
@@ -221,7 +221,7 @@ def test_caching_chooses_commands(server: LocalServer) -> None:
     assert read_all(greedy) == [changed(b"a"), changed(b"c")]
 
 
-def test_prefixes_are_told_by_batch(server: LocalServer) -> None:
+def test_bcast_invalidations_are_sent_per_batch(server: LocalServer) -> None:
     everything, other = track(server, "BCAST"), server.connect()
     some = track(server, "BCAST", "PREFIX", "user:", "PREFIX", "cart:", "NOLOOP")
     other("SET", "user:2", "1")
@@ -296,7 +296,7 @@ def test_watched_keys_are_observed_without_tracking(server: LocalServer) -> None
     assert not db.has_observers
 
 
-def test_off_reset_and_hello(server: LocalServer) -> None:
+def test_tracking_off_reset_and_hello_2(server: LocalServer) -> None:
     client, other = track(server), server.connect()
     client("GET", "key")
     client("CLIENT", "TRACKING", "OFF")

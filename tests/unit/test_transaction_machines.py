@@ -181,7 +181,7 @@ def test_the_numbers_of_round_trips(world: CrossSlotWorld) -> None:
     assert writes == [[m.PREPARE, m.KEEP], [m.COMMIT], [m.COMMIT]]
 
 
-def test_a_question_that_overtakes_the_locks_fails_the_attempt(world: CrossSlotWorld) -> None:
+def test_status_query_that_overtakes_the_locks_fails_the_attempt(world: CrossSlotWorld) -> None:
     decider = world.owners[1]
     rounds = begin(world, m.WRITE, {decider: b":%d\r\n" % decider.participant.token})
     assert decider.participant.answer(b"t") == m.IS_ABSENT

@@ -87,7 +87,7 @@ def test_a_request_without_a_change_does_not_fail_the_transaction(
 @pytest.mark.parametrize(
     "requests", [[("FLUSHALL",)], [("SWAPDB", 0, 1)], [("DEL", "key")]], ids=repr
 )
-def test_a_key_that_is_not_there_does_not_change_by_that(
+def test_flush_swap_or_del_of_a_missing_key_keeps_the_watch(
     server: LocalServer, requests: list[tuple[Argument, ...]]
 ) -> None:
     assert run_watched(server, *requests) != NULL_ARRAY
@@ -171,7 +171,7 @@ def test_a_failed_watch_stays_failed_until_unwatch(server: LocalServer) -> None:
 
 
 @pytest.mark.parametrize("end", ["DISCARD", "RESET", "close"])
-def test_watches_end(server: LocalServer, end: str) -> None:
+def test_discard_reset_and_close_release_watches(server: LocalServer, end: str) -> None:
     client, other = server.connect(), server.connect()
     other("WATCH", "key")
     client("WATCH", "key", "more")
@@ -209,7 +209,7 @@ def test_errors_while_queueing_abort(server: LocalServer) -> None:
     assert client("EXISTS", "key") == 0
 
 
-def test_exec_itself_refused_ends_the_transaction(server: LocalServer) -> None:
+def test_refused_exec_discards_the_transaction(server: LocalServer) -> None:
     client = server.connect()
     client("MULTI")
     assert client("EXEC", "x") == Error(
@@ -233,7 +233,7 @@ def test_errors_in_exec_do_not_stop_it(server: LocalServer) -> None:
     assert reply[3] == b"x"
 
 
-def test_neither_nested_multi_nor_watch_in_it_aborts(server: LocalServer) -> None:
+def test_nested_multi_and_watch_do_not_abort_the_transaction(server: LocalServer) -> None:
     client = server.connect()
     client("MULTI")
     assert client("MULTI") == Error(b"ERR MULTI calls can not be nested")
@@ -351,7 +351,7 @@ def test_out_of_memory() -> None:
         assert other("SET", "a", "1") == oom
 
 
-def test_each_reply_is_in_the_protocol_of_its_moment(server: LocalServer) -> None:
+def test_hello_in_a_transaction_affects_only_later_replies(server: LocalServer) -> None:
     """As in Redis, which sends each reply while the transaction is executed."""
     client = server.connect()
     client("HSET", "hash", "field", "value")

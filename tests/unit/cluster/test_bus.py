@@ -85,7 +85,7 @@ async def scene(nursery: trio.Nursery) -> Scene:
     return scene
 
 
-async def test_what_comes_and_the_end(scene: Scene) -> None:
+async def test_malformed_input_closes_the_link(scene: Scene) -> None:
     scene.bus.open(scene.node)
     await trio.testing.wait_all_tasks_blocked()
     assert scene.machine.told == ["opened"]
@@ -95,7 +95,7 @@ async def test_what_comes_and_the_end(scene: Scene) -> None:
     assert not scene.bus.links
 
 
-async def test_what_has_come_before_a_link_is_closed_is_not_read_any_more(scene: Scene) -> None:
+async def test_closed_link_ignores_pending_input(scene: Scene) -> None:
     link = scene.bus.open(scene.node)
     await trio.testing.wait_all_tasks_blocked()
     # The reading task has been woken, but has not run yet.
@@ -105,7 +105,7 @@ async def test_what_has_come_before_a_link_is_closed_is_not_read_any_more(scene:
     assert scene.machine.told == ["opened"]
 
 
-async def test_nor_is_it_told_that_it_stands(scene: Scene) -> None:
+async def test_link_closed_while_connecting_is_not_reported_as_open(scene: Scene) -> None:
     scene.network.reachable = trio.Event()
     link = scene.bus.open(scene.node)
     await trio.testing.wait_all_tasks_blocked()

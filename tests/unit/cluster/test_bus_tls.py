@@ -38,7 +38,9 @@ def connect(client: list[bytes], server: list[bytes]) -> tuple[LinkTls, LinkTls]
 @pytest.mark.parametrize(
     ("one", "other"), [([OLD], [OLD, NEW]), ([OLD, NEW], [NEW, OLD]), ([NEW, OLD], [NEW])]
 )
-def test_neighbouring_passes_of_a_rotation_connect(one: list[bytes], other: list[bytes]) -> None:
+def test_adjacent_stages_of_a_secret_rotation_can_connect(
+    one: list[bytes], other: list[bytes]
+) -> None:
     for client, server in (connect(one, other), connect(other, one)):
         assert server.decrypt(client.encrypt(b"ping")) == b"ping"
 
@@ -88,7 +90,9 @@ def test_a_repeated_record_ends_the_link() -> None:
         other.decrypt(one.encrypt(b"first") * 2)
 
 
-def test_warnings_are_limited_and_failures_are_not(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_warnings_are_rate_limited_but_all_failures_are_counted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     lines: list[str] = []
     monkeypatch.setattr(Log, "warning", lambda _, text: lines.append(text))
     now = 1

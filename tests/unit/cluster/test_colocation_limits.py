@@ -43,7 +43,7 @@ def test_the_least_data_moves_and_then_the_fewest_slots() -> None:
     ],
     ids=["load", "maxmemory", "slots", "newcomer", "recent fork", "last slot"],
 )
-def test_a_limit_reverses_the_move(changes: dict[str, dict[str, Any]]) -> None:
+def test_exceeded_limit_reverses_the_moves_direction(changes: dict[str, dict[str, Any]]) -> None:
     assert choose(SMALL, **changes) == "b"
 
 

@@ -32,7 +32,7 @@ def make_table(*entries: bytes) -> CompletionTable:
     return table
 
 
-def test_replies_may_contain_anything_and_the_last_one_counts() -> None:
+def test_records_are_binary_safe_and_the_last_one_wins() -> None:
     odd = b"$12\r\n7 1 \nDROP 1-a\r\n"
     table = make_table(record(b"1-a", 0, odd) + record(b"1-a", 2, b""), record(b"1-a", 2, b"+OK"))
     assert table.find(EPOCH, b"1-a") == (0, {0: odd, 2: b"+OK"})
@@ -76,12 +76,12 @@ def test_closed_streams_are_evicted_first() -> None:
     assert table.find(EPOCH, b"49-x") == (0, {0: LARGE})
 
 
-def test_a_dropped_stream_that_goes_on_does_not_deny_its_past() -> None:
+def test_reused_dropped_stream_raises_its_floor() -> None:
     table = make_table(record(b"1-a", 3, b":1"), encode_drop(b"1-a"), record(b"1-a", 5, b":2"))
     assert table.find(EPOCH, b"1-a") == (5, {5: b":2"})
 
 
-def test_a_snapshot_has_everything() -> None:
+def test_table_round_trips_through_its_snapshot() -> None:
     table = make_table(
         record(b"1-a", 4, b":1", floor=3) + TAKEOVER,
         encode_open(b"2-b") + encode_open(b"3-c") + encode_drop(b"3-c"),

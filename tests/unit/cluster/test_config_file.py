@@ -80,7 +80,7 @@ def test_round_trip(seed: int) -> None:
     assert again.stale_slots == state.stale_slots
 
 
-def test_a_node_that_has_no_line_is_not_referred_to() -> None:
+def test_references_to_handshake_nodes_are_not_saved() -> None:
     """A node in a handshake has a provisional name, which commands and packets may have used."""
     state = make_state(1)
     myself, replica = state.myself, state.masters()[-1]
@@ -156,7 +156,7 @@ def test_damage(damage: tuple[str, str], why: str) -> None:
     assert why in str(caught.value)
 
 
-def test_the_file_has_one_user(tmp_path: Path) -> None:
+def test_open_file_is_locked_against_a_second_opener(tmp_path: Path) -> None:
     path = str(tmp_path / "nodes.conf")
     first = ClusterConfigFile(path, SYSTEM_FILES)
     assert first.open() == b""
@@ -194,7 +194,7 @@ class RenamingFiles(Files):
         super().sync_folder(path)
 
 
-def test_a_save_that_was_overtaken_waits_for_the_name_of_the_newer_one(tmp_path: Path) -> None:
+def test_superseded_save_waits_for_the_newer_saves_rename(tmp_path: Path) -> None:
     # The thread that installed the newer one may not have synced the folder yet.
     files = RenamingFiles()
     file = ClusterConfigFile(str(tmp_path / "nodes.conf"), files)
@@ -228,7 +228,7 @@ def test_a_failed_save_leaves_the_old_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("left", ["zeros", "journal"])
-def test_what_a_power_cut_has_left_is_taken_out_of_the_file(tmp_path: Path, left: str) -> None:
+def test_open_removes_the_remains_of_an_interrupted_write(tmp_path: Path, left: str) -> None:
     path = tmp_path / "nodes.conf"
     path.write_bytes(b"old\n")
     if left == "zeros":
@@ -267,7 +267,7 @@ def read_again(path: Path) -> bytes:
     return content
 
 
-def test_what_is_noted_waits_for_no_disk_and_is_there_after_a_crash(tmp_path: Path) -> None:
+def test_unflushed_save_needs_no_fsync_and_survives_a_crash(tmp_path: Path) -> None:
     files = CountingFiles()
     path = tmp_path / "nodes.conf"
     file = ClusterConfigFile(str(path), files)
@@ -287,7 +287,7 @@ def test_what_is_noted_waits_for_no_disk_and_is_there_after_a_crash(tmp_path: Pa
     file.close()
 
 
-def test_notes_of_several_runs(tmp_path: Path) -> None:
+def test_unflushed_saves_persist_across_several_restarts(tmp_path: Path) -> None:
     path = tmp_path / "nodes.conf"
     for run in range(4):
         file = ClusterConfigFile(str(path), SYSTEM_FILES)
@@ -301,7 +301,7 @@ def test_notes_of_several_runs(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("damage", ["cut off", "other file", "no file", "other content", "junk"])
-def test_a_note_that_does_not_count(tmp_path: Path, damage: str) -> None:
+def test_damaged_or_mismatched_note_is_ignored(tmp_path: Path, damage: str) -> None:
     path = tmp_path / "nodes.conf"
     file = ClusterConfigFile(str(path), SYSTEM_FILES)
     file.open()
@@ -328,7 +328,7 @@ def test_a_note_that_does_not_count(tmp_path: Path, damage: str) -> None:
     file.close()
 
 
-def test_the_note_before_counts_where_one_is_cut_off(tmp_path: Path) -> None:
+def test_truncated_note_falls_back_to_the_previous_one(tmp_path: Path) -> None:
     path = tmp_path / "nodes.conf"
     file = ClusterConfigFile(str(path), SYSTEM_FILES)
     file.open()
@@ -359,7 +359,7 @@ class SlowFiles(Files):
         super().fsync(descriptor)
 
 
-def test_who_waits_for_the_disk_holds_nobody_up(tmp_path: Path) -> None:
+def test_slow_fsync_does_not_block_an_unflushed_save(tmp_path: Path) -> None:
     files = SlowFiles()
     path = tmp_path / "nodes.conf"
     file = ClusterConfigFile(str(path), files)

@@ -53,7 +53,7 @@ def test_keys_move_between_databases(client: LocalClient) -> None:
     assert client("SWAPDB", 0, 1) == Error(b"ERR SWAPDB is not allowed in cluster mode")
 
 
-def test_clients_ask_for_slots_of_their_database(node: LocalNode, client: LocalClient) -> None:
+def test_slot_key_commands_use_the_selected_database(node: LocalNode, client: LocalClient) -> None:
     client("SELECT", 1)
     client("SET", MINE, "1")
     assert client("CLUSTER", "COUNTKEYSINSLOT", SLOT) == 1
@@ -64,7 +64,7 @@ def test_clients_ask_for_slots_of_their_database(node: LocalNode, client: LocalC
     assert node.cluster.count_keys(SLOT) == 1
 
 
-def test_keys_of_any_database_keep_the_slots_here(client: LocalClient) -> None:
+def test_keys_in_any_database_prevent_giving_up_slots(client: LocalClient) -> None:
     client("SELECT", 1)
     client("SET", MINE, "1")
     client("SELECT", 0)
@@ -143,7 +143,9 @@ def test_slots_are_listed_and_deleted_in_all_databases(
     assert node.keyspace.count == 0
 
 
-def test_a_listed_slot_may_change(node: LocalNode, client: LocalClient) -> None:
+def test_slot_listing_returns_stable_keys_despite_changes(
+    node: LocalNode, client: LocalClient
+) -> None:
     """Keys that exist all the time are listed, whatever is deleted and added meanwhile."""
     fill(client, 3 * BATCH_KEYS)
     lasting = {f"{{{MINE}}}{n}".encode() for n in range(0, 3 * BATCH_KEYS, 7)}

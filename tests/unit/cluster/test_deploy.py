@@ -151,7 +151,7 @@ def test_a_new_host_of_an_older_deployment_logs_in_like_the_others(tmp_path: Pat
     assert {"protected-control no", f"masterauth {plan['password']}"} <= set(lines)
 
 
-def test_nothing_is_overwritten_unasked(tmp_path: Path) -> None:
+def test_files_are_overwritten_only_on_request(tmp_path: Path) -> None:
     assert run(tmp_path, *HOSTS, "--tls").exit_code == 0
     first = read_all(tmp_path)
     for words in (HOSTS, ("--add", HOSTS[0])):
@@ -312,7 +312,7 @@ def make_plan(*domains: str, shards: int | None = None) -> DeploymentPlan:
 
 @settings(max_examples=200)
 @given(st.data(), st.integers(0, 5))
-def test_most_sentinels_stay_when_a_host_leaves(data: st.DataObject, zones: int) -> None:
+def test_sentinel_majority_remains_when_a_host_leaves(data: st.DataObject, zones: int) -> None:
     plan = draw_plan(data, zones)
     old = data.draw(st.sampled_from(plan.hosts))
     replaced = replace_host(plan, old, Host("new", "10.0.1.1", old.memory))
@@ -357,7 +357,7 @@ def test_a_retired_address_can_return() -> None:
         ("--install /etc/passwd --dry-run", 0, "All hosts will run"),
     ],
 )
-def test_changes_that_are_not_made_leave_the_folder_alone(
+def test_unapplied_changes_leave_the_folder_unchanged(
     tmp_path: Path, words: str, code: int, text: str
 ) -> None:
     assert run(tmp_path, *HOSTS, "--tls").exit_code == 0

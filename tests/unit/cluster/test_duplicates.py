@@ -14,14 +14,14 @@ def test_one_node_may_deliver_equal_messages() -> None:
     assert admit(Duplicates(), "aab") == "aab"
 
 
-def test_what_the_former_node_has_delivered_is_dropped_once() -> None:
+def test_messages_from_the_former_node_are_deduplicated_once() -> None:
     duplicates = Duplicates()
     admit(duplicates, "abc")
     duplicates.note_change()
     assert admit(duplicates, "bcdc") == "dc"
 
 
-def test_an_old_message_has_no_duplicate() -> None:
+def test_old_messages_are_not_deduplicated() -> None:
     duplicates = Duplicates()
     admit(duplicates, "a")
     admit(duplicates, "bc", 2 * MAX_DELAY_NS)

@@ -97,7 +97,7 @@ def test_a_master_without_slots_is_not_replaced() -> None:
     assert not stage.packets(FAILOVER_AUTH_REQUEST)
 
 
-def test_a_replica_with_cluster_replica_no_failover_does_not_stand() -> None:
+def test_replica_with_no_failover_starts_no_election() -> None:
     stage = Stage("abc", m="a")
     stage.settings.replica_no_failover = True
     stage.fail("a", "b")
@@ -106,7 +106,7 @@ def test_a_replica_with_cluster_replica_no_failover_does_not_stand() -> None:
 
 
 @pytest.mark.parametrize("ahead", ["", "x", "xy"])
-def test_a_replica_waits_a_second_for_each_one_that_has_more_data(ahead: str) -> None:
+def test_election_delay_grows_by_a_second_per_rank(ahead: str) -> None:
     stage = Stage("abc", m="a", x="a", y="a")
     stage.offset = 50
     for letter in "xy":
@@ -117,7 +117,7 @@ def test_a_replica_waits_a_second_for_each_one_that_has_more_data(ahead: str) ->
     assert rank + 500 <= stage.run_until_sent(FAILOVER_AUTH_REQUEST) <= rank + 1000 + TICK
 
 
-def test_a_replica_that_never_stands_has_no_rank() -> None:
+def test_no_failover_replica_does_not_affect_the_rank() -> None:
     stage = Stage("abc", m="a", x="a")
     stage.fakes["x"].offset = 60
     stage.fakes["x"].flags = NOFAILOVER
@@ -126,7 +126,7 @@ def test_a_replica_that_never_stands_has_no_rank() -> None:
     assert stage.run_until_sent(FAILOVER_AUTH_REQUEST) <= 1000 + TICK
 
 
-def test_a_replica_waits_longer_when_another_one_turns_out_to_have_more_data() -> None:
+def test_election_delay_grows_if_the_rank_worsens() -> None:
     stage = Stage("abc", m="a", x="a", y="a")
     stage.fakes["x"].offset = 60
     stage.run(TIMEOUT)
@@ -137,7 +137,7 @@ def test_a_replica_waits_longer_when_another_one_turns_out_to_have_more_data() -
     assert 2000 < stage.run_until_sent(FAILOVER_AUTH_REQUEST) <= 3000
 
 
-def test_a_replica_does_not_wait_less_when_another_one_has_lost_its_data() -> None:
+def test_election_delay_does_not_shrink_if_the_rank_improves() -> None:
     stage = Stage("abc", m="a", x="a")
     stage.fakes["x"].offset = 60
     stage.run(TIMEOUT)
@@ -157,7 +157,7 @@ def test_the_other_replicas_learn_the_offset_before_the_election() -> None:
 
 
 @pytest.mark.parametrize(("silence", "stands"), [(21_000, True), (21_001, False)])
-def test_a_replica_with_data_that_are_too_old_does_not_stand(silence: int, stands: bool) -> None:
+def test_replica_with_stale_data_starts_no_election(silence: int, stands: bool) -> None:
     """The limit is the ping period of 10 s, ten node timeouts, and one more for the detection."""
     stage = Stage("abc", m="a")
     stage.silence = silence
@@ -166,7 +166,7 @@ def test_a_replica_with_data_that_are_too_old_does_not_stand(silence: int, stand
     assert bool(stage.packets(FAILOVER_AUTH_REQUEST)) == stands
 
 
-def test_the_reason_not_to_stand_is_logged_every_ten_seconds_when_the_failure_lasts() -> None:
+def test_reason_for_no_failover_is_logged_every_ten_seconds() -> None:
     stage = Stage("abc", m="a")
     stage.silence = 1_000_000
     stage.fail("a", "b")
@@ -202,7 +202,7 @@ def test_the_votes_of_most_masters_make_a_replica_the_master() -> None:
     assert (news.master, news.config_epoch, slot_bits(news.slots)) == ("", 6, slots)
 
 
-def test_a_new_master_is_one_on_disk_before_it_is_announced() -> None:
+def test_promotion_is_saved_before_it_is_announced() -> None:
     stage = Stage("abc", m="a")
     stand(stage)
     stage.forget_past()
@@ -296,7 +296,7 @@ def test_a_slot_that_the_master_gave_away_is_not_taken_even_if_it_fails_at_once(
     assert stage.owner(0) == ""
 
 
-def test_a_slot_that_the_master_has_got_back_is_taken() -> None:
+def test_promoted_replica_takes_a_slot_that_its_master_regained() -> None:
     stage = Stage("abc", m="a")
     slots = stage.slots("a")
     stage.hear("a", slots=slot_bitmap(slots & ~1))

@@ -34,7 +34,7 @@ def test_a_node_is_suspected_when_it_owes_an_answer_for_longer_than_the_node_tim
     assert stage.node("a").suspect
 
 
-def test_a_node_that_accepts_connections_but_does_not_answer_is_suspected_as_soon() -> None:
+def test_frozen_node_is_suspected_despite_accepting_connections() -> None:
     stage = Stage("abm")
     stage.freeze("a")
     stage.run(SILENCE + TICK)
@@ -70,7 +70,7 @@ def test_packets_that_are_dropped_for_a_test_are_no_sign_of_life() -> None:
     assert not stage.node("a").suspect
 
 
-def test_a_suspect_that_answers_is_suspect_no_longer() -> None:
+def test_suspicion_clears_when_the_node_answers() -> None:
     stage = Stage("abm")
     suspect(stage, "a")
     stage.resume("a")
@@ -104,7 +104,7 @@ def test_reports_alone_are_no_failure() -> None:
     assert stage.node("a").describe_flags() == "master"
 
 
-def test_a_node_that_most_masters_suspect_has_failed_and_all_are_told() -> None:
+def test_majority_suspicion_marks_a_node_failed_and_broadcasts_fail() -> None:
     stage = Stage("abcdm", x="a")
     suspect(stage, "a")
     stage.report("b", "a")
@@ -115,7 +115,7 @@ def test_a_node_that_most_masters_suspect_has_failed_and_all_are_told() -> None:
     assert {packet.subject for packet in stage.packets(FAIL)} == {full_name("a")}
 
 
-def test_the_log_tells_the_human_names_of_those_who_report_and_are_reported() -> None:
+def test_failure_reports_are_logged_with_human_nodenames() -> None:
     stage = Stage("abm")
     stage.hear("a", human_name="adam")
     stage.hear("b", human_name="eve")
@@ -178,7 +178,7 @@ def test_a_report_counts_for_twice_the_node_timeout(age: int, failed: bool) -> N
     assert stage.node("a").failed == failed
 
 
-def test_a_report_can_be_taken_back() -> None:
+def test_failure_report_can_be_withdrawn() -> None:
     stage = Stage("abcdm")
     suspect(stage, "a")
     stage.report("b", "a")
@@ -195,7 +195,7 @@ def test_a_failure_that_another_node_announces_is_believed() -> None:
     assert not stage.packets(FAIL)
 
 
-def test_a_node_does_not_believe_that_it_has_failed_itself() -> None:
+def test_node_ignores_a_fail_message_about_itself() -> None:
     stage = Stage("abm")
     stage.hear("a", FAIL, subject=full_name("m"))
     assert stage.node("m").describe_flags() == "myself,master"
@@ -281,7 +281,7 @@ def test_without_full_coverage_only_the_failed_slots_are_missing() -> None:
     assert stage.machine.state.up
 
 
-def test_a_master_in_a_minority_is_down_whatever_coverage_is_required() -> None:
+def test_minority_master_is_down_even_without_full_coverage() -> None:
     stage = Stage("abcdm")
     stage.settings.require_full_coverage = False
     stage.stop("a", "b")

@@ -41,7 +41,7 @@ def meet(stage: Stage, letter: str) -> None:
 # Handshakes.
 
 
-def test_cluster_meet_introduces_this_node_and_learns_the_others_name() -> None:
+def test_cluster_meet_sends_meet_and_learns_the_node_id() -> None:
     stage = Stage("am")
     stage.add("n")
     meet(stage, "n")
@@ -53,7 +53,7 @@ def test_cluster_meet_introduces_this_node_and_learns_the_others_name() -> None:
     assert stage.packets(MEET)[0].mflags & MFLAG_EXT_DATA
 
 
-def test_a_replica_that_is_met_is_one() -> None:
+def test_handshake_learns_the_replica_role() -> None:
     stage = Stage("am")
     stage.add("n").master = "a"
     meet(stage, "n")
@@ -61,7 +61,7 @@ def test_a_replica_that_is_met_is_one() -> None:
     assert stage.node("n").describe_flags() == "slave"
 
 
-def test_a_node_is_asked_to_let_this_one_in_only_once() -> None:
+def test_meet_is_not_resent_after_a_reconnect() -> None:
     stage = Stage("am")
     stage.add("n")
     meet(stage, "n")
@@ -90,7 +90,7 @@ def test_meeting_a_known_node_changes_nothing() -> None:
     assert sorted(stage.machine.state.nodes) == [full_name("a"), full_name("m")]
 
 
-def test_a_node_that_asks_to_be_let_in_is_let_in() -> None:
+def test_incoming_meet_adds_the_sender() -> None:
     stage = Stage("am")
     stage.add("n")
     stage.hear("n", MEET)
@@ -100,7 +100,7 @@ def test_a_node_that_asks_to_be_let_in_is_let_in() -> None:
     assert stage.node("n").describe_flags() == "master"
 
 
-def test_an_unknown_node_is_answered_but_not_believed() -> None:
+def test_unknown_node_gets_a_pong_but_is_not_trusted() -> None:
     stage = Stage("am")
     stage.add("n")
     stage.add("o")
@@ -114,7 +114,7 @@ def test_an_unknown_node_is_answered_but_not_believed() -> None:
 
 
 @pytest.mark.parametrize("timeout", [100, 3000])
-def test_a_handshake_is_given_up_after_the_node_timeout_or_a_second(timeout: int) -> None:
+def test_handshake_expires_after_the_node_timeout_or_one_second(timeout: int) -> None:
     stage = Stage("m")
     stage.settings.node_timeout = timeout
     stage.add("n")
@@ -145,7 +145,7 @@ def test_a_node_gives_up_an_address_that_another_one_has_now() -> None:
     assert stage.machine.myself.ip == "10.0.0.200"
 
 
-def test_an_announced_address_is_not_replaced_by_the_one_that_a_meet_came_to() -> None:
+def test_meet_does_not_override_the_announced_address() -> None:
     stage = Stage("am")
     stage.add("n")
     stage.settings.announce_ip = stage.machine.myself.ip = "192.0.2.1"
@@ -156,7 +156,7 @@ def test_an_announced_address_is_not_replaced_by_the_one_that_a_meet_came_to() -
 # Gossip about nodes.
 
 
-def test_a_node_that_a_known_one_tells_of_is_connected_to() -> None:
+def test_node_learnt_from_gossip_is_connected() -> None:
     stage = Stage("am")
     new = stage.add("n")
     stage.hear("a", gossip=[stage.describe("n")])
@@ -168,21 +168,21 @@ def test_a_node_that_a_known_one_tells_of_is_connected_to() -> None:
 
 
 @pytest.mark.parametrize("flag", [HANDSHAKE, NOADDR])
-def test_a_node_without_a_certain_name_or_address_is_not_learnt(flag: int) -> None:
+def test_gossip_about_handshake_or_noaddr_nodes_is_ignored(flag: int) -> None:
     stage = Stage("am")
     stage.add("n")
     stage.hear("a", gossip=[stage.describe("n", MASTER | flag)])
     assert not stage.knows("n")
 
 
-def test_another_nodes_suspicion_is_not_learnt_with_the_node() -> None:
+def test_node_learnt_from_gossip_does_not_inherit_pfail() -> None:
     stage = Stage("am")
     stage.add("n")
     stage.hear("a", gossip=[stage.describe("n", MASTER | PFAIL)])
     assert stage.node("n").describe_flags() == "master"
 
 
-def test_every_ping_tells_of_all_nodes_that_seem_to_fail() -> None:
+def test_every_ping_includes_all_pfail_nodes() -> None:
     stage = Stage("abcdefghijklm")
     stage.stop("c", "h")
     stage.run(TIMEOUT + HALF + 2 * TICK)
@@ -195,7 +195,7 @@ def test_every_ping_tells_of_all_nodes_that_seem_to_fail() -> None:
         assert suspects == {full_name("c"), full_name("h")}
 
 
-def test_a_ping_tells_of_three_other_nodes_or_a_tenth_of_all() -> None:
+def test_ping_gossips_about_three_nodes_or_a_tenth_of_all() -> None:
     for masters, told in (("abm", 1), ("abcdefghijklm", 3), (ascii_letters, 5)):
         stage = Stage(masters)
         stage.run(TIMEOUT)
@@ -268,7 +268,7 @@ def test_addresses_for_clients_are_learnt_and_kept_in_the_file() -> None:
     assert stage.machine.state.audiences is None
 
 
-def test_addresses_for_clients_are_told_in_the_receivers_language() -> None:
+def test_client_addresses_are_sent_in_the_receivers_format() -> None:
     """Redis's nodes get none, because they log unknown extensions."""
     stage = Stage("abcm")
     state = stage.machine.state
@@ -305,7 +305,7 @@ def test_a_node_that_others_have_just_heard_from_is_not_pinged() -> None:
     assert set(stage.receivers(PING)) == {"a"}
 
 
-def test_a_pong_that_others_expect_in_the_future_does_not_count() -> None:
+def test_gossiped_pong_time_far_in_the_future_is_ignored() -> None:
     stage = Stage("abm")
     stage.run(HALF)
     before = stage.node("b").pong_received
@@ -315,7 +315,7 @@ def test_a_pong_that_others_expect_in_the_future_does_not_count() -> None:
     assert stage.node("b").pong_received == stage.now + 500
 
 
-def test_a_link_without_an_answer_is_renewed_whatever_other_clocks_say() -> None:
+def test_silent_link_reconnects_despite_a_future_pong_time() -> None:
     stage = Stage("abm")
     stage.stop("b")
     stage.run(HALF + TICK)
@@ -390,7 +390,7 @@ def test_a_sharded_message_is_sent_to_the_nodes_of_the_shard() -> None:
 # Addresses.
 
 
-def test_a_node_that_pings_from_another_address_is_connected_to_there() -> None:
+def test_ping_from_a_new_address_triggers_a_reconnect() -> None:
     stage = Stage("abm")
     stage.move("a", "10.0.0.99")
     stage.hear("a")
@@ -399,7 +399,7 @@ def test_a_node_that_pings_from_another_address_is_connected_to_there() -> None:
     assert stage.connected == ["10.0.0.99"]
 
 
-def test_the_address_that_a_node_announces_counts_and_not_the_one_it_is_seen_at() -> None:
+def test_announced_address_overrides_the_source_address() -> None:
     stage = Stage("abm")
     stage.hear("a", ip="192.0.2.1")
     assert stage.node("a").ip == "192.0.2.1"
@@ -418,7 +418,7 @@ def test_a_replica_follows_its_master_to_another_address() -> None:
     assert stage.following == "10.0.0.99"
 
 
-def test_a_replica_follows_its_master_where_others_reach_it() -> None:
+def test_replica_follows_its_master_to_a_gossiped_address() -> None:
     stage = Stage("abc", m="a")
     stage.move("a", "10.0.0.99")
     stage.run(TIMEOUT + 2 * TICK)
@@ -448,7 +448,7 @@ def test_a_replica_keeps_a_working_stream_whatever_address_others_report() -> No
     assert stage.following == "10.0.0.99"
 
 
-def test_a_failing_node_is_looked_for_where_others_reach_it() -> None:
+def test_suspected_node_is_dialed_at_its_gossiped_address() -> None:
     stage = Stage("abm")
     stage.move("b", "10.0.0.99")
     stage.hear("a", gossip=[stage.describe("b")])
@@ -461,7 +461,7 @@ def test_a_failing_node_is_looked_for_where_others_reach_it() -> None:
     assert not stage.node("b").suspect
 
 
-def test_a_node_whose_address_another_one_has_taken_has_none_until_it_reports_it() -> None:
+def test_node_whose_address_is_taken_is_noaddr_until_it_pings() -> None:
     stage = Stage("abm")
     old = stage.fakes["b"].ip
     stage.move("b", "10.0.0.99")
@@ -506,14 +506,14 @@ def test_a_forgotten_node_is_not_learnt_again_for_a_minute() -> None:
     assert stage.knows("b")
 
 
-def test_the_other_nodes_are_asked_to_forget_it_too() -> None:
+def test_forget_is_propagated_in_pings() -> None:
     stage = Stage("abm")
     stage.machine.forget(stage.node("b"), stage.now)
     stage.run(TIMEOUT)
     assert stage.packets(PING, "a")[0].forgotten == [(full_name("b"), 59)]
 
 
-def test_a_node_that_another_one_has_forgotten_is_forgotten() -> None:
+def test_gossiped_forget_removes_and_bans_the_node() -> None:
     stage = Stage("abm")
     stage.hear("a", forgotten=[(full_name("b"), 30)])
     assert not stage.knows("b")
@@ -529,7 +529,7 @@ def test_a_replica_does_not_forget_itself_or_its_master() -> None:
 
 
 @pytest.mark.parametrize("hard", [False, True])
-def test_a_node_that_is_reset_is_a_master_alone(hard: bool) -> None:
+def test_reset_makes_the_node_a_lone_master(hard: bool) -> None:
     stage = Stage("ab", m="a")
     stage.machine.reset(hard, stage.now)
     stage.run(TICK)
@@ -557,7 +557,7 @@ def test_a_master_that_is_reset_has_no_slots() -> None:
 # Roles.
 
 
-def test_a_master_that_reports_a_master_is_its_replica_and_has_no_slots() -> None:
+def test_master_that_reports_as_a_replica_loses_its_slots() -> None:
     stage = Stage("abm")
     stage.hear("a", flags=REPLICA, master=full_name("b"))
     assert stage.node("a").master is stage.node("b")
@@ -575,7 +575,7 @@ def test_a_node_may_be_the_replica_of_a_master_that_is_not_known_yet() -> None:
     assert stage.node("a").master is stage.node("n")
 
 
-def test_a_new_replica_is_no_master_by_an_older_packet() -> None:
+def test_stale_packet_does_not_make_a_new_replica_a_master() -> None:
     stage = Stage("abm")
     stage.hear("a", flags=REPLICA, master=full_name("b"), config_epoch=6)
     stage.hear("a", config_epoch=1)
@@ -586,7 +586,7 @@ def test_a_new_replica_is_no_master_by_an_older_packet() -> None:
     assert stage.node("a").is_master
 
 
-def test_a_replica_that_becomes_a_master_has_an_epoch_of_its_own() -> None:
+def test_replica_turned_master_does_not_keep_its_masters_epoch() -> None:
     """After CLUSTER RESET SOFT it has the epoch from before it became a replica."""
     stage = Stage("am", x="m")
     stage.hear("x")

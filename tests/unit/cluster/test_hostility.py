@@ -116,7 +116,9 @@ def node(tmp_path: Path) -> Iterator[LocalNode]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
-def test_any_packets(seed: int, node: LocalNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_random_packets_keep_the_cluster_state_valid(
+    seed: int, node: LocalNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     sender = RandomSender(seed, node)
     machine, state = sender.machine, sender.state
     monkeypatch.setattr(node.cluster.bus, "open", sender.open_link)

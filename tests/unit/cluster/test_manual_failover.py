@@ -40,7 +40,7 @@ def test_a_replica_asks_its_master_alone_to_pause() -> None:
     assert not stage.packets(FAILOVER_AUTH_REQUEST)
 
 
-def test_the_election_begins_when_the_replica_has_all_that_the_paused_master_has() -> None:
+def test_election_starts_when_the_replica_reaches_the_paused_offset() -> None:
     stage = Stage("abc", m="a")
     stage.offset = 90
     fail_over(stage)
@@ -116,7 +116,7 @@ def test_a_second_request_waits_for_the_offset_of_the_second_pause() -> None:
     assert stage.packets(FAILOVER_AUTH_REQUEST)
 
 
-def test_without_a_request_a_pause_of_the_master_means_nothing() -> None:
+def test_unrequested_master_pause_starts_no_election() -> None:
     stage = Stage("abc", m="a")
     stage.hear("a", mflags=MFLAG_PAUSED)
     stage.run(TIMEOUT)
@@ -149,7 +149,7 @@ def test_votes_after_the_manual_failover_was_given_up_do_not_count() -> None:
     assert not stage.actions
 
 
-def test_force_asks_for_votes_at_once_whatever_the_master_has() -> None:
+def test_force_starts_the_election_immediately() -> None:
     stage = Stage("abc", m="a", x="a")
     stage.fakes["x"].offset = 1000
     stage.silence = 1_000_000
@@ -182,7 +182,7 @@ def test_force_needs_a_majority_too() -> None:
     assert not stage.actions
 
 
-def test_a_replica_that_never_stands_by_itself_does_when_it_is_asked_to() -> None:
+def test_force_overrides_cluster_replica_no_failover() -> None:
     stage = Stage("abc", m="a")
     stage.settings.replica_no_failover = True
     fail_over(stage, force=True)
@@ -200,7 +200,7 @@ def test_a_second_request_need_not_wait_for_the_end_of_the_first_election() -> N
 
 
 @pytest.mark.parametrize("alive", [True, False])
-def test_takeover_asks_nobody(tmp_path: Path, alive: bool) -> None:
+def test_takeover_promotes_without_votes(tmp_path: Path, alive: bool) -> None:
     node = LocalNode(tmp_path)
     node.cluster.machine.replicate(node.other, node.cluster.now())
     node.other.config_epoch = 7
@@ -218,7 +218,7 @@ def test_takeover_asks_nobody(tmp_path: Path, alive: bool) -> None:
 # As a master.
 
 
-def test_a_master_tells_the_offset_only_after_a_running_script() -> None:
+def test_master_reports_its_offset_only_after_a_running_script() -> None:
     stage = Stage("abm", x="m")
     stage.busy = True
     stage.hear("x", MFSTART)
@@ -248,7 +248,7 @@ def test_a_paused_master_pings_its_replica_again_and_again() -> None:
     assert len(stage.packets(PING, "a")) < 5
 
 
-def test_a_master_does_not_pause_for_another_ones_replica() -> None:
+def test_master_does_not_pause_for_another_masters_replica() -> None:
     stage = Stage("abm", x="a")
     stage.hear("x", MFSTART)
     assert not stage.actions

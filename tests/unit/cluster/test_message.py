@@ -74,7 +74,7 @@ def fields(packet: Packet) -> dict[str, object]:
 
 
 @given(packets())
-def test_what_is_encoded_is_decoded(packet: Packet) -> None:
+def test_packets_round_trip(packet: Packet) -> None:
     wire = encode(packet)
     assert int.from_bytes(wire[4:8], "big") == len(wire)
     assert fields(decode(wire)) == fields(packet)
@@ -105,7 +105,7 @@ def test_damaged_packets_are_refused_or_harmless(packet: Packet, data: st.DataOb
         (lambda wire: wire[:100], "shorter"),
     ],
 )
-def test_reasons(damage: object, why: str) -> None:
+def test_malformed_packet_is_rejected_with_a_reason(damage: object, why: str) -> None:
     assert callable(damage)
     with pytest.raises(Malformed, match=why):
         decode(damage(encode(Packet(message.PING, "a" * 40))))
@@ -147,7 +147,7 @@ def test_unknown_extensions_are_left_out() -> None:
 
 
 @given(st.integers(0, 1000), st.data())
-def test_a_stream_in_fragments(seed: int, data: st.DataObject) -> None:
+def test_splitter_reassembles_fragmented_packets(seed: int, data: st.DataObject) -> None:
     sent = [Packet(message.PONG, "a" * 40) for _ in range(seed % 4 + 1)]
     for packet in sent[::2]:
         packet.hostname = "node.example"
@@ -165,7 +165,7 @@ def test_a_stream_in_fragments(seed: int, data: st.DataObject) -> None:
 @pytest.mark.parametrize(
     "stream", [b"GET / HTTP/1.1\r\n\r\n", b"RCmb\0\0\0\1", b"RCmb\xff\xff\xff\xff"]
 )
-def test_a_stream_of_something_else(stream: bytes) -> None:
+def test_splitter_rejects_a_foreign_protocol(stream: bytes) -> None:
     with pytest.raises(Malformed):
         PacketSplitter().feed(stream)
 
@@ -180,14 +180,14 @@ def test_a_stream_of_something_else(stream: bytes) -> None:
         ("config_epoch", (1 << 64) - 1),
     ],
 )
-def test_what_could_not_be_kept_is_refused(field: str, value: object) -> None:
+def test_packet_with_an_unstorable_field_is_rejected(field: str, value: object) -> None:
     packet = Packet(message.MEET, "a" * 40)
     setattr(packet, field, value)
     with pytest.raises(Malformed):
         decode(encode(packet))
 
 
-def test_what_others_have_been_told_is_left_out() -> None:
+def test_invalid_hostnames_and_gossip_entries_are_dropped() -> None:
     packet = Packet(message.PING, "a" * 40)
     hosts = ("10.0.0.1", "a..b", "a b", "node.example")
     packet.gossip = [GossipEntry("b" * 40, 0, 0, host, 1, 2, 1, 0) for host in hosts]

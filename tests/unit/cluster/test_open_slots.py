@@ -36,7 +36,7 @@ def test_no_keys_are_sent_to_a_target_that_owns_the_slot() -> None:
     assert choose(True, "6 connected 7", "5 connected") is None
 
 
-def test_a_source_that_the_target_does_not_take_for_the_owner_stops() -> None:
+def test_source_stops_if_the_target_sees_another_owner() -> None:
     with pytest.raises(Obstacle, match="owner"):
         choose(True, f"3 connected {IMPORTING}", "5 connected")
 

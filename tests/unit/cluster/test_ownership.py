@@ -34,7 +34,7 @@ def test_a_greater_config_epoch_wins_a_slot() -> None:
     assert stage.owner(1) == "a"
 
 
-def test_the_winner_is_in_the_file() -> None:
+def test_new_slot_owner_is_saved() -> None:
     stage = Stage("abm")
     claim(stage, "b", own(stage, "b") | 1, 4)
     owner = stage.saved().owners[0]
@@ -95,7 +95,7 @@ def test_an_update_gives_a_node_its_slots_if_its_epoch_is_new() -> None:
     assert stage.owner(0) == "x"
 
 
-def test_what_an_update_has_told_is_passed_on() -> None:
+def test_slots_learnt_from_an_update_are_passed_on() -> None:
     stage = Stage("abm")
     slots = own(stage, "b") | 1
     stage.hear(
@@ -105,7 +105,7 @@ def test_what_an_update_has_told_is_passed_on() -> None:
     assert slot_bits(stage.packets(UPDATE, "a")[0].subject_slots) == slots
 
 
-def test_an_update_tells_what_the_file_says_of_an_owner_that_has_not_been_heard() -> None:
+def test_update_after_a_restart_uses_the_saved_slots() -> None:
     stage = Stage("abm")
     stage.stop("b")
     stage.restart()
@@ -173,7 +173,7 @@ def test_a_master_that_loses_its_last_slot_follows_the_winner() -> None:
 
 
 @pytest.mark.parametrize("rest", [True, False])
-def test_without_replica_migration_it_follows_only_a_master_that_has_just_its_slots(
+def test_without_replica_migration_a_master_follows_only_its_successor(
     rest: bool,
 ) -> None:
     stage = Stage("abm")
@@ -182,7 +182,7 @@ def test_without_replica_migration_it_follows_only_a_master_that_has_just_its_sl
     assert stage.machine.myself.is_master == rest
 
 
-def test_a_replica_follows_the_master_that_has_won_all_slots_of_its_own() -> None:
+def test_replica_follows_the_node_that_won_all_its_masters_slots() -> None:
     stage = Stage("abc", m="a", x="a")
     stage.hear("x", flags=MASTER, master="", config_epoch=4, slots=slot_bitmap(own(stage, "a")))
     assert stage.actions == ["follow x"]
@@ -190,7 +190,7 @@ def test_a_replica_follows_the_master_that_has_won_all_slots_of_its_own() -> Non
 
 @pytest.mark.parametrize("may_migrate", [True, False])
 @pytest.mark.parametrize("is_master", [True, False])
-def test_it_follows_the_successor_if_the_last_slot_went_to_another_shard(
+def test_node_follows_the_successor_if_the_last_slot_left_the_shard(
     is_master: bool, may_migrate: bool
 ) -> None:
     """The move took place just before the failover, and this node learns of it afterwards."""
@@ -202,7 +202,7 @@ def test_it_follows_the_successor_if_the_last_slot_went_to_another_shard(
     assert stage.actions == ["follow x"]
 
 
-def test_it_follows_a_successor_that_has_gained_slots_since() -> None:
+def test_master_follows_a_successor_that_has_gained_slots() -> None:
     stage = Stage("abm", x="m")
     stage.settings.allow_replica_migration = False
     stage.hear(
@@ -293,7 +293,7 @@ def test_an_imported_slot_is_kept_although_its_source_was_out_of_reach_for_long(
     assert stage.owner(0) == "m"
 
 
-def test_the_source_of_an_imported_slot_may_win_it_back_once_it_has_given_it_away() -> None:
+def test_source_can_reclaim_an_imported_slot_after_releasing_it() -> None:
     stage = Stage("abm")
     import_slot(stage, 0, "a")
     slots = own(stage, "a")
@@ -324,7 +324,7 @@ def test_the_source_of_an_imported_slot_may_replace_this_master() -> None:
     assert stage.actions == ["follow a"]
 
 
-def test_the_source_of_all_slots_may_replace_this_master_while_that_is_out_of_reach() -> None:
+def test_unreachable_source_of_all_slots_can_replace_this_master() -> None:
     stage = Stage("abm")
     stage.machine.state.unassign_all(stage.node("m"))
     stage.stop("a", "b")
@@ -334,7 +334,7 @@ def test_the_source_of_all_slots_may_replace_this_master_while_that_is_out_of_re
     assert stage.actions == ["follow a"]
 
 
-def test_a_master_follows_the_one_that_its_last_slot_was_moved_to() -> None:
+def test_master_follows_the_recipient_of_its_last_slot() -> None:
     stage = Stage("abm")
     stage.machine.state.move(stage.slots("m") & ~(1 << LAST), stage.node("a"))
     stage.machine.ownership.set_slot(LAST, stage.node("b"), stage.now)
@@ -361,7 +361,7 @@ def test_a_packet_that_was_overtaken_frees_no_slot() -> None:
     assert stage.owner(0) == "b"
 
 
-def test_a_packet_with_a_new_epoch_may_predate_what_an_operator_assigns() -> None:
+def test_new_epoch_packet_does_not_undo_an_operators_assignment() -> None:
     stage = Stage("abm")
     source, target = own(stage, "a"), own(stage, "b")
     stage.machine.ownership.set_slot(0, stage.node("b"), stage.now)
@@ -388,7 +388,7 @@ def test_a_new_epoch_frees_the_slots_that_its_owner_no_longer_claims_at_once() -
 
 
 @pytest.mark.parametrize("type", [PUBLISH, FAIL, FAILOVER_AUTH_ACK])
-def test_an_epoch_counts_from_the_ping_that_claims_slots_with_it(type: int) -> None:
+def test_epoch_is_adopted_only_from_packets_that_claim_slots(type: int) -> None:
     """Otherwise, slots that their owner has given away would keep it, by an epoch it took since."""
     stage = Stage("abm")
     slots = own(stage, "b")
@@ -401,7 +401,7 @@ def test_an_epoch_counts_from_the_ping_that_claims_slots_with_it(type: int) -> N
     assert stage.slots("b") == slots & ~moved
 
 
-def test_a_slot_that_its_owner_claims_no_longer_is_free_to_be_claimed() -> None:
+def test_released_slot_can_be_claimed_with_a_smaller_epoch() -> None:
     """The new owner may have a smaller epoch, if the old one has moved other slots since."""
     stage = Stage("abm")
     stage.run(TIMEOUT)
@@ -416,7 +416,7 @@ def test_a_slot_that_its_owner_claims_no_longer_is_free_to_be_claimed() -> None:
     assert stage.slots("a") == own(stage, "a")
 
 
-def test_a_slot_that_its_owner_claims_again_is_its_own() -> None:
+def test_reclaimed_slot_stays_with_its_owner() -> None:
     """An operator unassigned the slot, and assigned it again before another node took it."""
     stage = Stage("abm")
     stage.run(TIMEOUT)
@@ -453,14 +453,14 @@ def collide(stage: Stage, letter: str, **fields: object) -> int:
     return stage.machine.myself.config_epoch
 
 
-def test_of_two_masters_with_the_same_epoch_the_one_with_the_smaller_name_takes_another() -> None:
+def test_epoch_collision_bumps_the_master_with_the_smaller_id() -> None:
     assert collide(Stage("abm"), "a") == 3
     stage = Stage("azm")
     assert collide(stage, "z") == 4
     assert stage.saved().myself.config_epoch == 4
 
 
-def test_the_winner_of_an_epoch_takes_the_next_one_where_another_one_claims_its_slots() -> None:
+def test_election_winner_bumps_its_epoch_on_a_slot_conflict() -> None:
     """The other master took the epoch without an election, on the other side of a partition."""
     stage = Stage("abc", m="a")
     stage.fail("a", "b")
@@ -472,9 +472,7 @@ def test_the_winner_of_an_epoch_takes_the_next_one_where_another_one_claims_its_
 
 
 @pytest.mark.parametrize(("rival", "epoch"), [("a", 3), ("z", 4)])
-def test_without_a_winner_the_names_decide_about_slots_after_two_node_timeouts(
-    rival: str, epoch: int
-) -> None:
+def test_node_ids_settle_a_slot_conflict_after_two_node_timeouts(rival: str, epoch: int) -> None:
     stage = Stage(f"{rival}bm")
     rival_slots = slot_bitmap(own(stage, rival) | 1 << LAST)
     assert collide(stage, rival, slots=rival_slots) == 3
@@ -491,13 +489,13 @@ def test_a_replica_may_report_the_epoch_of_its_master() -> None:
     assert stage.machine.myself.config_epoch == 2
 
 
-def test_a_replica_takes_no_epoch() -> None:
+def test_replica_does_not_bump_its_epoch_on_a_collision() -> None:
     stage = Stage("ab", m="a")
     stage.introduce("n")
     assert collide(stage, "n") == 0
 
 
-def test_each_contest_about_slots_lasts_for_two_node_timeouts() -> None:
+def test_each_slot_conflict_gets_its_own_two_node_timeouts() -> None:
     """The time of an earlier collision does not count."""
     stage = Stage("zbm")
     rival = stage.fakes["z"]

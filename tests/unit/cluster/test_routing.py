@@ -78,7 +78,7 @@ def moved(name: str, host: str = "10.0.0.2") -> Error:
     return Error(b"MOVED %d %b:7002" % (key_slot(name.encode()), host.encode()))
 
 
-def test_links_that_debugging_does_not_find(tmp_path: Path) -> None:
+def test_debug_clusterlink_kill_validates_its_arguments(tmp_path: Path) -> None:
     node = LocalNode(tmp_path, "--enable-debug-command", "yes")
     client = node.connect()
     cut = ("DEBUG", "CLUSTERLINK", "KILL")
@@ -88,7 +88,7 @@ def test_links_that_debugging_does_not_find(tmp_path: Path) -> None:
     node.close()
 
 
-def test_own_keys_and_others(client: LocalClient) -> None:
+def test_requests_are_served_moved_or_refused_as_crossslot(client: LocalClient) -> None:
     assert client("SET", MINE, "1") == OK
     assert client("GET", THEIRS) == moved(THEIRS)
     assert client("MGET", MINE, MINE_TOO) == CROSS
@@ -121,7 +121,9 @@ def test_transactions(client: LocalClient) -> None:
     assert client("EXEC") == Error(b"ERR EXEC without MULTI")
 
 
-def test_a_slot_on_its_way_out(node: LocalNode, client: LocalClient) -> None:
+def test_migrating_slot_replies_ask_or_tryagain_for_missing_keys(
+    node: LocalNode, client: LocalClient
+) -> None:
     tagged = [f"{{{MINE}}}{i}" for i in range(3)]
     client("SET", tagged[0], "here")
     slot = key_slot(MINE.encode())
@@ -191,7 +193,7 @@ def test_asking_does_not_cover_the_undeclared_keys_of_a_module(
     assert client("GET", THEIRS) == moved(THEIRS)
 
 
-def test_a_slot_on_its_way_in(node: LocalNode, client: LocalClient) -> None:
+def test_importing_slot_is_served_only_after_asking(node: LocalNode, client: LocalClient) -> None:
     slot = key_slot(THEIRS.encode())
     first, second = f"{{{THEIRS}}}1", f"{{{THEIRS}}}2"
     assert client("CLUSTER", "SETSLOT", slot, "IMPORTING", OTHER) == OK
@@ -247,7 +249,9 @@ def test_replicas(node: LocalNode, client: LocalClient) -> None:
     assert client("GET", MINE) == moved(MINE)
 
 
-def test_clients_that_wait_are_sent_after_their_slot(node: LocalNode, client: LocalClient) -> None:
+def test_blocked_client_gets_moved_when_its_slot_moves(
+    node: LocalNode, client: LocalClient
+) -> None:
     waiting = node.connect()
     waiting.send("BLPOP", MINE, 0)
     slot = key_slot(MINE.encode())
@@ -257,7 +261,7 @@ def test_clients_that_wait_are_sent_after_their_slot(node: LocalNode, client: Lo
 
 
 @pytest.mark.parametrize("reads", ["yes", "no"])
-def test_nobody_waits_in_a_cluster_that_is_down(
+def test_blocked_client_gets_clusterdown_when_the_cluster_is_down(
     node: LocalNode, client: LocalClient, reads: str
 ) -> None:
     """Even if reads are allowed: no write could serve the blocked client."""
@@ -297,18 +301,20 @@ def test_shard_channels_end_with_their_slot(node: LocalNode, client: LocalClient
         ),
     ],
 )
-def test_what_a_cluster_does_not_allow(client: LocalClient, words: str, text: bytes) -> None:
+def test_commands_unsupported_in_cluster_mode_are_refused(
+    client: LocalClient, words: str, text: bytes
+) -> None:
     assert client(*words.split()) == Error(text)
 
 
-def test_what_is_allowed(client: LocalClient) -> None:
+def test_select_0_sort_and_copy_work_in_cluster_mode(client: LocalClient) -> None:
     client("RPUSH", MINE, "2", "1")
     assert client("SELECT", 0) == OK
     assert client("SORT", MINE, "BY", "nosort") == [b"2", b"1"]
     assert client("COPY", MINE, f"{{{MINE}}}2", "DB", "0") == 1
 
 
-def test_no_cluster() -> None:
+def test_cluster_commands_fail_without_cluster_mode() -> None:
     with LocalServer() as local:
         disabled: Reply = Error(b"ERR This instance has cluster support disabled")
         client = local.connect()
@@ -317,7 +323,7 @@ def test_no_cluster() -> None:
         assert local.info("cluster")["cluster_enabled"] == "0"
 
 
-def test_failing_owners_and_health(node: LocalNode) -> None:
+def test_failed_slot_owner_takes_the_cluster_down(node: LocalNode) -> None:
     machine = node.cluster.machine
     node.other.flags |= FAIL | MIGRATE_TO
     machine.now = node.cluster.now() + 10_000
@@ -339,9 +345,7 @@ def test_failing_owners_and_health(node: LocalNode) -> None:
         ("ping", NO_KEYS),
     ],
 )
-def test_what_is_usual_is_decided_without_looking_up_positions(
-    node: LocalNode, name: str, kind: int
-) -> None:
+def test_commands_are_classified_by_key_layout(node: LocalNode, name: str, kind: int) -> None:
     assert find_kind(node.engine.table.commands[name.encode()]) == kind
 
 
@@ -402,7 +406,9 @@ def test_each_client_is_redirected_to_an_address_of_its_network(node: LocalNode)
     assert far("GET", THEIRS) == Error(b"MOVED %d out.example:9003" % slot)
 
 
-def test_what_a_node_announces_can_be_changed(node: LocalNode, client: LocalClient) -> None:
+def test_config_set_changes_the_announced_client_address(
+    node: LocalNode, client: LocalClient
+) -> None:
     name = "cluster-announce-for"
     for value, address in {
         "0.0.0.0/0 out.example 9001": " out.example:9001@",

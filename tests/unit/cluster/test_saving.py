@@ -69,7 +69,7 @@ def test_a_slot_is_in_the_file_before_the_answer_and_on_disk_before_any_packet(
     assert f"[5->-{OTHER}]" in node.path.read_text()
 
 
-def test_a_slot_that_is_taken_over_is_on_disk_where_it_brings_an_epoch(node: SavingNode) -> None:
+def test_setslot_node_fsyncs_only_if_it_bumps_the_epoch(node: SavingNode) -> None:
     state = node.cluster.state
     other = state.find(OTHER)
     assert other is not None
@@ -80,7 +80,7 @@ def test_a_slot_that_is_taken_over_is_on_disk_where_it_brings_an_epoch(node: Sav
     assert node.call("CLUSTER", "SETSLOT", 6, "NODE", state.myself.name) == 0
 
 
-def test_keys_are_imported_once_the_disk_says_that_the_slot_has_no_outdated_ones(
+def test_clearing_a_stale_slot_is_fsynced_before_the_reply(
     node: SavingNode,
 ) -> None:
     """A restart would delete the imported keys, too."""
@@ -97,7 +97,7 @@ def test_keys_are_imported_once_the_disk_says_that_the_slot_has_no_outdated_ones
     assert node.call("CLUSTER", "ADDSLOTS", 6) > 0
 
 
-def test_everything_else_is_on_disk_before_the_answer(node: SavingNode) -> None:
+def test_forget_reset_and_set_config_epoch_fsync_before_the_reply(node: SavingNode) -> None:
     assert node.call("CLUSTER", "FORGET", OTHER) > 0
     assert node.call("CLUSTER", "RESET", "HARD") > 0
     assert node.call("CLUSTER", "SET-CONFIG-EPOCH", 5) > 0

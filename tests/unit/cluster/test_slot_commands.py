@@ -49,7 +49,7 @@ def begin(slot: int) -> bytes:
 
 
 @pytest.mark.parametrize("count", [1, 7, 1000])
-def test_a_walk_finds_every_key_that_stays(client: LocalClient, count: int) -> None:
+def test_clusterscan_returns_all_stable_keys(client: LocalClient, count: int) -> None:
     draw = random.Random(count)
     names = [f"{{{n % 50}}}{n}" for n in range(2000)]
     names = [name for name in names if key_slot(name.encode()) < 8192]
@@ -70,7 +70,7 @@ def test_a_walk_finds_every_key_that_stays(client: LocalClient, count: int) -> N
     assert client("CLUSTERSCAN", cursor) == Error(b"MOVED 8192 10.0.0.2:7002")
 
 
-def test_one_slot(client: LocalClient) -> None:
+def test_clusterscan_of_a_single_slot(client: LocalClient) -> None:
     keys = [f"{{{MINE}}}{n}".encode() for n in range(20)]
     for key in keys:
         client("SET", key, "1")

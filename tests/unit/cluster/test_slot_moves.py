@@ -98,7 +98,7 @@ def take(stage: Stage, slot: int = 0, source: str = "a") -> SlotMove:
     return move
 
 
-def test_the_messages_of_both_sides() -> None:
+def test_export_and_import_send_the_expected_messages() -> None:
     stage = Stage("abm")
     driver = begin(stage)
     export(stage)
@@ -113,7 +113,7 @@ def test_the_messages_of_both_sides() -> None:
     assert stage.machine.myself.config_epoch == 4
 
 
-def test_the_source_follows_the_claim() -> None:
+def test_export_succeeds_when_the_target_claims_the_slot() -> None:
     stage = Stage("abm")
     driver = begin(stage)
     move = export(stage)
@@ -153,7 +153,7 @@ def test_the_source_asks_at_once_if_it_has_not_heard_the_claim() -> None:
     assert move.state == SUCCESS
 
 
-def test_slots_can_go_back_at_once() -> None:
+def test_imported_slot_can_be_moved_back_immediately() -> None:
     """The source of an import claims them again, with the epoch that it has just taken."""
     stage = Stage("abm")
     begin(stage)
@@ -167,7 +167,7 @@ def test_slots_can_go_back_at_once() -> None:
     assert stage.owner(0) == "a"
 
 
-def test_a_target_that_lives_without_the_slots_has_not_taken_them() -> None:
+def test_export_fails_if_a_live_target_never_claims_the_slot() -> None:
     stage = Stage("abm")
     begin(stage)
     move = export(stage)
@@ -316,7 +316,7 @@ def test_a_master_that_may_have_lost_its_data_moves_no_slots(has_objected: bool)
     assert "snapshot" not in driver.actions
 
 
-def test_silence_ends_an_import() -> None:
+def test_import_times_out_if_the_source_is_silent() -> None:
     stage = Stage("abm")
     driver = begin(stage)
     moves = stage.machine.slot_moves
@@ -338,7 +338,7 @@ def test_silence_ends_an_import() -> None:
 # The commands.
 
 
-def test_a_hand_over_waits_for_no_timer(tmp_path: Path) -> None:
+def test_handover_announces_the_claim_without_waiting_for_a_tick(tmp_path: Path) -> None:
     """The batch that has the source's consent announces the claim, when it is on disk.
 
     No task of the node runs here, and no time passes.
@@ -388,7 +388,7 @@ def establish(client: LocalClient, *slots: int) -> None:
     )
 
 
-def test_who_may_send_messages(tmp_path: Path) -> None:
+def test_syncslots_messages_are_refused_from_ordinary_clients(tmp_path: Path) -> None:
     node = LocalNode(tmp_path)
     client = node.connect()
     assert client("CLUSTER", "SYNCSLOTS", "X") == Error(b"ERR syntax error")
@@ -426,7 +426,7 @@ def test_old_keys_do_not_mix_with_those_that_arrive(tmp_path: Path) -> None:
     node.close()
 
 
-def test_keys_that_arrive_are_no_hope_for_eviction(tmp_path: Path) -> None:
+def test_keys_being_imported_are_not_evictable(tmp_path: Path) -> None:
     """They cannot be evicted. The node would accept writes, and look for a victim without end."""
     node = LocalNode(tmp_path)
     client = node.connect()

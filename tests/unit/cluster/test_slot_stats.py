@@ -110,7 +110,7 @@ def test_messages(node: LocalNode, client: LocalClient) -> None:
     assert traffic(client) == (len(request), len(b":2\r\n") + 2 * len(message))
 
 
-def test_what_is_measured(node: LocalNode, client: LocalClient) -> None:
+def test_only_enabled_metrics_are_measured(node: LocalNode, client: LocalClient) -> None:
     """Nothing is measured, and costs time, that is not enabled."""
     engine = node.engine
     assert engine.observers.slow_ns < 0

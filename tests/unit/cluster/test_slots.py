@@ -63,7 +63,7 @@ def test_slots_are_those_of_the_specification(key: bytes) -> None:
     assert key_slot(key) == compute_slot(key) == crc16(tag_of(key)) % 16384
 
 
-def test_each_byte_counts_at_each_place() -> None:
+def test_key_slot_matches_crc16_for_every_byte_and_position() -> None:
     for key in (
         bytes([*b"." * at, byte, *b"." * (8 - at)]) for at in range(9) for byte in range(256)
     ):
@@ -148,7 +148,7 @@ def test_commands_keep_the_index(server: LocalServer, family: str, data: st.Data
     assert server.keyspace.used_memory == 0
 
 
-def test_an_index_of_what_is_there_already() -> None:
+def test_index_covers_existing_keys() -> None:
     with LocalServer() as local:
         client = local.connect()
         for n in range(500):
@@ -160,7 +160,7 @@ def test_an_index_of_what_is_there_already() -> None:
         assert db.memory - before == slot_index(db).memory > 0
 
 
-def test_a_server_that_ended_during_a_save_leaves_nothing_behind() -> None:
+def test_new_server_does_not_inherit_the_shared_tables_flag() -> None:
     set_tables_shared(True)
     with LocalServer() as local:
         client = local.connect()
@@ -170,7 +170,7 @@ def test_a_server_that_ended_during_a_save_leaves_nothing_behind() -> None:
         assert local.keyspace.databases[0].memory == 0
 
 
-def test_eviction_is_heard_of() -> None:
+def test_eviction_updates_the_index() -> None:
     with LocalServer("--maxmemory-policy", "allkeys-random") as local:
         db = local.keyspace.databases[0]
         index_keys(db, SlotIndex())
@@ -183,7 +183,7 @@ def test_eviction_is_heard_of() -> None:
         check(db)
 
 
-def test_a_full_synchronization_brings_an_index() -> None:
+def test_full_sync_replaces_the_index() -> None:
     with LocalServer() as local:
         keyspace = local.keyspace
         db = keyspace.databases[0]
@@ -226,7 +226,7 @@ def make_entry(key: bytes) -> Entry:
     return entry
 
 
-def test_entries_come_and_go_in_any_order() -> None:
+def test_index_tracks_additions_and_removals_in_any_order() -> None:
     index = SlotIndex()
     rng = random.Random(1)
     entries = [make_entry(b"{t}%d" % n) for n in range(2000)]

@@ -118,7 +118,7 @@ CHANGES: tuple[Callable[[Drawn], None], ...] = (
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_each_change_is_told(seed: int) -> None:
+def test_replies_reflect_every_topology_change(seed: int) -> None:
     world = Drawn(random.Random(seed))
     for _ in range(60):
         world.draw.choice(CHANGES)(world)
@@ -127,7 +127,7 @@ def test_each_change_is_told(seed: int) -> None:
         check_topology(world.topology, world.state, world.endpoint, world.offset, client)
 
 
-def test_all_who_ask_get_the_same_bytes_while_nodes_gossip() -> None:
+def test_gossip_does_not_invalidate_the_cached_reply() -> None:
     world = Drawn(random.Random(1))
     for _ in range(5):
         world.move_slots()
@@ -140,7 +140,7 @@ def test_all_who_ask_get_the_same_bytes_while_nodes_gossip() -> None:
     assert world.topology.slots_reply(ENDPOINT_IP, 2) is first
 
 
-def test_each_audience_keeps_its_reply_and_many_audiences_take_no_more_room() -> None:
+def test_replies_are_cached_per_audience_up_to_a_limit() -> None:
     world = Drawn(random.Random(1))
     world.move_slots()
     first, second = parse_network("10.0.0.0/8"), parse_network("0.0.0.0/0")

@@ -130,7 +130,7 @@ def test_replicas_agree(pair: Pair, requests: list[tuple[str, list[str]]]) -> No
         pair.run(f"probe.{name}", "a", "b", *steps)
 
 
-def test_an_unannounced_change_and_a_shared_object(pair: Pair) -> None:
+def test_object_set_at_two_keys_is_not_shared(pair: Pair) -> None:
     pair.run("FLUSHALL")
     pair.run("PROBE.BY-VALUE", "a", "b", "set")
     pair.run("PROBE.CARELESS", "a", "b")
@@ -148,7 +148,7 @@ def test_a_value_that_cannot_be_saved_keeps_its_old_content(pair: Pair) -> None:
     assert pair.master("DUMP", "a") == before
 
 
-def test_what_the_log_gets() -> None:
+def test_module_commands_log_their_effects_or_requests() -> None:
     with LocalServer(*LOAD_EXAMPLES) as server:
         client, log = server.connect(), follow_log(server)
         assert [client("LIMITER.ALLOW", "k", 1) for _ in range(2)] == [1, 0]

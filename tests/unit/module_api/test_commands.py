@@ -184,7 +184,7 @@ def test_invalid_declarations(function: Callable[..., object], error: str) -> No
         Module("bad").command("bad")(function)
 
 
-def test_a_missing_package_names_the_remedy() -> None:
+def test_missing_package_error_suggests_pip_install() -> None:
     with pytest.raises(ReplyError, match="REFUSED") as raised:
         lazy_import("no_such_package").run()
     assert raised.value.text.endswith(b"-m pip install no_such_package")

@@ -70,7 +70,7 @@ def test_a_batch_is_one_write(fixture: LoggedNode, folder: Path) -> None:
     assert fixture.writer.offset == before + len(tail)
 
 
-def test_what_nobody_asked_for_is_written_by_the_tick(fixture: LoggedNode, folder: Path) -> None:
+def test_tick_writes_the_deletion_of_an_expired_key(fixture: LoggedNode, folder: Path) -> None:
     fixture.batch("SET a 1 PX 100")
     before = fixture.writer.offset
     fixture.advance(1)
@@ -80,7 +80,7 @@ def test_what_nobody_asked_for_is_written_by_the_tick(fixture: LoggedNode, folde
     assert read_raw(folder, "appendonly.aof.1.incr.aof")[before:] == seal_batch(wire("DEL", "a"))
 
 
-def test_times(folder: Path) -> None:
+def test_timestamp_annotations(folder: Path) -> None:
     made = LoggedNode("--aof-timestamp-enabled", "yes")
     now = made.node.engine.keyspace.now // 1000
     made.batch("SET a 1", "SET b 2")
@@ -146,7 +146,7 @@ def test_everysec_syncs_once_a_second_and_waits_two_for_a_slow_disk(fixture: Log
     assert writer.pending_syncs == 0
 
 
-def test_no_leaves_it_to_the_system(fixture: LoggedNode) -> None:
+def test_appendfsync_no_never_syncs(fixture: LoggedNode) -> None:
     assert fixture.client("CONFIG", "SET", "appendfsync", "no") == OK
     before = fixture.syncs()
     for _ in range(3):
@@ -193,7 +193,7 @@ def test_a_full_disk_refuses_writes_until_there_is_room(fixture: LoggedNode, fol
     assert fixture.node.info("persistence")["aof_last_write_status"] == "ok"
 
 
-def test_a_short_write_is_taken_back(fixture: LoggedNode, folder: Path) -> None:
+def test_short_write_is_truncated_and_retried(fixture: LoggedNode, folder: Path) -> None:
     fixture.batch("SET a 1")
     whole = content(folder, "appendonly.aof.1.incr.aof")
     fixture.files.fill(10)
@@ -218,9 +218,7 @@ def test_a_short_write_after_a_rewrite_leaves_no_hole(fixture: LoggedNode, folde
     assert content(folder, "appendonly.aof.2.incr.aof") == expected
 
 
-def test_a_short_write_that_cannot_be_taken_back_is_finished(
-    fixture: LoggedNode, folder: Path
-) -> None:
+def test_short_write_is_completed_if_truncation_fails(fixture: LoggedNode, folder: Path) -> None:
     fixture.files.fill(10)
     fixture.files.fail("truncate", errno.EIO)
     fixture.batch("SET b 2")
@@ -245,7 +243,7 @@ def test_a_short_write_that_cannot_be_taken_back_is_finished(
         ),
     ],
 )
-def test_always_ends_the_server_rather_than_break_its_promise(
+def test_appendfsync_always_exits_on_a_disk_error(
     fixture: LoggedNode, operation: str, text: str
 ) -> None:
     assert fixture.client("CONFIG", "SET", "appendfsync", "always") == OK
@@ -321,7 +319,7 @@ def test_a_sync_that_fails_as_a_rewrite_begins_confirms_nothing(fixture: LoggedN
     assert not fixture.aof.writer.make_durable()
 
 
-def test_what_a_sync_has_failed_for_is_permanent_when_a_rewrite_has_it(fixture: LoggedNode) -> None:
+def test_waitaof_waits_for_a_new_rewrite_after_a_failed_sync(fixture: LoggedNode) -> None:
     """WAITAOF does not trust the next sync, since the kernel may have dropped the data silently.
 
     A rewrite that began before the failure does not help either.
@@ -358,7 +356,7 @@ def test_what_a_sync_has_failed_for_is_permanent_when_a_rewrite_has_it(fixture: 
     assert fixture.client.read() == [1, 0]
 
 
-def test_who_waits_for_a_log_that_is_disabled_gets_an_error(fixture: LoggedNode) -> None:
+def test_disabling_the_aof_fails_a_pending_waitaof(fixture: LoggedNode) -> None:
     """The error is also the reply if the last changes have been synced meanwhile."""
     fixture.batch("SET a 1")
     fixture.client.send("WAITAOF", 1, 0, 0)
@@ -396,7 +394,7 @@ def test_a_log_that_is_disabled_is_loaded_on_request(fixture: LoggedNode) -> Non
     assert fixture.client("KEYS", "*") == [b"a"]
 
 
-def test_no_log_to_load(folder: Path) -> None:
+def test_loadaof_without_a_file_fails_and_keeps_the_data(folder: Path) -> None:
     """The data are not deleted, unlike in Redis."""
     fixture = LoggedNode("--appendonly", "no")
     fixture.client("SET", "a", 1)
@@ -406,7 +404,7 @@ def test_no_log_to_load(folder: Path) -> None:
     fixture.close()
 
 
-def test_slow_writes_on_request(fixture: LoggedNode) -> None:
+def test_aof_flush_sleep_delays_only_writes(fixture: LoggedNode) -> None:
     clock = fixture.node.clock
     assert fixture.batch("DEBUG AOF-FLUSH-SLEEP 2000") == [OK]
     began = clock.ns
@@ -437,7 +435,7 @@ def test_nothing_is_rewritten_while_the_log_cannot_be_written(
 
 
 @pytest.mark.parametrize("preamble", ["yes", "no"])
-def test_a_rewrite_with_changes_meanwhile(folder: Path, preamble: str) -> None:
+def test_writes_during_a_rewrite_go_to_the_new_incr_file(folder: Path, preamble: str) -> None:
     made = LoggedNode("--aof-use-rdb-preamble", preamble)
     made.batch("SET a 1", "RPUSH l a b c", "INCR n")
     assert made.client("BGREWRITEAOF") == STARTED
@@ -469,7 +467,7 @@ def test_a_rewrite_with_changes_meanwhile(folder: Path, preamble: str) -> None:
     assert not [path for path in folder.iterdir() if path.name.startswith("temp-")]
 
 
-def test_a_rewrite_killed_changes_nothing(fixture: LoggedNode, folder: Path) -> None:
+def test_killed_rewrite_loses_no_data(fixture: LoggedNode, folder: Path) -> None:
     fixture.batch("SET a 1")
     assert fixture.client("BGREWRITEAOF") == STARTED
     os.kill(fixture.child.pid, 9)
@@ -491,7 +489,7 @@ def test_a_rewrite_killed_changes_nothing(fixture: LoggedNode, folder: Path) -> 
     ("operation", "at"),
     [("create", 1), ("fsync", 1), ("rename", 1), ("make_folder", 1), ("sync_folder", 1)],
 )
-def test_a_rewrite_that_cannot_begin(
+def test_early_rewrite_failure_loses_no_data(
     fixture: LoggedNode, folder: Path, operation: str, at: int
 ) -> None:
     fixture.batch("SET a 1")
@@ -513,7 +511,9 @@ def test_a_rewrite_that_cannot_begin(
 
 
 @pytest.mark.parametrize("operation", ["rename", "create_new", "fsync", "sync_folder"])
-def test_a_rewrite_that_cannot_end(fixture: LoggedNode, folder: Path, operation: str) -> None:
+def test_late_rewrite_failure_loses_no_data(
+    fixture: LoggedNode, folder: Path, operation: str
+) -> None:
     fixture.batch("SET a 1")
     assert fixture.client("BGREWRITEAOF") == STARTED
     fixture.batch("SET b 2")
@@ -530,7 +530,7 @@ def test_a_rewrite_that_cannot_end(fixture: LoggedNode, folder: Path, operation:
     assert reload_digest() == digest
 
 
-def test_rewrites_of_its_own_accord(folder: Path) -> None:
+def test_automatic_rewrite_starts_at_the_size_threshold(folder: Path) -> None:
     made = LoggedNode("--auto-aof-rewrite-min-size", "1000", "--auto-aof-rewrite-percentage", "100")
     made.batch(*["SET key value"] * 20)
     made.node.advance(0.1)
@@ -585,7 +585,7 @@ def test_a_rewrite_waits_for_a_snapshot_and_for_the_end_of_a_transaction(
 # Turning it on and off.
 
 
-def test_on_and_off(folder: Path) -> None:
+def test_toggling_appendonly_at_runtime(folder: Path) -> None:
     made = LoggedNode("--appendonly", "no")
     assert made.state() == OFF
     made.batch("SET a 1", "INCR n")
@@ -618,7 +618,7 @@ def test_on_and_off(folder: Path) -> None:
     assert reload_digest() == digest
 
 
-def test_off_when_a_rewrite_has_just_ended(folder: Path) -> None:
+def test_disabling_the_aof_as_a_rewrite_ends_loses_no_data(folder: Path) -> None:
     made = LoggedNode()
     made.batch("INCR n")
     assert made.client("BGREWRITEAOF") == STARTED
@@ -631,7 +631,7 @@ def test_off_when_a_rewrite_has_just_ended(folder: Path) -> None:
     assert reload_digest() == digest
 
 
-def test_on_within_a_transaction(folder: Path) -> None:
+def test_enabling_the_aof_in_a_transaction_loses_no_data(folder: Path) -> None:
     made = LoggedNode("--appendonly", "no")
     made.batch("MULTI", "INCR n", "CONFIG SET appendonly yes", "INCR n", "EXEC")
     assert made.aof.scheduled
@@ -646,7 +646,7 @@ def test_on_within_a_transaction(folder: Path) -> None:
     other.close()
 
 
-def test_on_is_refused_where_it_is_impossible(folder: Path) -> None:
+def test_enabling_the_aof_fails_on_a_read_only_disk(folder: Path) -> None:
     made = LoggedNode("--appendonly", "no")
     made.files.fail("create", errno.EROFS)
     reply = made.client("CONFIG", "SET", "appendonly", "yes")

@@ -148,7 +148,7 @@ def test_every_damaged_byte_is_refused_or_harmless(folder: Path, at: int) -> Non
         (b"*" + b"1" * 200, 1),
     ],
 )
-def test_bad_format_is_told_with_its_place(folder: Path, octets: bytes, offset: int) -> None:
+def test_format_error_names_file_and_offset(folder: Path, octets: bytes, offset: int) -> None:
     put_log(folder, ("b", octets))
     made = LoggedNode(load=False)
     with pytest.raises(LoadFailed):
@@ -170,7 +170,7 @@ def test_an_unknown_command_stops_the_start(folder: Path) -> None:
     made.close()
 
 
-def test_a_command_that_fails_is_told_and_the_rest_is_loaded(folder: Path) -> None:
+def test_failed_command_is_logged_and_stops_loading_only_with_panic(folder: Path) -> None:
     put_log(folder, ("b", wire("SET", "a", "1") + wire("LPUSH", "a", "x") + wire("SET", "b", "2")))
     made = LoggedNode()
     assert made.client("GET", "b") == b"2"
@@ -223,7 +223,7 @@ def test_an_interrupted_write_of_the_manifest_is_undone(folder: Path) -> None:
     made.close()
 
 
-def test_what_has_expired_since_was_there_when_it_was_used(folder: Path) -> None:
+def test_keys_do_not_expire_during_loading(folder: Path) -> None:
     past = "1000"
     put_log(
         folder,

@@ -26,7 +26,7 @@ INVALID = "Invalid AOF manifest file format"
 TOO_LONG = "The AOF manifest file contains too long line"
 
 
-def test_what_redis_writes() -> None:
+def test_redis_manifest_round_trips() -> None:
     content = (
         b"file appendonly.aof.2.base.rdb seq 2 type b\n"
         b"file appendonly.aof.1.incr.aof seq 1 type h\n"
@@ -82,7 +82,7 @@ def test_a_log_from_its_first_file_to_its_second_rewrite() -> None:
     assert manifest.last_incremental().name == "appendonly.aof.3.incr.aof"
 
 
-def test_fields_in_any_order_and_case_with_others_among_them_and_comments() -> None:
+def test_parser_accepts_any_order_case_extra_fields_and_comments() -> None:
     content = b'# by hand\n  TYPE incr Seq 7x FILE "a b" startoffset 12\t\r\n#\n'
     manifest = parse_manifest(content, NAME)
     assert manifest.incremental == [AofFile("a b", 7, INCREMENTAL)]
@@ -138,7 +138,7 @@ file_names = st.text(
 
 
 @given(base=file_names, others=st.lists(file_names, max_size=5), old=st.lists(file_names))
-def test_any_names_survive(base: str, others: list[str], old: list[str]) -> None:
+def test_any_file_names_round_trip(base: str, others: list[str], old: list[str]) -> None:
     manifest = Manifest(NAME)
     manifest.adopt_base(base)
     manifest.incremental = [AofFile(name, i, INCREMENTAL) for i, name in enumerate(others, 1)]

@@ -36,7 +36,7 @@ def parse(octets: bytes, sizes: list[int]) -> tuple[list[list[bytes]], list[int]
 
 
 @given(wanted=requests, sizes=st.lists(st.integers(1, 400)), times=st.booleans(), data=st.data())
-def test_any_chunks(
+def test_parsing_is_independent_of_chunk_sizes(
     wanted: list[list[bytes]], sizes: list[int], times: bool, data: st.DataObject
 ) -> None:
     octets = b""
@@ -66,7 +66,7 @@ def test_any_bytes_are_read_or_refused(
         assert len(found) == len(ends)
 
 
-def test_many_arguments_in_many_chunks_take_no_time() -> None:
+def test_huge_request_is_parsed_across_many_chunks() -> None:
     argv = [b"%d" % number for number in range(200_000)]
     octets = encode_request(argv)
     parser = AofParser(len(octets))
@@ -77,7 +77,7 @@ def test_many_arguments_in_many_chunks_take_no_time() -> None:
     assert found == [argv]
 
 
-def test_a_string_beyond_the_end_of_the_file_is_seen_at_once() -> None:
+def test_length_beyond_end_of_file_is_detected_immediately() -> None:
     head = b"*2\r\n$3\r\nGET\r\n$1000000000\r\nabc"
     parser = AofParser(len(head) + 5000)
     assert parser.feed(head) == []
@@ -88,7 +88,7 @@ def test_a_string_beyond_the_end_of_the_file_is_seen_at_once() -> None:
     ("octets", "offset"),
     [(b"x", 0), (b"*x\r\n", 1), (b"*1\r\nx", 4), (b"*1\r\n$x\r\n", 5), (b"*1\r\n$1\r\nabc", 9)],
 )
-def test_the_first_wrong_byte_is_told(octets: bytes, offset: int) -> None:
+def test_format_error_has_the_offset_of_the_first_bad_byte(octets: bytes, offset: int) -> None:
     head = encode_request([b"PING"])
     parser = AofParser(1000)
     with pytest.raises(AofFormatError) as refusal:

@@ -51,7 +51,7 @@ def parse(octets: bytes) -> list[list[bytes]]:
     db=st.integers(0, 15),
     deadline=st.one_of(st.none(), st.integers(1, 1 << 60)),
 )
-def test_any_data(
+def test_replay_restores_arbitrary_data(
     texts: dict[bytes, bytes],
     elements: list[bytes],
     scores: list[float],
@@ -156,7 +156,7 @@ def test_streams() -> None:
 
 
 @pytest.mark.parametrize("count", [1, 63, 64, 65, 128, 130])
-def test_at_most_64_elements_each(count: int) -> None:
+def test_list_is_written_in_batches_of_64_elements(count: int) -> None:
     items = List(LIMITS)
     items.extend_right([b"%d" % number for number in range(count)])
     found = [parse(wire)[0] for wire in encode_key(b"key", items)]
@@ -166,7 +166,7 @@ def test_at_most_64_elements_each(count: int) -> None:
     assert all(size == 64 for size in sizes[:-1])
 
 
-def test_what_redis_would_write() -> None:
+def test_commands_match_those_of_redis() -> None:
     with LocalServer() as server:
         client = server.connect()
         for words in (

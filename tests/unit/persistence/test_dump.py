@@ -168,7 +168,7 @@ def test_events(node: LocalServer) -> None:
     assert events == [(b"restore", b"k"), (b"del", b"k")]
 
 
-def test_clocks(node: LocalServer) -> None:
+def test_restore_sets_idletime_and_freq(node: LocalServer) -> None:
     client = node.connect()
     payload = REAL["string"]
     client("RESTORE", "idle", 0, payload, "IDLETIME", 1000)
@@ -182,7 +182,7 @@ def test_clocks(node: LocalServer) -> None:
     assert client("OBJECT", "FREQ", "new") == 5
 
 
-def test_nothing_is_half_done(node: LocalServer) -> None:
+def test_failed_restore_keeps_the_old_value(node: LocalServer) -> None:
     client = node.connect()
     client("SET", "k", "old")
     reply = client("RESTORE", "k", 0, REAL["hash"][:-1] + b"x", "REPLACE")

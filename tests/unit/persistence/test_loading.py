@@ -89,7 +89,7 @@ async def test_a_snapshot_is_loaded(start: Start, folder: Path) -> None:
     ]
 
 
-async def test_no_snapshot_is_no_failure(start: Start, folder: Path) -> None:
+async def test_missing_snapshot_starts_an_empty_server(start: Start, folder: Path) -> None:
     node = start()
     await node.server.load()
     assert node.connect()("DBSIZE") == 0
@@ -122,7 +122,7 @@ async def test_a_cut_file_is_refused_wherever_it_is_cut(start: Start, folder: Pa
         ([(16, b"key", b"1", None)], "more than 16 databases"),
     ],
 )
-async def test_what_has_no_place_is_refused(
+async def test_snapshot_with_unloadable_keys_is_refused(
     start: Start, folder: Path, entries: list[tuple[int, bytes, bytes, int | None]], reason: str
 ) -> None:
     write(folder / "dump.rdb", *entries)
@@ -149,7 +149,7 @@ async def test_an_unreadable_file(
     assert any(text in line for line in log_of(folder))
 
 
-async def test_clients_are_told_while_it_loads(
+async def test_clients_get_loading_errors_while_loading(
     start: Start, folder: Path, files: FaultyFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write(folder / "dump.rdb", (0, b"key", b"value", None))
@@ -196,7 +196,7 @@ def test_reload_of_a_bad_file_changes_nothing(start: Start, folder: Path) -> Non
     assert client("GET", "key") == b"value"
 
 
-def test_reload_beside_what_is_there(start: Start, folder: Path) -> None:
+def test_debug_reload_noflush_and_merge(start: Start, folder: Path) -> None:
     client = start().connect()
     path = folder / "dump.rdb"
     write(path, (0, b"key", b"old", None), (0, b"other", b"old", None))
@@ -210,7 +210,7 @@ def test_reload_beside_what_is_there(start: Start, folder: Path) -> None:
     assert client("MGET", "key", "other", "third") == [b"old", b"old", NULL]
 
 
-def test_reload_that_cannot_save_forgets_nothing(start: Start, files: FaultyFiles) -> None:
+def test_debug_reload_keeps_the_data_if_saving_fails(start: Start, files: FaultyFiles) -> None:
     client = start().connect()
     assert client("SET", "key", "value") == OK
     files.fail("write", errno.ENOSPC)

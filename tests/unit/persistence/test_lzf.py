@@ -24,7 +24,7 @@ repetitive = st.builds(
 
 
 @pytest.mark.parametrize("data", KNOWN)
-def test_as_the_real_server(data: bytes) -> None:
+def test_compression_matches_redis(data: bytes) -> None:
     assert compress(data) == KNOWN[data]
 
 
@@ -47,7 +47,7 @@ def test_large_strings(size: int) -> None:
         assert decompress(compressed, len(data)) == data
 
 
-def test_one_string_is_no_memory_for_the_next() -> None:
+def test_compressor_keeps_no_state_between_calls() -> None:
     first = bytes(range(200))
     assert compress(first) is None
     assert compress(first) is None
@@ -71,6 +71,6 @@ def test_any_bytes_are_refused_or_decompressed(data: bytes, size: int) -> None:
         (b"\x02abc", 4),  # shorter than stated
     ],
 )
-def test_damaged(data: bytes, size: int) -> None:
+def test_damaged_input_is_rejected(data: bytes, size: int) -> None:
     with pytest.raises(ValueError, match="compressed string"):
         decompress(data, size)

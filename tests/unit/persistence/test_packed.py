@@ -50,7 +50,7 @@ def test_listpack_with_long_entries() -> None:
     assert decode_listpack(encode_listpack(entries)) == entries
 
 
-def test_listpack_with_more_entries_than_its_count_can_tell() -> None:
+def test_listpack_with_more_than_65535_entries() -> None:
     entries = [b"%d" % number for number in range(70_000)]
     packed = encode_listpack(entries)
     assert packed[4:6] == b"\xff\xff"
@@ -79,7 +79,7 @@ def test_ziplists(entries: list[bytes], small_integers: bool) -> None:
     assert decode_ziplist(ziplist(entries, small_integers)) == entries
 
 
-def test_ziplist_of_all_edges() -> None:
+def test_ziplist_decodes_boundary_values() -> None:
     assert decode_ziplist(ziplist(EDGES)) == list(EDGES)
 
 
@@ -117,7 +117,7 @@ NAMES = ["listpack", "ziplist", "zipmap", "intset"]
 
 
 @pytest.mark.parametrize(("decode", "packed"), SAMPLES, ids=NAMES)
-def test_cut_off(decode: Callable[[bytes], object], packed: bytes) -> None:
+def test_wrong_length_is_rejected(decode: Callable[[bytes], object], packed: bytes) -> None:
     for size in range(len(packed)):
         with pytest.raises(ValueError, match=r"list|zip|intset"):
             decode(packed[:size])

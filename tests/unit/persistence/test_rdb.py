@@ -136,7 +136,7 @@ def test_large_values_come_in_chunks() -> None:
             assert TYPES.value_digest(record.value) == TYPES.value_digest(value)
 
 
-def test_no_more_is_buffered_than_must_be() -> None:
+def test_reader_buffers_only_an_incomplete_record() -> None:
     data = write([(b"%d" % number, b"value") for number in range(20_000)])
     reader = RdbReader(CODECS, LIMITS)
     most = 0
@@ -341,7 +341,7 @@ def test_deleted_entries_after_the_last_id_of_a_stream() -> None:
 
 
 @pytest.mark.parametrize("fields", [b"\xc0\x01\x02", b"\xf1\x01\x00\x03"])
-def test_a_number_of_fields_in_a_longer_form_than_it_needs(fields: bytes) -> None:
+def test_stream_field_count_may_use_a_longer_encoding(fields: bytes) -> None:
     usual = encode_listpack(b"1 0 1 f 0 2 0 0 v 4".split())
     rest = usual[4:10] + fields + usual[12:]
     node = string(bytes(15) + b"\x01") + string(struct.pack("<I", 4 + len(rest)) + rest)
@@ -427,7 +427,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("record", "version", "message"), REFUSED)
-def test_refused(record: bytes, version: int, message: str) -> None:
+def test_invalid_record_is_rejected(record: bytes, version: int, message: str) -> None:
     data = file(version, SELECT_0, record)
     for step in (1, len(data)):
         with pytest.raises(RdbError, match=message) as caught:
@@ -473,7 +473,7 @@ def test_checksums_of_parts(parts: list[bytes]) -> None:
     assert found == mkCrcFun(POLYNOMIAL, initCrc=0, xorOut=0)(b"".join(parts))
 
 
-def test_what_follows_the_end() -> None:
+def test_reader_keeps_bytes_after_the_end_marker() -> None:
     data = file(10, SELECT_0, entry(0, b"k", b"\x01v"))
     reader = RdbReader(CODECS, LIMITS)
     assert len(reader.feed(data + b"*1\r\n")) == 1
@@ -557,7 +557,7 @@ def test_noise(noise: bytes, version: int) -> None:
         *[entry(kind, b"k", b"\x80\xff\xff\xff\xff") for kind in (9, 10, 11, 12, 13, 16, 17, 20)],
     ],
 )
-def test_no_memory_on_the_strength_of_a_length(record: bytes) -> None:
+def test_huge_declared_length_is_not_preallocated(record: bytes) -> None:
     tracemalloc.start()
     try:
         reader = RdbReader(CODECS, LIMITS)
@@ -571,6 +571,6 @@ def test_no_memory_on_the_strength_of_a_length(record: bytes) -> None:
         tracemalloc.stop()
 
 
-def test_a_string_of_another_type_is_no_value() -> None:
+def test_encoding_an_unknown_type_raises_type_error() -> None:
     with pytest.raises(TypeError, match="Collection"):
         encode_value(Collection(LIMITS), True)

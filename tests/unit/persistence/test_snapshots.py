@@ -83,7 +83,7 @@ FAULTS = [
 
 @pytest.mark.parametrize(("method", "number", "at"), FAULTS)
 @pytest.mark.parametrize("background", [False, True])
-def test_what_fails_leaves_the_old_snapshot(
+def test_failed_save_keeps_the_old_snapshot(
     fixture: Fixture, folder: Path, method: str, number: int, at: int, background: bool
 ) -> None:
     client, files = fixture.client, fixture.files
@@ -165,7 +165,7 @@ def test_a_failed_save_is_repeated_without_a_save_point_being_due(fixture: Fixtu
     assert fixture.client("PING") == PONG
 
 
-def test_who_does_not_want_refusals(fixture: Fixture) -> None:
+def test_misconf_errors_can_be_disabled_by_config(fixture: Fixture) -> None:
     client = fixture.client
     fixture.files.fail("create", errno.EACCES)
     fixture.save_in_background()
@@ -228,7 +228,7 @@ def test_one_child_at_a_time(fixture: Fixture) -> None:
     assert not fixture.saving()
 
 
-def test_in_a_transaction_it_begins_afterwards(fixture: Fixture) -> None:
+def test_bgsave_in_a_transaction_is_scheduled(fixture: Fixture) -> None:
     client = fixture.client
     assert client("MULTI") == OK
     client("SET", "key", "value")
@@ -263,7 +263,7 @@ def test_a_child_that_is_killed(
     assert names(folder) == []
 
 
-def test_flushall_leaves_no_snapshot_of_what_was(fixture: Fixture, folder: Path) -> None:
+def test_flushall_aborts_bgsave_and_empties_the_snapshot(fixture: Fixture, folder: Path) -> None:
     client = fixture.client
     fill(client)
     assert client("CONFIG", "SET", "rdb-key-save-delay", "20000000") == OK
@@ -307,7 +307,7 @@ def test_reading_updates_no_clocks_while_a_child_shares_the_memory(fixture: Fixt
     assert client("OBJECT", "IDLETIME", "key") == 0
 
 
-def test_reading_counts_no_uses_while_a_child_shares_the_memory(fixture: Fixture) -> None:
+def test_reads_do_not_update_lfu_counters_during_bgsave(fixture: Fixture) -> None:
     client = fixture.client
     policy = ("maxmemory-policy", "allkeys-lfu", "lfu-log-factor", 0)  # each use counts
     assert client("CONFIG", "SET", *policy, "rdb-key-save-delay", 10_000_000) == OK
@@ -323,7 +323,7 @@ def test_reading_counts_no_uses_while_a_child_shares_the_memory(fixture: Fixture
 
 
 @pytest.mark.needs_c
-def test_a_child_refers_to_no_text_of_the_data(fixture: Fixture) -> None:
+def test_child_does_not_reference_the_parents_string_objects(fixture: Fixture) -> None:
     """The number of references is in the text's object, and each changed page is copied."""
     client = fixture.client
     text = b"x" * 1000

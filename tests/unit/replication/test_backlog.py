@@ -47,7 +47,7 @@ def test_readers_get_the_stream(size: int, start: int, lengths: list[int], seed:
     assert len(backlog) <= size + 4 * BLOCK_BYTES
 
 
-def test_what_is_gone_is_not_read() -> None:
+def test_trimmed_data_cannot_be_read() -> None:
     backlog = Backlog(10)
     for _ in range(10):
         backlog.append(b"x" * BLOCK_BYTES)

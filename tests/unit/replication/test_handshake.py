@@ -32,7 +32,7 @@ def introduce(handshake: ReplicaHandshake) -> bytes:
     return wire
 
 
-def test_all_that_a_replica_tells() -> None:
+def test_replica_sends_auth_and_all_replconf_options() -> None:
     handshake = ReplicaHandshake(
         ReplicaInfo(7001, b"7.2.4", address=b"10.0.0.1", user=b"replica", password=b"secret")
     )
@@ -60,7 +60,7 @@ def test_a_full_synchronization() -> None:
 @pytest.mark.parametrize(
     ("line", "id"), [(b"+CONTINUE", ID), (b"+CONTINUE " + b"F" * 40, b"f" * 40)]
 )
-def test_going_on(line: bytes, id: bytes) -> None:
+def test_continue_reply_resumes_the_history(line: bytes, id: bytes) -> None:
     handshake = ReplicaHandshake(ABOUT, ID, 99)
     assert requests(introduce(handshake)) == [[b"PSYNC", ID, b"100"]]
     handshake.receive(line)
@@ -92,7 +92,7 @@ def test_ping_may_be_refused(line: bytes) -> None:
         (b"hello", "Error reply to PING"),
     ],
 )
-def test_a_master_that_does_not_want(line: bytes, text: str) -> None:
+def test_bad_reply_to_ping_fails_the_handshake(line: bytes, text: str) -> None:
     handshake = ReplicaHandshake(ABOUT)
     handshake.begin()
     assert handshake.receive(line) == b""
@@ -123,7 +123,7 @@ def test_a_wrong_password() -> None:
         b"-NOMASTERLINK Can't SYNC while not connected with my master",
     ],
 )
-def test_answers_that_end_the_attempt(line: bytes) -> None:
+def test_bad_reply_to_psync_fails_the_handshake(line: bytes) -> None:
     handshake = ReplicaHandshake(ABOUT)
     introduce(handshake)
     assert handshake.receive(line) == b""

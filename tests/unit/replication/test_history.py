@@ -14,7 +14,7 @@ def make_history() -> History:
     return History(lambda: b"%040x" % next(numbers))
 
 
-def test_a_master_that_kept_nothing_starts_over() -> None:
+def test_master_without_a_backlog_starts_a_new_history() -> None:
     history = make_history()
     before = history.id
     assert not history.can_continue(before, 0)
@@ -27,7 +27,7 @@ def test_a_master_that_kept_nothing_starts_over() -> None:
     assert history.id == same
 
 
-def test_positions_that_are_held() -> None:
+def test_only_offsets_in_the_backlog_can_be_continued() -> None:
     history = make_history()
     history.serve(SIZE)
     backlog = history.open_backlog(SIZE)

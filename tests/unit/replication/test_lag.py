@@ -54,7 +54,7 @@ def state(request: pytest.FixtureRequest) -> int:
     return request.param
 
 
-def test_the_hard_limit_holds_at_once(state: int) -> None:
+def test_hard_limit_disconnects_immediately(state: int) -> None:
     stage = Stage("100kb 0 0", state)
     stage.write(90_000)
     stage.run(1.0)
@@ -74,7 +74,7 @@ def test_nothing_is_kept_for_a_client_that_wants_only_the_snapshot() -> None:
     assert sum(stage.side._feed.measure()) < 2_000_000
 
 
-def test_the_soft_limit_holds_after_its_time(state: int) -> None:
+def test_soft_limit_disconnects_after_its_duration(state: int) -> None:
     stage = Stage("0 100kb 5", state)
     stage.write(110_000)
     stage.run(4.9)

@@ -235,7 +235,7 @@ async def test_a_full_synchronization_and_the_stream(
         assert list_files() == ["dump.rdb", "log"]
 
 
-async def test_the_offset_is_told_each_second_and_when_asked(
+async def test_offset_is_acknowledged_every_second_and_on_getack(
     network: Network, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with running(network) as replica:
@@ -257,7 +257,7 @@ async def test_the_offset_is_told_each_second_and_when_asked(
 
 
 @pytest.mark.parametrize("cut", range(0, len(UNIT) + 1, 3))
-async def test_a_transaction_counts_as_a_whole(
+async def test_offset_advances_only_after_a_complete_transaction(
     network: Network, autojump_clock: trio.testing.MockClock, cut: int
 ) -> None:
     async with running(network) as replica:
@@ -341,7 +341,7 @@ async def test_the_data_are_a_prefix_of_the_history(
         assert replica.counter == value
 
 
-async def test_a_silent_master_is_given_up(
+async def test_silent_master_times_out(
     network: Network, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with running(network, "--repl-timeout", "5") as replica:
@@ -391,7 +391,7 @@ async def test_a_master_that_falls_silent_while_its_data_are_loaded(
         assert "Timeout receiving bulk data from MASTER..." in replica.log
 
 
-async def test_attempts_become_rarer_down_to_one_a_second(
+async def test_reconnects_back_off_to_one_per_second(
     network: Network, autojump_clock: trio.testing.MockClock
 ) -> None:
     network.refusing = True
@@ -452,7 +452,7 @@ async def test_a_snapshot_that_is_broken(
 
 
 @pytest.mark.parametrize("same", [True, False])
-async def test_what_is_served_while_data_are_swapped(
+async def test_swapdb_load_serves_old_data_only_of_the_same_history(
     network: Network, autojump_clock: trio.testing.MockClock, same: bool
 ) -> None:
     """The old data are served if they are an earlier state of the same history."""
@@ -516,7 +516,7 @@ async def test_a_shorter_history_of_a_redis_master_is_refused(
         assert replica.counter == 5
 
 
-async def test_a_history_goes_on_under_another_name(
+async def test_partial_resync_adopts_a_new_replication_id(
     network: Network, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with running(network) as replica:
@@ -528,7 +528,7 @@ async def test_a_history_goes_on_under_another_name(
         assert f"Master replication ID changed to {OTHER_ID.decode()}" in replica.log
 
 
-async def test_promotion_while_data_are_coming(
+async def test_promotion_aborts_a_snapshot_transfer(
     network: Network, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with running(network) as replica:
@@ -575,7 +575,7 @@ async def test_promotion_when_the_master_has_just_answered(
         assert replica.client("INCR", "counter") == 8
 
 
-async def test_another_master_when_the_connection_has_just_come_about(
+async def test_switching_masters_just_as_the_connection_opens(
     network: Network, autojump_clock: trio.testing.MockClock
 ) -> None:
     network.reachable = trio.Event()
@@ -647,7 +647,7 @@ async def test_a_disk_that_fails(
         ("--propagation-error-behavior panic --replica-read-only no", False),
     ],
 )
-async def test_a_command_that_fails_here_only(
+async def test_failed_command_follows_propagation_error_behavior(
     network: Network, autojump_clock: trio.testing.MockClock, how: str, ends: bool
 ) -> None:
     async with running(network, *how.split()) as replica:
@@ -756,7 +756,7 @@ async def test_a_failed_part_of_a_transaction_leads_to_a_full_resync(
 
 
 @pytest.mark.parametrize("how", ["no", "yes", "yes --save 60 1"])
-async def test_the_file_of_a_snapshot_goes_if_nobody_wants_it(
+async def test_rdb_del_sync_files_applies_only_without_persistence(
     network: Network, autojump_clock: trio.testing.MockClock, how: str
 ) -> None:
     async with running(network, *f"--rdb-del-sync-files {how}".split()) as replica:
@@ -766,7 +766,7 @@ async def test_the_file_of_a_snapshot_goes_if_nobody_wants_it(
         assert ("dump.rdb" in list_files()) is (how != "yes")
 
 
-async def test_what_the_master_must_not_say(
+async def test_bad_commands_are_logged_and_protocol_errors_reconnect(
     network: Network, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with running(network) as replica:

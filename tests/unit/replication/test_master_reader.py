@@ -91,7 +91,7 @@ def stream() -> Iterator[Stream]:
     opened.close()
 
 
-def test_a_flow_rests_and_gives_way_until_it_ends(stream: Stream) -> None:
+def test_sustained_stream_delays_reads_until_it_ends(stream: Stream) -> None:
     assert not stream.pass_chunk()
     assert not stream.pass_chunk()  # only after clients have sent nothing for a while
     assert not stream.policy.has_batch_policy
@@ -104,13 +104,13 @@ def test_a_flow_rests_and_gives_way_until_it_ends(stream: Stream) -> None:
     assert stream.server.connect()("GET", "number") == b"%d" % (stream.heard // len(CHUNK))
 
 
-def test_chunks_now_and_then_are_executed_at_once(stream: Stream) -> None:
+def test_sporadic_chunks_are_executed_immediately(stream: Stream) -> None:
     for _ in range(3000):
         assert not stream.pass_chunk(2 * MAX_BURST_GAP_NS)
     assert not stream.policy.has_batch_policy
 
 
-def test_a_server_with_clients_neither_rests_nor_gives_way(stream: Stream) -> None:
+def test_client_activity_disables_read_delay_and_batch_policy(stream: Stream) -> None:
     statistics = stream.server.server.hub.statistics
     assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
     statistics.reads += 1
@@ -122,7 +122,7 @@ def test_a_server_with_clients_neither_rests_nor_gives_way(stream: Stream) -> No
     assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
 
 
-def test_a_server_asked_for_its_offset_does_not_give_way(stream: Stream) -> None:
+def test_getack_disables_the_batch_policy(stream: Stream) -> None:
     assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
     stream.reader.ack_requested = True
     assert not stream.pass_chunk()
@@ -132,7 +132,7 @@ def test_a_server_asked_for_its_offset_does_not_give_way(stream: Stream) -> None
 
 
 @pytest.mark.parametrize("breaks", [True, False])
-def test_a_server_without_a_master_does_not_give_way(stream: Stream, breaks: bool) -> None:
+def test_losing_the_master_disables_the_batch_policy(stream: Stream, breaks: bool) -> None:
     assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
     if breaks:
         stream.master.shutdown(socket.SHUT_WR)
@@ -144,7 +144,7 @@ def test_a_server_without_a_master_does_not_give_way(stream: Stream, breaks: boo
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the policy")
-def test_the_policy_of_the_thread() -> None:
+def test_batch_policy_toggles_sched_batch() -> None:
     me = get_native_id()
     scheduling = Scheduling()
     assert os.sched_getscheduler(me) == os.SCHED_OTHER
@@ -157,7 +157,7 @@ def test_the_policy_of_the_thread() -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the policy")
-def test_what_the_operator_has_chosen_stays() -> None:
+def test_policy_set_by_the_operator_is_kept() -> None:
     me = get_native_id()
     scheduling = Scheduling()
     os.sched_setscheduler(me, os.SCHED_BATCH, os.sched_param(0))

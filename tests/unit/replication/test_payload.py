@@ -35,7 +35,7 @@ contents = st.lists(st.sampled_from([b"m", b"!", b"\n", MARK[:-1], b"x" * 50, b"
 
 
 @given(contents, contents, cuts, st.sampled_from([b"", b"\n", b"\n\n\n"]))
-def test_counted(content: bytes, rest: bytes, cuts: list[int], life: bytes) -> None:
+def test_length_prefixed_payload(content: bytes, rest: bytes, cuts: list[int], life: bytes) -> None:
     wire = life + b"$%d\r\n" % len(content) + content + rest
     payload, found = receive(wire, cuts)
     assert found == content
@@ -46,7 +46,7 @@ def test_counted(content: bytes, rest: bytes, cuts: list[int], life: bytes) -> N
 
 
 @given(contents.filter(lambda text: MARK not in text + MARK[:-1]), contents, cuts)
-def test_with_a_mark(content: bytes, rest: bytes, cuts: list[int]) -> None:
+def test_eof_delimited_payload(content: bytes, rest: bytes, cuts: list[int]) -> None:
     payload, found = receive(b"\n$EOF:" + MARK + b"\r\n" + content + MARK + rest, cuts)
     assert found == content
     assert payload.complete
@@ -56,7 +56,7 @@ def test_with_a_mark(content: bytes, rest: bytes, cuts: list[int]) -> None:
     assert payload.length == -1
 
 
-def test_unfinished() -> None:
+def test_partial_payload_is_incomplete() -> None:
     payload = Payload()
     assert payload.feed(b"\n\n") == b""
     assert payload.feed(b"$1") == b""
@@ -77,6 +77,6 @@ def test_unfinished() -> None:
         (b"x" * 1000, "Bad protocol from MASTER"),
     ],
 )
-def test_no_snapshot(wire: bytes, text: str) -> None:
+def test_error_or_bad_header_raises_payload_error(wire: bytes, text: str) -> None:
     with pytest.raises(PayloadError, match=text):
         Payload().feed(wire)

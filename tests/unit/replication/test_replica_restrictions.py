@@ -41,7 +41,7 @@ def test_writes_are_refused_until_they_are_allowed(server: LocalServer) -> None:
     assert client("DEL", "key") == 1
 
 
-def test_what_stands_in_the_way_of_either_role_comes_and_goes(server: LocalServer) -> None:
+def test_write_restrictions_follow_the_role(server: LocalServer) -> None:
     client = server.connect()
     assert client("CONFIG", "SET", "min-replicas-to-write", 1) == OK
     assert client("CLIENT", "PAUSE", 10000, "WRITE") == OK
@@ -52,7 +52,7 @@ def test_what_stands_in_the_way_of_either_role_comes_and_goes(server: LocalServe
     assert client("SET", "key", "1") == Error(b"NOREPLICAS Not enough good replicas to write.")
 
 
-def test_what_sentinels_are_told(server: LocalServer) -> None:
+def test_info_reports_replica_settings_for_sentinels(server: LocalServer) -> None:
     client = server.connect()
     for words in (("replica-priority", 7), ("replica-announced", "no")):
         assert client("CONFIG", "SET", *words) == OK
@@ -63,7 +63,7 @@ def test_what_sentinels_are_told(server: LocalServer) -> None:
         assert line in text.splitlines()
 
 
-def test_a_transaction_that_was_begun_in_the_other_role(server: LocalServer) -> None:
+def test_queued_write_aborts_exec_after_demotion(server: LocalServer) -> None:
     client = server.connect()
     client("MULTI")
     assert client("SET", "key", "1") == QUEUED
@@ -72,7 +72,7 @@ def test_a_transaction_that_was_begun_in_the_other_role(server: LocalServer) -> 
     assert client("GET", "key") == NULL_BULK
 
 
-def test_stale_data_are_served_or_not(server: LocalServer) -> None:
+def test_replica_serve_stale_data(server: LocalServer) -> None:
     client = server.connect()
     client("SET", "key", "1")
     client("REPLICAOF", "127.0.0.1", 1)
@@ -91,7 +91,7 @@ def test_stale_data_are_served_or_not(server: LocalServer) -> None:
     assert client("GET", "key") == b"1"
 
 
-def test_what_has_expired_is_hidden_and_stays(server: LocalServer) -> None:
+def test_replica_hides_expired_keys_without_deleting_them(server: LocalServer) -> None:
     client = server.connect()
     client("SET", "key", "1", "PX", 10)
     client("REPLICAOF", "127.0.0.1", 1)
@@ -104,7 +104,7 @@ def test_what_has_expired_is_hidden_and_stays(server: LocalServer) -> None:
     assert client("DBSIZE") == 0
 
 
-def test_watchers_and_waiters_of_data_that_are_replaced(server: LocalServer) -> None:
+def test_replacing_the_dataset_notifies_watchers_and_blocked_clients(server: LocalServer) -> None:
     keyspace = server.keyspace
     one, two, waiting = server.connect(), server.connect(), server.connect()
     one("SET", "old", "1")
@@ -165,7 +165,7 @@ def test_keys_that_clients_of_a_replica_write_expire(server: LocalServer) -> Non
 @pytest.mark.parametrize(
     "requests", ["REPLICAOF h 1", "SET k v; REPLICAOF h 1", "REPLICAOF h 1; SET k v"]
 )
-def test_writes_beside_replicaof_demand_a_full_resync(server: LocalServer, requests: str) -> None:
+def test_write_in_multi_with_replicaof_forces_a_resync(server: LocalServer, requests: str) -> None:
     replication = find_component(server.engine.components, Replication)
     replication.history.serve(1 << 20)
     replication.master_side.role_changed()

@@ -88,7 +88,7 @@ async def test_a_replica_that_has_restarted_too_keeps_its_data(pair: Pair, disk:
         assert replica.call("GET", "key") == b"only copy"
 
 
-async def test_a_new_replication_id_is_no_restart(pair: Pair) -> None:
+async def test_new_replication_id_is_not_mistaken_for_a_restart(pair: Pair) -> None:
     async with pair.replica() as replica, pair.master() as master:
         await write(master, replica, b"old")
         history = master.replication.history
@@ -168,7 +168,7 @@ async def test_a_master_turns_the_replica_of_another_one_away(
         (Position(b"b" * 40, 9), True, True),  # the files of another server
     ],
 )
-def test_claims(loaded: Position | None, is_recent: bool, exceeds: bool) -> None:
+def test_claim_exceeds(loaded: Position | None, is_recent: bool, exceeds: bool) -> None:
     claim = parse_claim(Claim(Position(ID, 5), is_recent).encode())
     assert claim is not None
     assert claim.exceeds(loaded) is exceeds

@@ -31,7 +31,7 @@ UNITS = st.one_of(
 
 
 @given(st.lists(UNITS, max_size=8), st.lists(st.integers(1, 30000), min_size=1, max_size=20))
-def test_all_requests_come_out_and_every_end_is_known(
+def test_parser_returns_every_request_and_its_end_offset(
     units: list[tuple[bytes, list[list[bytes]]]], cuts: list[int]
 ) -> None:
     wire = b"".join(data for data, _ in units)
@@ -71,7 +71,7 @@ def test_all_requests_come_out_and_every_end_is_known(
 @pytest.mark.parametrize(
     "wire", [b"*1\r\n+PING\r\n", b"*x\r\n", b"*1\r\n$-1\r\n", b"'a\r\n", b"*1\r\n$x\r\n"]
 )
-def test_what_is_no_stream_is_an_error(wire: bytes) -> None:
+def test_malformed_stream_raises_stream_error(wire: bytes) -> None:
     with pytest.raises(StreamError):
         StreamParser().feed(wire)
 

@@ -113,7 +113,7 @@ def test_a_replica_takes_over() -> None:
     assert not any("SLAVEOF" in text for _, text in stage.sent)
 
 
-def test_a_majority_of_the_masters_at_once() -> None:
+def test_majority_of_masters_can_fail_over_at_once() -> None:
     stage = ClusterStage(FIRST)
     stage.kill(stage.port("a"), stage.port("b"))
     for _ in range(60):
@@ -125,7 +125,7 @@ def test_a_majority_of_the_masters_at_once() -> None:
     assert stage.count_sent("d", TAKEOVER) == 1
 
 
-def test_a_replica_that_knows_less_must_not_take_over_yet() -> None:
+def test_takeover_is_postponed_while_the_replica_is_outdated() -> None:
     """Otherwise it would take slots that another master has got by a reshard."""
     stage = ClusterStage(FIRST)
     moved = [told("a", 1, "0-7000"), told("b", 5, "7001-16383"), *FIRST[2:]]
@@ -166,7 +166,7 @@ def test_slots_that_only_the_dead_master_had_go_to_the_new_one() -> None:
     assert names(stage) == {shard_name("a"): "c", shard_name("b"): "b"}
 
 
-def test_only_one_replica_is_told_in_an_epoch() -> None:
+def test_only_one_replica_gets_takeover_per_epoch() -> None:
     stage = ClusterStage([*FIRST, told("e", 1, master="a")])
     stage.executes_takeover = False
     stage.lead("a")
@@ -176,7 +176,7 @@ def test_only_one_replica_is_told_in_an_epoch() -> None:
     assert 8 <= max(counts) <= 11  # TAKEOVER is repeated every second
 
 
-def test_somebody_else_has_replaced_the_master() -> None:
+def test_failover_aborts_if_another_replica_was_promoted() -> None:
     stage = ClusterStage([*FIRST, told("e", 1, master="a")])
     stage.executes_takeover = False
     stage.lead("a")
@@ -290,7 +290,7 @@ def test_a_node_is_known_by_its_id() -> None:
     assert not stage.cluster.failovers
 
 
-def test_of_two_names_for_a_shard_the_smaller_one_stays() -> None:
+def test_smaller_shard_name_wins_a_conflict() -> None:
     stage = ClusterStage([*FIRST[1:2], told("c", 3, "0-8000"), FIRST[3]], entry="b")
     assert names(stage) == {shard_name("c"): "c", shard_name("b"): "b"}
     master = stage.masters["c"]
@@ -304,7 +304,7 @@ def test_of_two_names_for_a_shard_the_smaller_one_stays() -> None:
     assert stage.machine.unsaved
 
 
-def test_a_hello_is_a_reason_to_ask() -> None:
+def test_hello_with_a_new_master_triggers_a_topology_refresh() -> None:
     stage = ClusterStage(FIRST)
     stage.run(10_000)
     stage.sent.clear()
@@ -320,7 +320,7 @@ def test_a_hello_is_a_reason_to_ask() -> None:
     assert (master.current_address.port, master.config_epoch) == (7002, 9)
 
 
-def test_what_is_heard_again_at_once_costs_nothing() -> None:
+def test_quickly_repeated_hello_is_skipped() -> None:
     stage = ClusterStage(FIRST)
     master = stage.masters["a"]
     stage.run(1000)
@@ -358,7 +358,7 @@ def read_again(state: SentinelState, more: str = "") -> SentinelState:
     return found
 
 
-def test_it_knows_its_clusters_again() -> None:
+def test_cluster_state_survives_a_restart() -> None:
     stage = ClusterStage(FIRST)
     stage.lead("a")
     stage.spread("c")
@@ -417,7 +417,7 @@ def test_several_clusters_and_masters() -> None:
     assert f"-monitor-cluster cluster shop {IP} 7000" in stage.events
 
 
-def test_who_owns_what_is_known() -> None:
+def test_registry_has_the_slots_and_masters_of_shards() -> None:
     stage = ClusterStage(FIRST)
     shards = stage.cluster.registry.shards
     assert shards[shard_name("a")].slots == slot_range("0-8000")
@@ -427,7 +427,7 @@ def test_who_owns_what_is_known() -> None:
     ]
 
 
-def test_what_is_forgotten_is_found_again() -> None:
+def test_replicas_are_rediscovered_after_a_reset() -> None:
     stage = ClusterStage(FIRST)
     stage.run(10_000)
     assert stage.machine.reset("shop/*", stage.now) == 2
@@ -437,7 +437,7 @@ def test_what_is_forgotten_is_found_again() -> None:
     assert names(stage) == {shard_name("a"): "a", shard_name("b"): "b"}
 
 
-def test_nobody_takes_over_in_tilt() -> None:
+def test_takeover_is_not_repeated_in_tilt() -> None:
     stage = ClusterStage(FIRST)
     stage.executes_takeover = False
     stage.lead("a")
@@ -485,7 +485,7 @@ def test_another_node_at_the_master_s_address_is_not_the_master() -> None:
     assert master.link.ping_sent == 0  # its first PONG is valid
 
 
-def test_a_node_that_is_back_at_its_place_is_pinged_at_once() -> None:
+def test_node_back_at_its_address_is_pinged_immediately() -> None:
     """It has counted as failing since the other node answered, so the next PING may be too late."""
     stage = ClusterStage(FIRST)
     stage.run(10_000)
@@ -506,7 +506,7 @@ def test_a_node_that_is_back_at_its_place_is_pinged_at_once() -> None:
     assert link.ping_sent == 0
 
 
-def test_what_a_node_says_instead_is_logged_once() -> None:
+def test_bad_cluster_nodes_reply_is_logged_once() -> None:
     stage = ClusterStage(FIRST)
     stage.machine.monitor_cluster("other", InstanceAddress(IP, 7000), 2, stage.now)
     stage.views["a"] = []  # its reply is empty
@@ -514,7 +514,7 @@ def test_what_a_node_says_instead_is_logged_once() -> None:
     assert len([text for text in stage.logged if "CLUSTER NODES failed at" in text]) == 2
 
 
-def test_whose_a_slot_is_may_be_settled_first() -> None:
+def test_takeover_waits_briefly_for_a_slot_conflict_to_settle() -> None:
     """The replica knows its master's last epoch, but not the slots that it gave away before."""
     stage = ClusterStage(FIRST)
     given = [told("a", 1, "0-7999"), told("b", 5, "8000-16383"), *FIRST[2:]]

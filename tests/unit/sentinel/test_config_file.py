@@ -284,14 +284,14 @@ def test_what_a_sentinel_has_learned_does_not_prevent_its_start(tmp_path: Path) 
     assert state.masters["m"].peers == {}
 
 
-def test_statements_without_a_meaning_are_let_pass(tmp_path: Path) -> None:
+def test_meaningless_statements_are_ignored(tmp_path: Path) -> None:
     # Redis accepts these: --sentinel alone, a sentinel without an ID, and this sentinel itself.
     content = f"sentinel\n{M}\nsentinel known-sentinel m ::1 7\nsentinel myid {ID}\n"
     state, _ = parse(tmp_path / "a", f"{content}sentinel known-sentinel m ::1 7 {ID}\n")
     assert state.masters["m"].peers == {}
 
 
-def test_an_overtaken_draft_is_not_written(tmp_path: Path) -> None:
+def test_older_draft_does_not_overwrite_a_newer_one(tmp_path: Path) -> None:
     path = tmp_path / "sentinel.conf"
     state, config = parse(path, REAL)
     file = ConfigFile(config, SYSTEM_FILES)

@@ -153,7 +153,7 @@ async def test_answers_belong_to_requests_in_order(scene: Scene) -> None:
     assert scene.settled >= 3
 
 
-async def test_what_says_something_waits_for_the_disk(scene: Scene) -> None:
+async def test_requests_that_reveal_state_wait_for_the_save(scene: Scene) -> None:
     end = await scene.open()
     scene.connections.barrier.close(1)
     scene.send(b"SENTINEL", b"IS-MASTER-DOWN-BY-ADDR")
@@ -180,7 +180,7 @@ async def test_what_says_something_waits_for_the_disk(scene: Scene) -> None:
     ]
 
 
-async def test_what_is_held_for_a_connection_that_has_gone_is_lost(scene: Scene) -> None:
+async def test_held_requests_are_dropped_when_the_connection_closes(scene: Scene) -> None:
     end = await scene.open()
     scene.connections.barrier.close(1)
     scene.send(b"EXEC")
@@ -191,7 +191,7 @@ async def test_what_is_held_for_a_connection_that_has_gone_is_lost(scene: Scene)
     assert await scene.received(end) == b""
 
 
-async def test_what_has_come_before_a_connection_is_closed_is_not_told_any_more(
+async def test_reply_is_not_reported_after_close(
     scene: Scene,
 ) -> None:
     """The link may have another instance's address by then."""
@@ -205,7 +205,7 @@ async def test_what_has_come_before_a_connection_is_closed_is_not_told_any_more(
     assert scene.machine.told == [("opened", "commands"), ("opened", "commands")]
 
 
-async def test_nor_that_it_stands(scene: Scene) -> None:
+async def test_completed_connect_is_not_reported_after_close(scene: Scene) -> None:
     scene.network.reachable = trio.Event()
     scene.connections.open(scene.link, "commands")
     await trio.testing.wait_all_tasks_blocked()
@@ -224,7 +224,7 @@ async def test_messages(scene: Scene) -> None:
     assert scene.machine.told == [("opened", "messages"), ("heard", b"c", b"hi")]
 
 
-async def test_an_end_is_told_once(scene: Scene) -> None:
+async def test_lost_connection_is_reported_once(scene: Scene) -> None:
     end = await scene.open()
     await end.aclose()
     await trio.testing.wait_all_tasks_blocked()
@@ -261,7 +261,7 @@ async def test_a_bug_costs_one_connection(scene: Scene) -> None:
     ]
 
 
-async def test_who_cannot_be_reached(scene: Scene, autojump_clock: trio.abc.Clock) -> None:
+async def test_failed_connects_are_reported(scene: Scene, autojump_clock: trio.abc.Clock) -> None:
     scene.network.error = ConnectionRefusedError(111, "Connection refused")
     scene.connections.open(scene.link, "commands")
     await trio.testing.wait_all_tasks_blocked()

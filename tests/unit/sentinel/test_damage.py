@@ -110,7 +110,7 @@ def test_a_truncated_or_zeroed_state_is_never_believed(saved: Saved) -> None:
             check_state(saved.read(damaged), original)
 
 
-def test_a_lost_vote_is_not_given_again(saved: Saved) -> None:
+def test_damaged_state_counts_as_having_voted_in_this_epoch(saved: Saved) -> None:
     state = saved.read(saved.content.replace(b"127.0.0.1 7001", b"127.0.0.1 7003"))
     assert state.masters["shop"].leader_epoch == state.current_epoch == 5
 

@@ -6,7 +6,7 @@ from sentrio.sentinel.machine.state import InstanceAddress
 from tests.unit.sentinel.stage import IP, MASTER, ME, Stage, run_id
 
 
-def test_a_sentinel_that_moved_keeps_its_name() -> None:
+def test_moved_sentinel_keeps_its_run_id() -> None:
     stage = Stage(peers=2)
     stage.machine.process_hello(
         f"{IP},3000,{run_id(2000)},0,mymaster,{IP},1000,0".encode(), stage.now
@@ -19,7 +19,7 @@ def test_a_sentinel_that_moved_keeps_its_name() -> None:
     assert (2000, "commands") in stage.closed
 
 
-def test_it_moves_for_all_masters() -> None:
+def test_address_change_applies_to_all_masters() -> None:
     stage = Stage(peers=1)
     other = stage.machine.monitor("other", InstanceAddress(IP, 1500), 2, stage.now)
     stage.machine.process_hello(f"{IP},2000,{run_id(2000)},0,other,{IP},1500,0".encode(), stage.now)
@@ -34,14 +34,14 @@ def test_it_moves_for_all_masters() -> None:
     assert len(stage.peer(2000).link.users) == 2
 
 
-def test_a_new_sentinel_at_the_place_of_another_replaces_it() -> None:
+def test_new_sentinel_replaces_the_one_at_its_address() -> None:
     stage = Stage(peers=2)
     stage.machine.process_hello(f"{IP},2000,{'f' * 40},0,mymaster,{IP},1000,0".encode(), stage.now)
     assert stage.names_of_events() == ["+sentinel-invalid-addr", "+sentinel"]
     assert set(stage.master.peers) == {run_id(2001), "f" * 40}
 
 
-def test_itself_unknown_masters_and_nonsense_are_nobody() -> None:
+def test_own_unknown_and_malformed_hellos_are_ignored() -> None:
     stage = Stage(peers=0)
     for text in (
         f"{IP},2000,{ME},0,mymaster,{IP},1000,0",
@@ -105,7 +105,7 @@ def test_two_configurations_of_one_epoch_are_settled() -> None:
     assert stage.master.config_epoch == 6
 
 
-def test_reset_forgets_all_that_was_found_out() -> None:
+def test_reset_forgets_discovered_replicas_and_sentinels() -> None:
     stage = Stage(1001)
     assert stage.machine.reset("other*", stage.now) == 0
     assert stage.machine.reset("MY*", stage.now) == 1

@@ -109,7 +109,7 @@ def test_options_before_a_refused_one_hold_and_are_saved(desk: Desk) -> None:
     desk.close()
 
 
-def test_secrets_are_told_to_nobody(desk: Desk) -> None:
+def test_auth_pass_is_hidden_from_events_and_the_log(desk: Desk) -> None:
     listener = LocalClient(desk.server.engine)
     listener("PSUBSCRIBE", "*")
     assert desk.client("SENTINEL", "SET", "shop", "auth-pass", "hush") == OK
@@ -122,7 +122,7 @@ def test_secrets_are_told_to_nobody(desk: Desk) -> None:
     desk.close()
 
 
-def test_scripts_can_be_set_where_that_is_not_denied(tmp_path: Path) -> None:
+def test_scripts_can_be_set_if_deny_scripts_reconfig_is_off(tmp_path: Path) -> None:
     desk = Desk(tmp_path / "sentinel.conf", f"{MASTER}sentinel deny-scripts-reconfig no\n")
     assert desk.client("SENTINEL", "SET", "shop", "notification-script", "/bin/true") == OK
     reply = desk.client("SENTINEL", "SET", "shop", "client-reconfig-script", "/etc/passwd")
@@ -141,7 +141,7 @@ def test_scripts_can_be_set_where_that_is_not_denied(tmp_path: Path) -> None:
     desk.close()
 
 
-def test_a_wall_clock_that_jumps_brings_tilt(desk: Desk) -> None:
+def test_wall_clock_jump_causes_tilt(desk: Desk) -> None:
     machine = desk.driver.machine
     desk.driver.resolver.enabled = False
     desk.client("SENTINEL", "REMOVE", "shop")  # so that no connections are opened
@@ -161,7 +161,7 @@ def test_a_wall_clock_that_jumps_brings_tilt(desk: Desk) -> None:
     desk.close()
 
 
-async def test_who_monitors_by_name_waits_for_the_name(
+async def test_monitor_by_host_name_waits_for_resolution(
     tmp_path: Path, nursery: trio.Nursery
 ) -> None:
     desk = Desk(tmp_path / "sentinel.conf", "sentinel resolve-hostnames yes\n")
@@ -220,7 +220,7 @@ def test_it_starts_while_the_disk_fails(tmp_path: Path, capfd: pytest.CaptureFix
     assert (tmp_path / "sentinel.conf").read_text() == "# ours\n"
 
 
-def test_its_id_is_drawn_once(tmp_path: Path) -> None:
+def test_sentinel_id_survives_a_restart(tmp_path: Path) -> None:
     desk = Desk(tmp_path / "sentinel.conf")
     identity = desk.client("SENTINEL", "MYID")
     desk.close()

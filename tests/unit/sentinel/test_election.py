@@ -30,7 +30,7 @@ def test_one_vote_in_an_epoch() -> None:
     assert vote(stage, 6, THIRD) == (THIRD, 6)
 
 
-def test_no_vote_in_an_epoch_that_is_over() -> None:
+def test_no_vote_in_a_past_epoch() -> None:
     stage = Stage()
     stage.hear(2000, epoch=9)
     assert vote(stage, 8, OTHER) == ("*", 0)
@@ -44,7 +44,7 @@ def test_after_a_restart_the_vote_is_not_given_again() -> None:
     assert vote(stage, 6, OTHER) == (OTHER, 6)
 
 
-def test_whoever_has_voted_waits() -> None:
+def test_voter_delays_its_own_failover() -> None:
     stage = Stage(1001)
     vote(stage, 1, OTHER)
     stage.kill(MASTER)
@@ -60,7 +60,7 @@ def test_whoever_has_voted_waits() -> None:
     assert "+try-failover" in stage.names_of_events()
 
 
-def test_unless_its_candidate_is_gone() -> None:
+def test_voter_fails_over_sooner_if_its_candidate_is_down() -> None:
     stage = Stage(1001)
     vote(stage, 1, OTHER)
     stage.kill(MASTER, 2000)
@@ -95,7 +95,7 @@ def test_a_candidate_votes_for_itself_and_asks_all() -> None:
 @pytest.mark.parametrize(
     ("peers", "quorum", "votes"), [(2, 2, 1), (4, 2, 2), (4, 4, 3), (6, 3, 3), (1, 1, 1), (0, 1, 0)]
 )
-def test_so_many_votes_make_a_leader(peers: int, quorum: int, votes: int) -> None:
+def test_leader_needs_both_quorum_and_majority(peers: int, quorum: int, votes: int) -> None:
     stage = Stage(1001, peers=peers, quorum=quorum)
     stage.silent.add(1001)  # stops the failover after the election
     start_with = stage.names_of_events
@@ -110,14 +110,14 @@ def test_so_many_votes_make_a_leader(peers: int, quorum: int, votes: int) -> Non
 
 
 @pytest.mark.parametrize(("leader", "epoch"), [(OTHER, 1), (ME, 0), (ME, 2), ("*", 0)])
-def test_these_are_no_votes(leader: str, epoch: int) -> None:
+def test_votes_for_other_candidates_or_epochs_do_not_count(leader: str, epoch: int) -> None:
     stage = Stage(1001)
     start(stage)
     stage.verdict(2000, 1, leader, epoch)
     assert "+elected-leader" not in stage.names_of_events()
 
 
-def test_a_lost_election_is_given_up_at_once_and_tried_again_soon() -> None:
+def test_lost_election_aborts_immediately_and_is_retried_soon() -> None:
     stage = Stage(1001)
     start(stage)
     stage.verdict(2000, 1, OTHER, 1)
@@ -131,7 +131,7 @@ def test_a_lost_election_is_given_up_at_once_and_tried_again_soon() -> None:
     assert "+elected-leader" in stage.names_of_events()
 
 
-def test_without_answers_it_is_given_up_after_the_election_timeout() -> None:
+def test_unanswered_election_aborts_after_the_timeout() -> None:
     stage = Stage(1001)
     start(stage)
     stage.kill(2000, 2001)
@@ -142,7 +142,7 @@ def test_without_answers_it_is_given_up_after_the_election_timeout() -> None:
     assert not stage.master.has(FAILOVER_IN_PROGRESS)
 
 
-def test_a_vote_for_a_newer_candidate_ends_the_own_candidacy() -> None:
+def test_voting_for_a_newer_candidate_ends_own_candidacy() -> None:
     stage = Stage(1001)
     start(stage)
     assert vote(stage, 2, OTHER) == (OTHER, 2)
@@ -153,7 +153,7 @@ def test_a_vote_for_a_newer_candidate_ends_the_own_candidacy() -> None:
     assert stage.names_of_events().count("+try-failover") == 1
 
 
-def test_those_who_see_it_take_turns() -> None:
+def test_candidates_take_turns_by_epoch() -> None:
     times = []
     for epoch in range(3):
         stage = Stage(1001)
@@ -168,7 +168,7 @@ def test_those_who_see_it_take_turns() -> None:
     assert sorted(times) == [0, 1, 2]
 
 
-def test_no_turn_for_those_that_are_away() -> None:
+def test_down_sentinels_get_no_turn() -> None:
     stage = Stage(1001, peers=4, quorum=1)
     stage.kill(2000, 2001, 2002, 2003)
     stage.run(1100)
@@ -177,7 +177,7 @@ def test_no_turn_for_those_that_are_away() -> None:
     assert "+try-failover" in stage.names_of_events()
 
 
-def test_whoever_asks_for_a_vote_says_that_the_master_is_down() -> None:
+def test_vote_request_counts_as_a_master_down_report() -> None:
     stage = Stage(1001, peers=2, quorum=2)
     stage.kill(MASTER)
     stage.run(1001)

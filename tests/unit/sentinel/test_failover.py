@@ -53,7 +53,7 @@ def begin(stage: Stage) -> None:
     stage.agree(1)
 
 
-def test_a_failover_is_told_as_redis_tells_it() -> None:
+def test_failover_events_match_redis() -> None:
     stage = Stage(1001, 1002)
     stage.master.options.client_reconfig_script = "/bin/script"
     stage.infos[1002] = replica_info(1002, offset=99)
@@ -158,7 +158,7 @@ def test_a_replica_that_is_down_or_silent_is_not_chosen() -> None:
     assert select_replica(stage.master, timings, stage.now) is None
 
 
-def test_a_master_that_follows_its_replica_makes_none_too_old() -> None:
+def test_replica_is_not_too_stale_if_its_master_follows_it() -> None:
     stage = Stage(1001, quorum=9)
     stage.infos[MASTER] = replica_info(MASTER, 1001, down=100)
     stage.infos[1001] = replica_info(1001, down=100)
@@ -171,9 +171,7 @@ def test_a_master_that_follows_its_replica_makes_none_too_old() -> None:
 
 
 @pytest.mark.parametrize(("keys", "offset"), [(True, 0), (False, 14), (False, 0)])
-def test_one_that_has_never_synchronized_is_not_chosen_unless_it_has_data(
-    keys: bool, offset: int
-) -> None:
+def test_never_synced_replica_is_chosen_only_if_it_has_data(keys: bool, offset: int) -> None:
     stage = Stage(1001, quorum=9)
     told = replica_info(1001, offset=offset, down=1).replace("since_seconds:1", "since_seconds:-1")
     stage.infos[1001] = told + ("db0:keys=3,expires=0,avg_ttl=0\r\n" if keys else "")
@@ -182,7 +180,7 @@ def test_one_that_has_never_synchronized_is_not_chosen_unless_it_has_data(
     assert (chosen is not None) == (keys or offset > 0)
 
 
-def test_what_the_replicas_say_after_their_masters_loss_decides() -> None:
+def test_selection_uses_info_from_after_the_master_failed() -> None:
     stage = Stage(1001, 1002)
     # Since the last INFO, 1002 has received more data than the other replica.
     stage.infos[1002] = replica_info(1002, offset=1000)
@@ -190,7 +188,7 @@ def test_what_the_replicas_say_after_their_masters_loss_decides() -> None:
     assert stage.master.promoted is stage.replica(1002)
 
 
-def test_a_replica_that_does_not_answer_is_waited_for_but_not_for_long() -> None:
+def test_selection_waits_briefly_for_a_silent_replica() -> None:
     stage = Stage(1001, 1002)
     stage.silent.add(1001)
     begin(stage)
@@ -202,7 +200,7 @@ def test_a_replica_that_does_not_answer_is_waited_for_but_not_for_long() -> None
 # Failures during a failover.
 
 
-def test_without_a_good_replica_it_is_given_up_and_tried_again_when_there_is_one() -> None:
+def test_failover_aborts_without_a_good_replica_and_retries_with_one() -> None:
     stage = Stage(1001)
     stage.infos[1001] = replica_info(1001, priority=0)
     begin(stage)
@@ -217,7 +215,7 @@ def test_without_a_good_replica_it_is_given_up_and_tried_again_when_there_is_one
     assert stage.names_of_events().count("+try-failover") == 2
 
 
-def test_a_replica_that_is_cut_off_is_given_up_after_the_timeout() -> None:
+def test_failover_aborts_if_the_promotion_times_out() -> None:
     stage = Stage(1001, 1002)
     stage.master.options.failover_timeout = 3000
     begin(stage)
@@ -270,7 +268,7 @@ def promote(stage: Stage, port: int) -> None:
 
 
 @pytest.mark.parametrize("at_a_time", [1, 2, 3])
-def test_so_many_replicas_are_pointed_to_the_master_at_a_time(at_a_time: int) -> None:
+def test_parallel_syncs_limits_concurrent_reconfigurations(at_a_time: int) -> None:
     stage = Stage(1001, 1002, 1003, 1004)
     stage.master.options.parallel_syncs = at_a_time
     promote(stage, 1001)
@@ -297,7 +295,7 @@ def test_a_replica_that_ignores_its_promotion_is_given_up() -> None:
     ]
 
 
-def test_after_the_failover_timeout_all_are_pointed_to_it_as_well_as_it_goes() -> None:
+def test_failover_timeout_reconfigures_all_remaining_replicas() -> None:
     stage = Stage(1001, 1002, 1003)
     stage.master.options.failover_timeout = 5000
     promote(stage, 1001)
@@ -347,7 +345,7 @@ def test_a_newer_configuration_leads_back_to_the_old_master() -> None:
     assert stage.master.failover_state == NONE
 
 
-def test_a_reset_does_not_forget_who_is_the_master_by_now() -> None:
+def test_reset_during_a_failover_keeps_the_promoted_master() -> None:
     stage = Stage(1001, 1002)
     promote(stage, 1001)
     stage.machine.reset("*", stage.now)
@@ -360,7 +358,7 @@ def test_a_reset_does_not_forget_who_is_the_master_by_now() -> None:
 # SENTINEL FAILOVER.
 
 
-def test_a_failover_by_hand_asks_nobody() -> None:
+def test_manual_failover_needs_no_votes() -> None:
     stage = Stage(1001)
     stage.machine.force_failover("mymaster", stage.now)
     assert "+elected-leader" in stage.names_of_events()
@@ -373,13 +371,13 @@ def test_a_failover_by_hand_asks_nobody() -> None:
         stage.machine.force_failover("other", stage.now)
 
 
-def test_a_failover_by_hand_needs_a_replica() -> None:
+def test_manual_failover_needs_a_replica() -> None:
     stage = Stage(peers=0)
     with pytest.raises(CommandRefused, match="NOGOODSLAVE No suitable replica to promote"):
         stage.machine.force_failover("mymaster", stage.now)
 
 
-def test_an_old_master_that_is_not_a_replica_yet_lacks_what_has_been_written_since() -> None:
+def test_undemoted_master_is_selected_only_if_the_master_is_down() -> None:
     stage = Stage(1001, 1002)
     stage.infos[1001] = master_info(1001)
     stage.machine.timings.publish_period = 1 << 40  # so that it is not made a replica
@@ -432,7 +430,7 @@ def test_a_failure_can_be_simulated(at: str) -> None:
 # The correction of roles.
 
 
-def test_an_old_master_that_returns_becomes_a_replica_when_all_have_spoken() -> None:
+def test_returning_master_is_demoted_once_all_sentinels_agree() -> None:
     stage = Stage(1001)
     stage.infos[1001] = master_info(1001, 1000)
     stage.kill(MASTER)
@@ -454,7 +452,7 @@ def test_an_old_master_that_returns_becomes_a_replica_when_all_have_spoken() -> 
 
 
 @pytest.mark.parametrize("why", ["a sentinel is silent", "a vote was given"])
-def test_otherwise_it_takes_longer(why: str) -> None:
+def test_demotion_is_delayed_by_a_silent_sentinel_or_a_vote(why: str) -> None:
     stage = Stage(1001)
     stage.infos[1001] = master_info(1001)
     stage.run_until("-role-change")
@@ -470,7 +468,7 @@ def test_otherwise_it_takes_longer(why: str) -> None:
     assert "+convert-to-slave" in stage.names_of_events()
 
 
-def test_a_replica_of_somebody_else_is_pointed_to_its_master_in_time() -> None:
+def test_replica_of_a_wrong_master_is_fixed_after_a_delay() -> None:
     stage = Stage(1001)
     stage.infos[1001] = replica_info(1001, 1777)
     stage.run(29_000)
@@ -480,7 +478,7 @@ def test_a_replica_of_somebody_else_is_pointed_to_its_master_in_time() -> None:
     assert stage.take_sent(1001)[:6] == configuration(IP, "1000")
 
 
-def test_nothing_is_put_right_while_the_master_is_down_or_in_tilt() -> None:
+def test_replicas_are_not_fixed_while_the_master_is_down() -> None:
     stage = Stage(1001, quorum=9)
     stage.infos[1001] = replica_info(1001, 1777)
     stage.kill(MASTER)

@@ -11,7 +11,7 @@ from tests.unit.sentinel.stage import IP, MASTER, ME, Stage, master_info, replic
 ASK = f"SENTINEL is-master-down-by-addr {IP} 1000 0 *"
 
 
-def test_a_reset_connection_is_down_exactly_when_its_time_is_over() -> None:
+def test_disconnected_master_is_sdown_exactly_after_down_after() -> None:
     stage = Stage(peers=0, quorum=9)
     stage.kill(MASTER)
     stage.run(1000)
@@ -29,14 +29,14 @@ def test_silence_is_counted_from_the_first_ping_without_an_answer() -> None:
     assert stage.names_of_events() == ["+sdown"]
 
 
-def test_who_was_never_there_is_down_too() -> None:
+def test_replica_that_never_answered_becomes_sdown() -> None:
     stage = Stage(1001, peers=0)
     stage.infos[MASTER] = master_info(MASTER, 1001, 1009)
     stage.run(13_000)
     assert stage.events[-1] == f"+sdown slave {IP}:1009 {IP} 1009 @ mymaster {IP} 1000"
 
 
-def test_others_are_asked_at_once_and_odown_follows_the_quorum() -> None:
+def test_peers_are_asked_immediately_and_odown_needs_the_quorum() -> None:
     stage = Stage(1001, peers=3, quorum=3)
     stage.kill(MASTER)
     stage.run(1001)
@@ -51,7 +51,7 @@ def test_others_are_asked_at_once_and_odown_follows_the_quorum() -> None:
     ]
 
 
-def test_they_are_asked_again_soon_at_first_and_each_second_later() -> None:
+def test_peers_are_polled_quickly_at_first_then_every_second() -> None:
     stage = Stage(peers=1, quorum=3)
     stage.kill(MASTER)
     stage.run(1001)
@@ -63,7 +63,7 @@ def test_they_are_asked_again_soon_at_first_and_each_second_later() -> None:
     assert 12 <= asked <= 20
 
 
-def test_odown_ends_with_the_view_of_the_others() -> None:
+def test_odown_ends_when_peers_report_the_master_up() -> None:
     stage = Stage(peers=2, quorum=2)
     stage.master.failover_start = stage.now  # prevents a failover
     stage.kill(MASTER)
@@ -76,7 +76,7 @@ def test_odown_ends_with_the_view_of_the_others() -> None:
     assert stage.names_of_events() == ["+sdown", "+odown", "-odown"]
 
 
-def test_a_view_that_is_too_old_is_forgotten() -> None:
+def test_stale_down_report_expires() -> None:
     stage = Stage(peers=2, quorum=2)
     stage.master.failover_start = stage.now
     stage.kill(MASTER)
@@ -91,7 +91,7 @@ def test_a_view_that_is_too_old_is_forgotten() -> None:
 @pytest.mark.parametrize(
     "reply", [None, 3, [1, b"*"], [b"1", b"*", 0], [1, None, 0], [1, b"*", b"0"]]
 )
-def test_answers_that_make_no_sense_are_ignored(reply: object) -> None:
+def test_malformed_peer_replies_are_ignored(reply: object) -> None:
     stage = Stage(peers=1, quorum=2)
     stage.kill(MASTER)
     stage.run(1001)
@@ -100,7 +100,7 @@ def test_answers_that_make_no_sense_are_ignored(reply: object) -> None:
     assert not stage.peer(2000).has(MASTER_DOWN)
 
 
-def test_others_hear_what_is_known_at_that_moment() -> None:
+def test_is_master_down_does_not_wait_for_a_tick() -> None:
     stage = Stage(peers=1, quorum=9)
     assert stage.machine.is_master_down(IP, MASTER, 0, "*", stage.now) == (False, "*", 0)
     stage.kill(MASTER)
@@ -122,7 +122,7 @@ def test_a_master_that_is_a_replica_for_long_is_down() -> None:
     assert stage.master.has(S_DOWN)
 
 
-def test_a_master_that_rebooted_may_take_its_time_to_load() -> None:
+def test_rebooted_master_gets_a_grace_period_to_load() -> None:
     stage = Stage(peers=0, quorum=9)
     stage.master.options.reboot_down_after = 3000
     stage.infos[MASTER] = stage.infos[MASTER].replace(run_id(MASTER), "e" * 40)
@@ -137,7 +137,7 @@ def test_a_master_that_rebooted_may_take_its_time_to_load() -> None:
     assert stage.names_of_events() == ["+reboot", "+sdown", "-sdown"]
 
 
-def test_time_that_jumps_brings_tilt_and_nothing_is_judged_then() -> None:
+def test_clock_jump_causes_tilt_and_suspends_failure_detection() -> None:
     stage = Stage(peers=1, quorum=1)
     stage.now += 5000  # the process was suspended
     stage.run(100)
@@ -150,7 +150,7 @@ def test_time_that_jumps_brings_tilt_and_nothing_is_judged_then() -> None:
     assert stage.events[1:3] == ["-tilt #tilt mode exited", f"+sdown master mymaster {IP} 1000"]
 
 
-def test_a_clock_that_goes_back_is_as_bad_but_nothing_stops_for_it() -> None:
+def test_backward_clock_jump_causes_tilt_but_pings_continue() -> None:
     stage = Stage(1001, peers=1, quorum=9)
     stage.now -= 500_000
     stage.machine.tick(stage.now)
@@ -171,7 +171,7 @@ def test_a_jump_of_the_wall_clock_causes_tilt_as_well() -> None:
     assert stage.machine.tilt_since == stage.now
 
 
-def test_a_late_tick_does_not_take_silence_for_a_sign() -> None:
+def test_late_tick_does_not_cause_sdown() -> None:
     stage = Stage(peers=0, quorum=9)
     stage.silent.add(MASTER)
     stage.run(1100)  # a PING has no reply yet
@@ -185,7 +185,7 @@ def test_a_late_tick_does_not_take_silence_for_a_sign() -> None:
     assert stage.names_of_events() == ["+sdown"]
 
 
-def test_quorum_and_majority_are_checked_by_who_is_up() -> None:
+def test_quorum_check_counts_only_reachable_sentinels() -> None:
     stage = Stage(peers=4, quorum=3)
     assert stage.machine.check_quorum(stage.master) == (5, True, True)
     stage.kill(2000, 2001)

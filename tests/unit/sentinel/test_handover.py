@@ -76,7 +76,7 @@ def test_a_replica_that_does_not_catch_up_is_not_promoted(state: str) -> None:
 
 @pytest.mark.parametrize("coordinated", [False, True])
 @pytest.mark.parametrize("fault", ["rejected", "killed"])
-def test_only_coordinated_depends_on_the_master(fault: str, coordinated: bool) -> None:
+def test_only_coordinated_failover_needs_the_master(fault: str, coordinated: bool) -> None:
     stage = begin(coordinated=coordinated)
     if fault == "killed":
         stage.kill(MASTER)

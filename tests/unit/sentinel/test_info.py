@@ -10,7 +10,7 @@ from sentrio.sentinel.machine.info import parse_instance_info
 ID = "0123456789abcdef0123456789abcdef01234567"
 
 
-def test_a_master_tells_its_replicas_in_both_formats() -> None:
+def test_replica_lines_are_parsed_in_both_formats() -> None:
     info = parse_instance_info(
         f"# Server\r\nrun_id:{ID}\r\n# Replication\r\nrole:master\r\nconnected_slaves:4\r\n"
         "slave0:ip=10.0.0.2,port=6380,state=online,offset=14,lag=1\r\n"
@@ -24,7 +24,7 @@ def test_a_master_tells_its_replicas_in_both_formats() -> None:
     assert info.replicas == [("10.0.0.2", 6380), ("10.0.0.3", 6381), ("fe80::1", 6382)]
 
 
-def test_a_replica_tells_how_it_is() -> None:
+def test_replica_fields_are_parsed() -> None:
     info = parse_instance_info(
         f"run_id:{ID}\r\nrole:slave\r\nmaster_host:master.example\r\nmaster_port:6379\r\n"
         "master_link_status:down\r\nmaster_link_down_since_seconds:12\r\n"
@@ -40,7 +40,7 @@ def test_a_replica_tells_how_it_is() -> None:
     assert info.replica_announced is False
 
 
-def test_what_is_missing_or_damaged_has_no_value() -> None:
+def test_missing_or_malformed_fields_have_defaults() -> None:
     info = parse_instance_info("run_id:short\r\nrole:other\r\nmaster_port:x\r\nno line\r\n")
     assert info.run_id == ""
     assert info.role == ""
@@ -49,7 +49,7 @@ def test_what_is_missing_or_damaged_has_no_value() -> None:
     assert info.master_link_down_time == 0
 
 
-def test_a_hello_is_read_as_it_is_written() -> None:
+def test_hello_round_trips() -> None:
     text = f"10.0.0.1,26379,{ID},3,mymaster,10.0.0.2,6379,2".encode()
     hello = parse_hello(text)
     assert hello is not None
@@ -86,5 +86,5 @@ def test_a_hello_is_read_as_it_is_written() -> None:
         b"\xff,26379,\xff",
     ],
 )
-def test_what_is_no_hello_is_none(text: bytes) -> None:
+def test_malformed_hello_parses_as_none(text: bytes) -> None:
     assert parse_hello(text) is None

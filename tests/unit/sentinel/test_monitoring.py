@@ -22,7 +22,7 @@ def test_replicas_are_found_by_info_and_sentinels_by_hello() -> None:
     assert stage.machine.check_quorum(stage.master) == (3, True, True)
 
 
-def test_events_of_the_beginning_are_as_redis_tells_them() -> None:
+def test_discovery_events_match_redis() -> None:
     stage = Stage(peers=0)
     stage.infos[MASTER] = master_info(MASTER, 1001)
     stage.up.add(1001)
@@ -35,7 +35,7 @@ def test_events_of_the_beginning_are_as_redis_tells_them() -> None:
     ]
 
 
-def test_both_halves_are_greeted() -> None:
+def test_command_and_pubsub_connections_log_in_and_set_names() -> None:
     stage = Stage(1001, peers=1)
     stage.master.options.auth_user, stage.master.options.auth_pass = "user", "secret"
     stage.machine.state.requirepass = "own"
@@ -58,14 +58,14 @@ def test_both_halves_are_greeted() -> None:
     assert stage.take_sent(2000)[0] == "AUTH s p"
 
 
-def test_links_stay_where_credentials_are_the_same() -> None:
+def test_links_stay_open_if_credentials_are_unchanged() -> None:
     stage = Stage(1001)
     stage.closed.clear()
     stage.machine.changed(stage.master, stage.now, credentials=True)
     assert not stage.closed
 
 
-def test_commands_are_called_what_they_are_called_there() -> None:
+def test_renamed_commands_are_sent_by_their_new_names() -> None:
     stage = Stage(1001)
     renamed = {"INFO": "GUESS", "SLAVEOF": "FOLLOW", "CONFIG": "SETUP"}
     stage.master.options.renamed_commands = renamed
@@ -100,7 +100,7 @@ def test_rates_are_those_of_redis() -> None:
 
 
 @pytest.mark.parametrize("broken", ["sdown", "link"])
-def test_replicas_are_watched_closely_where_something_is_wrong(broken: str) -> None:
+def test_replicas_are_polled_faster_if_master_or_link_is_down(broken: str) -> None:
     stage = Stage(1001, peers=0, quorum=5)
     if broken == "sdown":
         stage.kill(MASTER)
@@ -114,7 +114,7 @@ def test_replicas_are_watched_closely_where_something_is_wrong(broken: str) -> N
     assert stage.count["INFO"] >= 9
 
 
-def test_a_hello_tells_who_and_whom() -> None:
+def test_hello_announces_the_sentinel_and_its_master() -> None:
     stage = Stage(1001)
     stage.hellos.clear()
     stage.run(2100)
@@ -128,7 +128,7 @@ def test_a_hello_tells_who_and_whom() -> None:
     assert {hello for _, hello in stage.hellos} == {f"fe80::5,5000,{ME},0,mymaster,{IP},{MASTER},0"}
 
 
-def test_who_is_away_is_tried_once_a_second() -> None:
+def test_unreachable_instance_is_retried_every_second() -> None:
     stage = Stage(1001, peers=0)
     stage.kill(1001)
     stage.run(5000)
@@ -138,7 +138,7 @@ def test_who_is_away_is_tried_once_a_second() -> None:
     assert 9 <= len(attempts) <= 11
 
 
-def test_who_comes_back_in_time_is_not_down() -> None:
+def test_short_outage_does_not_cause_sdown() -> None:
     stage = Stage(peers=0, quorum=1)
     stage.kill(MASTER)
     stage.run(800)
@@ -201,7 +201,7 @@ def test_an_attempt_to_connect_that_hangs_is_given_up() -> None:
         (b"nonsense", False),
     ],
 )
-def test_which_answers_count_as_being_there(answer: object, there: bool) -> None:
+def test_ping_replies_that_count_as_available(answer: object, there: bool) -> None:
     stage = Stage(peers=0, quorum=9)
     stage.pongs[MASTER] = answer
     stage.run(4000)

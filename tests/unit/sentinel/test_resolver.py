@@ -26,7 +26,7 @@ class Directory:
         return self.known.get(host, "")
 
 
-async def test_names_are_looked_up_aside(
+async def test_names_are_resolved_and_refreshed_in_the_background(
     nursery: trio.Nursery, autojump_clock: trio.abc.Clock
 ) -> None:
     directory = Directory(a="10.0.0.1")
@@ -50,7 +50,7 @@ async def test_names_are_looked_up_aside(
     assert names.resolve("a") == "10.0.0.3"
 
 
-async def test_a_name_that_nobody_asks_for_is_forgotten(
+async def test_unused_name_is_forgotten(
     nursery: trio.Nursery, autojump_clock: trio.abc.Clock
 ) -> None:
     directory = Directory(a="10.0.0.1")
@@ -65,7 +65,7 @@ async def test_a_name_that_nobody_asks_for_is_forgotten(
     assert names.resolve("a") == ""
 
 
-async def test_without_permission_names_stand_for_nothing() -> None:
+async def test_disabled_resolver_looks_up_nothing() -> None:
     directory = Directory(a="10.0.0.1")
     names = HostResolver(directory.search)
     assert names.resolve("a") == ""
@@ -77,7 +77,7 @@ async def test_without_permission_names_stand_for_nothing() -> None:
     assert names.resolve("b") == "10.0.0.9"
 
 
-async def test_one_that_is_slow_holds_up_no_other(
+async def test_slow_lookup_does_not_block_others(
     nursery: trio.Nursery, autojump_clock: trio.abc.Clock
 ) -> None:
     async def search(host: str) -> str:

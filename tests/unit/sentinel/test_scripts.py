@@ -108,7 +108,7 @@ def test_sixteen_run_at_once_in_order(desk: Desk) -> None:
     assert (desk.scripts.running, len(desk.scripts.jobs)) == (MAX_RUNNING, 19)
 
 
-def test_the_queue_drops_its_oldest_that_does_not_run(desk: Desk) -> None:
+def test_full_queue_drops_its_oldest_waiting_script(desk: Desk) -> None:
     desk.scripts.schedule("first", [])
     desk.scripts.tick(1)
     for number in range(MAX_QUEUED + 3):
@@ -118,7 +118,7 @@ def test_the_queue_drops_its_oldest_that_does_not_run(desk: Desk) -> None:
 
 
 @pytest.mark.parametrize("code", [1, -15])
-def test_what_fails_is_tried_again_after_ever_longer_waits(desk: Desk, code: int) -> None:
+def test_failed_script_is_retried_with_exponential_backoff(desk: Desk, code: int) -> None:
     desk.scripts.schedule("s", [])
     now = 1
     for attempt in range(10):
@@ -139,7 +139,7 @@ def test_what_fails_is_tried_again_after_ever_longer_waits(desk: Desk, code: int
     assert desk.events[-1] == ("warning", "-script-error", f"s {signal} {code}")
 
 
-def test_another_failure_is_final(desk: Desk) -> None:
+def test_exit_code_2_is_not_retried(desk: Desk) -> None:
     desk.scripts.schedule("s", [])
     desk.scripts.tick(1)
     desk.started[0].code = 2
@@ -151,7 +151,7 @@ def test_another_failure_is_final(desk: Desk) -> None:
     assert desk.scripts.jobs == []
 
 
-def test_who_takes_too_long_is_killed_and_tried_again(desk: Desk) -> None:
+def test_timed_out_script_is_killed_and_rescheduled(desk: Desk) -> None:
     desk.scripts.schedule("s", [])
     desk.scripts.tick(1)
     desk.scripts.tick(60_001)

@@ -62,7 +62,7 @@ def test_names_from_node_ids() -> None:
     assert leaders(other) == {name("a"): C, name("b"): B}  # after a failover, the same
 
 
-def test_no_name_before_anybody_was_asked() -> None:
+def test_shard_is_unnamed_until_its_id_was_queried() -> None:
     registry = ShardRegistry("shop")
     topology = follow(registry, FIRST, ids={D: ""})
     assert leaders(registry) == {name("b"): B}
@@ -132,7 +132,7 @@ def test_shards_come_and_go() -> None:
     assert leaders(registry) == {name("e"): E}
 
 
-def test_replicas_go_over_to_another_shard() -> None:
+def test_replica_can_move_to_another_shard() -> None:
     registry = ShardRegistry("shop")
     known = follow(registry, FIRST)
     follow(registry, [*FIRST[:2], Told("c", 2, master="b"), FIRST[3]], known)
@@ -165,7 +165,7 @@ def test_a_shard_that_is_split() -> None:
     assert set(leaders(registry).values()) == {A, B, C}
 
 
-def test_it_knows_its_shards_again() -> None:
+def test_restored_shards_keep_their_names() -> None:
     registry = ShardRegistry("shop")
     registry.restore("shop/0123456789ab", A, [C])
     registry.restore("shop/ba9876543210", B, [])
@@ -179,7 +179,7 @@ def test_it_knows_its_shards_again() -> None:
     assert leaders(registry) == {"shop/0123456789ab": A}
 
 
-def test_of_two_names_the_smaller_one_stays() -> None:
+def test_smaller_name_wins_a_conflict() -> None:
     first, second = ShardRegistry("shop"), ShardRegistry("shop")
     follow(first, FIRST)
     follow(second, [FIRST[1], Told("c", 3, "0-8000"), FIRST[3]])
@@ -196,7 +196,7 @@ def test_of_two_names_the_smaller_one_stays() -> None:
 
 
 @pytest.mark.parametrize("seed", range(200))
-def test_all_come_to_the_same_names(seed: int) -> None:
+def test_all_sentinels_converge_on_the_same_names(seed: int) -> None:
     """For any first names and any order of hellos, all sentinels end with the same names."""
     drawn = random.Random(seed)
     masters = "abcdef"[: drawn.randrange(2, 7)]

@@ -110,7 +110,7 @@ THREE = [
 ]
 
 
-def test_all_agree() -> None:
+def test_merging_identical_views() -> None:
     found = merge(views(THREE))
     assert [node.id for node in found.owners()] == [A, B, C]
     assert found.covered == ALL_SLOTS
@@ -120,7 +120,7 @@ def test_all_agree() -> None:
     assert not find_outdated(views(THREE))
 
 
-def test_the_own_word_counts_and_gossip_while_it_is_missing() -> None:
+def test_nodes_own_view_is_preferred_to_gossip() -> None:
     seen = [*THREE[:3], Told("d", 1, master="b")]  # the other nodes are out of date
     told = {**views(seen, "abc"), D: view("d", THREE)}
     assert merge(told).nodes[D].master == A
@@ -129,7 +129,7 @@ def test_the_own_word_counts_and_gossip_while_it_is_missing() -> None:
     assert not merge(told).nodes[D].own
 
 
-def test_a_greater_epoch_wins_over_an_own_word_that_is_old() -> None:
+def test_higher_epoch_overrides_a_nodes_own_stale_view() -> None:
     after = [Told("a", 7, master="d"), *THREE[1:3], Told("d", 7, "0-5000")]
     told = views(THREE, "d")
     told.update(views(after, "ab"))
@@ -169,7 +169,7 @@ def test_each_slot_has_one_owner() -> None:
     assert found.nodes[B].slots == slot_range("11-15")
 
 
-def test_what_was_known_is_not_forgotten_for_those_who_know_less() -> None:
+def test_stale_views_do_not_override_the_known_topology() -> None:
     after = [Told("a", 7, master="d"), *THREE[1:3], Told("d", 7, "0-5000")]
     before = merge(views(after))
     found = merge(views(THREE, "bc"), before)  # on the other side of a partition
@@ -185,7 +185,7 @@ def test_a_node_without_slots_may_follow_a_smaller_epoch() -> None:
     assert found.nodes[A].master == B
 
 
-def test_nodes_go_when_enough_have_forgotten_them() -> None:
+def test_node_is_removed_once_enough_masters_forget_it() -> None:
     before = merge(views(THREE))
     assert D not in merge(views(THREE[:3], "ab"), before).nodes
     assert D in merge(views(THREE[:3], "a"), before).nodes  # one of three masters
@@ -236,7 +236,7 @@ def test_chains_and_loops_of_masters() -> None:
     assert lost.root(lost.nodes[D]) is None
 
 
-def test_differences() -> None:
+def test_compare_reports_topology_changes() -> None:
     before = merge(views(THREE))
     after = merge(
         views(
@@ -267,7 +267,7 @@ def test_differences() -> None:
     assert compare(before, other).repointed == [D]
 
 
-def test_who_agrees() -> None:
+def test_count_agreeing() -> None:
     slots = slot_range("0-5000")
     told = {
         **views([*THREE[:3], Told("d", 1, master="a")], "bc"),
@@ -278,7 +278,7 @@ def test_who_agrees() -> None:
     assert count_agreeing(told.values(), A, slots) == (2, 3)
 
 
-def test_of_a_node_that_is_missing_what_most_say_counts() -> None:
+def test_majority_view_describes_an_unreachable_node() -> None:
     few = [Told("a", 4, "0-5000", flags="fail"), *THREE[1:]]
     many = [Told("a", 4, "0-4999", flags="fail"), *THREE[1:]]
     for order in ("bcd", "dcb", "cbd"):

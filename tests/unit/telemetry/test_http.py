@@ -61,7 +61,7 @@ def test_head_has_no_body() -> None:
         b"GET /healthz HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n",
     ],
 )
-def test_connection_that_ends(request_head: bytes) -> None:
+def test_http_1_0_and_connection_close_end_the_connection(request_head: bytes) -> None:
     protocol = HttpConnection()
     protocol.receive(request_head)
     assert protocol.next_path() == "/healthz"
@@ -95,7 +95,7 @@ def test_refusals(data: bytes, status: int) -> None:
 
 
 @given(data=st.binary())
-def test_nothing_breaks_it(data: bytes) -> None:
+def test_random_bytes_raise_at_most_http_error(data: bytes) -> None:
     protocol = HttpConnection()
     protocol.receive(data)
     protocol.receive(b"")

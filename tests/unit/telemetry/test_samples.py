@@ -110,7 +110,7 @@ def test_a_sentinel() -> None:
     ]
 
 
-def test_databases_far_up_are_told_of_while_they_have_keys() -> None:
+def test_high_databases_are_reported_only_if_they_have_keys() -> None:
     samples = read_databases([(0, 0, 0, 0), (99, 0, 0, 0), (98, 1, 0, 0)])
     assert {sample.labels["db"] for sample in samples} == {"db0", "db98"}
 

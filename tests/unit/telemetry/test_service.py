@@ -89,7 +89,7 @@ async def test_paths() -> None:
         assert b"/readyz" in await house.get(b"/")
 
 
-async def test_one_connection_asks_again_and_again() -> None:
+async def test_connection_serves_several_requests() -> None:
     async with open_house() as house, await house.connect() as stream:
         for _ in range(3):
             await stream.send_all(GET % b"/healthz")
@@ -107,7 +107,7 @@ async def test_one_scrape_at_a_time() -> None:
         assert house.most_scrapes == 1
 
 
-async def test_others_have_their_turns_during_a_scrape() -> None:
+async def test_time_slicer_yields_to_other_tasks() -> None:
     turns = 0
     done = False
 
@@ -132,7 +132,7 @@ async def test_others_have_their_turns_during_a_scrape() -> None:
         done = True
 
 
-async def test_who_takes_their_time_is_cut_off(autojump_clock: trio.testing.MockClock) -> None:
+async def test_incomplete_request_times_out(autojump_clock: trio.testing.MockClock) -> None:
     autojump_clock.autojump_threshold = 0.05
     async with open_house() as house, await house.connect() as stream:
         await stream.send_all(b"GET /metr")
@@ -142,14 +142,14 @@ async def test_who_takes_their_time_is_cut_off(autojump_clock: trio.testing.Mock
         assert trio.current_time() - began == pytest.approx(10, abs=1)
 
 
-async def test_who_says_nothing_is_cut_off(autojump_clock: trio.testing.MockClock) -> None:
+async def test_idle_connection_times_out(autojump_clock: trio.testing.MockClock) -> None:
     autojump_clock.autojump_threshold = 0.05
     async with open_house() as house, await house.connect() as stream:
         assert await stream.receive_some() == b""
         assert trio.current_time() == pytest.approx(300, abs=1)
 
 
-async def test_the_idle_make_room() -> None:
+async def test_oldest_idle_connection_is_closed_at_the_limit() -> None:
     async with open_house() as house:
         idle = [await house.connect() for _ in range(MAX_CONNECTIONS)]
         busy = idle.pop()
@@ -163,7 +163,7 @@ async def test_the_idle_make_room() -> None:
             await stream.aclose()
 
 
-async def test_who_goes_away_leaves_nothing() -> None:
+async def test_disconnected_clients_leave_no_connections() -> None:
     async with open_house() as house:
         for _ in range(5):
             async with await house.connect() as stream:

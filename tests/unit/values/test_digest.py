@@ -74,7 +74,7 @@ def test_everything() -> None:
     assert dataset_digest([]) == bytes(20)
 
 
-def test_order_matters_where_there_is_one() -> None:
+def test_digest_depends_on_order_for_lists_but_not_sets() -> None:
     assert TYPES.value_digest(make_list(b"a", b"b")) != TYPES.value_digest(make_list(b"b", b"a"))
     assert TYPES.value_digest(make_set(b"a", b"b")) == TYPES.value_digest(make_set(b"b", b"a"))
     assert TYPES.value_digest(bytearray(b"abc")) == TYPES.value_digest(b"abc")

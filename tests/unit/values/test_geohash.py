@@ -18,7 +18,7 @@ from sentrio.node.types.zset.geohash import (
 
 @pytest.mark.parametrize("latitude", [0.0, -52.5, 85.0])
 @pytest.mark.parametrize("radius", [0.0, 0.5, 3000.0, 1e6, 2e7, math.inf])
-def test_near_places(radius: float, latitude: float) -> None:
+def test_distance_if_inside_matches_haversine(radius: float, latitude: float) -> None:
     """The box around a circle rules out no place that the formula finds, even at the edge."""
     draw = random.Random(radius)
     scores = [encode(179.9, latitude)]

@@ -152,7 +152,7 @@ def test_random_fields(size: int) -> None:
         assert all(field in value for field in sample)
 
 
-def test_nothing_random_in_an_empty_hash() -> None:
+def test_random_fields_of_an_empty_hash() -> None:
     value = Hash(Limits())
     with pytest.raises(IndexError):
         value.random_field(Random(0))

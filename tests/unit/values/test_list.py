@@ -198,7 +198,7 @@ def test_random_changes(length: int, grow: int, seed: int) -> None:
 
 @pytest.mark.parametrize("left_in", [True, False])
 @pytest.mark.parametrize("left_out", [True, False])
-def test_a_long_way_through(make: Callable[[], Elements], left_in: bool, left_out: bool) -> None:
+def test_many_pushes_and_pops(make: Callable[[], Elements], left_in: bool, left_out: bool) -> None:
     value = fill([], make=make)
     model = [b"%d" % i for i in range(3000)]
     for element in model:
@@ -243,7 +243,7 @@ def test_nothing_to_pop(make: Callable[[], Elements]) -> None:
         value.pop_right()
 
 
-def test_finding_with_the_largest_numbers(make: Callable[[], Elements]) -> None:
+def test_find_with_64_bit_extremes(make: Callable[[], Elements]) -> None:
     value = fill([b"one", b"two", b"one"], make=make)
     most = (1 << 63) - 1
     assert value.find(b"one", 1, most, most) == [0, 2]

@@ -135,7 +135,7 @@ SHORT = st.from_regex(rb"-?[0-9]{1,18}(\.[0-9]{0,20})?", fullmatch=True)
 @given(SHORT, SHORT)
 @example(b"-0", b"-0.0")
 @example(b"0", b"-0.000000000000000001")
-def test_the_processor_adds_short_decimals_alike(a: bytes, b: bytes) -> None:
+def test_native_decimal_addition_matches_the_emulation(a: bytes, b: bytes) -> None:
     x, y = parse_long_double(a), parse_long_double(b)
     assert x is not None
     assert y is not None

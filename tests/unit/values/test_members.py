@@ -79,7 +79,7 @@ def test_random_changes(make: Callable[[], Members], names: int, seed: int) -> N
 
 
 @pytest.mark.parametrize("count", [0, 1, 100, 128, 129, 1000, 5000])
-def test_many_at_once(make: Callable[[], Members], count: int) -> None:
+def test_add_all_memory_matches_single_adds(make: Callable[[], Members], count: int) -> None:
     """They take as much memory as if they were added in turn, however many are equal."""
     names = draw_names(Random(count), count + 1)
     members = make()

@@ -127,7 +127,7 @@ def test_a_selector_agrees_with_the_matcher() -> None:
 
 
 @pytest.mark.parametrize("stars", [20, 200, MAX_STARS - 1])
-def test_many_stars_take_no_time(stars: int) -> None:
+def test_patterns_with_many_stars_match_correctly(stars: int) -> None:
     text = b"a" * 2000
     for pattern in (b"a*" * stars + b"b", b"*a" * stars + b"b", b"[ab]*" * stars + b"b"):
         assert not matches(pattern, text)

@@ -141,7 +141,7 @@ def test_integers_in_a_listpack() -> None:
     assert value.encoding() == "listpack"
 
 
-def test_result_as_integers() -> None:
+def test_try_convert_to_intset() -> None:
     value = fill(600)
     assert value.encoding() == "hashtable"
     value.try_convert_to_intset()
@@ -188,7 +188,7 @@ def test_popping_is_uniform() -> None:
     assert all(450 < count < 750 for count in counts.values())
 
 
-def test_nothing_random_in_an_empty_set() -> None:
+def test_random_member_of_an_empty_set_raises() -> None:
     value = Set(Limits())
     with pytest.raises(IndexError):
         value.random_member(Random(0))

@@ -142,7 +142,7 @@ def test_memory(make: Callable[[], Scores], count: int) -> None:
         assert scores.allocated <= 27 * count + 128
 
 
-def test_there_is_room_for_few_members(make: Callable[[], Scores]) -> None:
+def test_member_count_and_total_bytes_are_limited(make: Callable[[], Scores]) -> None:
     scores = make()
     assert scores.insert(1.0, b"x" * (MAX_MEMBER_BYTES - 1))
     assert not scores.insert(1.0, b"yy")
@@ -175,7 +175,7 @@ def test_ranges_beyond_the_ends(make: Callable[[], Scores]) -> None:
 
 
 @pytest.mark.needs_c
-def test_a_member_without_memory_is_not_added() -> None:
+def test_failed_allocation_adds_no_member() -> None:
     memory = pytest.importorskip("_testcapi")
     scores = make_scores()
     model = {b"%d" % number: float(number) for number in range(100)}

@@ -51,7 +51,7 @@ def check(value: SortedSet, model: dict[bytes, float]) -> None:
 
 
 @pytest.mark.needs_c
-def test_a_member_without_memory_is_nowhere() -> None:
+def test_failed_allocation_keeps_ranking_and_map_consistent() -> None:
     """Otherwise it could neither be removed nor added later.
 
     Without a compiler, only an insertion that fails as a whole is undone. The test calls the
@@ -249,7 +249,7 @@ def test_deleting_ranges(names: int) -> None:
 
 
 @pytest.mark.parametrize("size", [4000, 20_000])
-def test_the_rest_of_a_large_sorted_set(size: int) -> None:
+def test_removing_most_members_frees_their_memory(size: int) -> None:
     """It takes as much memory as if the others had never been there."""
     value = fill(size)
     rest = value.range(0, 300) + value.range(size - 300, size)
@@ -261,7 +261,7 @@ def test_the_rest_of_a_large_sorted_set(size: int) -> None:
     check(value, {member: score for score, member in rest[:100]})
 
 
-def test_no_number_is_no_score() -> None:
+def test_nan_score_fails_an_assertion() -> None:
     with pytest.raises(AssertionError):
         fill(3).add(b"m", float("nan"))
 

@@ -42,7 +42,7 @@ texts = st.one_of(
 
 
 @given(texts, texts)
-def test_like_the_table(a: bytes, b: bytes) -> None:
+def test_results_match_the_full_table(a: bytes, b: bytes) -> None:
     expected, runs = fill(a, b)
     assert find(a, b) == (expected, runs)
     assert measure(a, b) == len(expected)

@@ -166,7 +166,7 @@ def test_one_change_touches_at_most_two_buckets() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 10, 100, 1000])
 @pytest.mark.parametrize("seed", range(5))
-def test_scan_returns_what_stays_whatever_comes_and_goes(seed: int, count: int) -> None:
+def test_scan_returns_stable_keys_once_during_resizing(seed: int, count: int) -> None:
     rng = Random(seed)
     table: Table[int] = Table()
     stable = {b"stable:%d" % i for i in range(rng.randrange(1, 2000))}
@@ -280,7 +280,7 @@ def test_random_key_of_an_empty_table() -> None:
 
 
 @pytest.mark.parametrize("size", [600, 3000, 3500, 4200, 5000])
-def test_dicts_of_keys_that_come_and_go_are_rebuilt(size: int) -> None:
+def test_memory_stays_bounded_under_key_churn(size: int) -> None:
     rng = Random(size)
     there = [b"%d" % i for i in range(size)]
     table: Table[None] = Table(dict.fromkeys(there))

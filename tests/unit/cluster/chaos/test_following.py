@@ -88,7 +88,7 @@ class ScriptedPool(NodePool):
 MASTERS = topology(Node(1, HALF, epoch=1), Node(2, REST, epoch=2), Node(3, master=1))
 
 
-def test_tags() -> None:
+def test_find_tag_hashes_into_the_given_slots() -> None:
     assert key_slot(find_tag(range(7, 9)).encode()) in (7, 8)
 
 
@@ -117,7 +117,7 @@ async def test_redirections() -> None:
     assert pool.asked[3] == (address(2), [["GET", "a"]])
 
 
-async def test_what_was_not_done_and_what_may_have_been() -> None:
+async def test_errors_are_classified_as_not_executed_or_unknown() -> None:
     pool = ScriptedPool(ErrorReply("CLUSTERDOWN The cluster is down"), Unreachable("gone"))
     client = ShardClient(pool, MASTERS, 1.0)
     with pytest.raises(NotExecuted, match="CLUSTERDOWN"):
@@ -137,7 +137,7 @@ async def test_what_was_not_done_and_what_may_have_been() -> None:
         await client.call(0, [["GET", "a"]])
 
 
-def test_a_cluster_that_is_whole_and_others_that_are_not() -> None:
+def test_find_node_problem_detects_unhealthy_clusters() -> None:
     nodes = [Node(1, HALF), Node(2, REST), Node(3, master=1), Node(4, master=2)]
     links = {node_id(3): "up", node_id(4): "up"}
     assert find_node_problem(topology(*nodes), SIZE, links) == ""
@@ -166,7 +166,7 @@ def monitored(number: int, *flags: str) -> ReportedCluster:
     return ReportedCluster(Address("127.0.0.1", 27000), "shop", 2, (shard,))
 
 
-def test_sentinels_that_see_the_same_and_others_that_do_not() -> None:
+def test_find_disagreement_detects_wrong_or_down_masters() -> None:
     assert find_disagreement([monitored(1)], MASTERS) == ""
     assert "7003" in find_disagreement([monitored(3)], MASTERS)
     assert "down" in find_disagreement([monitored(1, "s_down")], MASTERS)
@@ -196,7 +196,7 @@ class Sentinels(NodePool):
 
 
 @pytest.mark.parametrize(("tilt", "problem"), [("0", ""), ("1", "is in TILT")])
-async def test_a_sentinel_that_would_do_nothing(tilt: str, problem: str) -> None:
+async def test_health_check_fails_while_a_sentinel_is_in_tilt(tilt: str, problem: str) -> None:
     """A sentinel whose clock has jumped is in TILT: it takes no action for half a minute."""
     nodes = (Node(1, HALF), Node(2, REST), Node(3, master=1), Node(4, master=2))
     pool = Sentinels(topology(*nodes), f"# Sentinel\r\nsentinel_tilt:{tilt}\r\n")
@@ -208,7 +208,7 @@ async def test_a_sentinel_that_would_do_nothing(tilt: str, problem: str) -> None
         assert len((await health.await_healthy(0.0)).members) == 4
 
 
-def test_places() -> None:
+def test_locate_resolves_victims_to_addresses() -> None:
     slots = [0, 9000]
     sentinels = [Address("127.0.0.1", 27000)]
 

@@ -187,7 +187,7 @@ def mutate(source: random.Random, operation: Operation) -> Operation:
     return replace(operation, outcome=outcome, position=source.randint(1, 4))
 
 
-def test_it_agrees_with_a_search_of_all_orders() -> None:
+def test_checker_agrees_with_an_exhaustive_search() -> None:
     source = random.Random(1)
     verdicts: Counter[str] = Counter()
     for _ in range(5000):

@@ -103,7 +103,7 @@ def test_anomalies_are_shown_with_their_fault() -> None:
     assert bad.find_cause(replace(bad.findings.anomalies[0], time=3.0)) is None
 
 
-def test_what_is_allowed_is_no_problem() -> None:
+def test_anomalies_within_the_tolerance_do_not_fail_the_run() -> None:
     allowed = replace(report_of(lost=3, stale=1, dirty=1), tolerance=Tolerance(3, 2))
     assert allowed.problems() == []
     assert "The history is not linearizable" in format_report(allowed)
@@ -121,13 +121,13 @@ def test_asynchronous_replication_is_named_but_is_no_excuse() -> None:
     assert format_report(bad)[-2:] == [ASYNCHRONOUS_HINT, "Verdict: 1 acknowledged writes lost"]
 
 
-def test_a_cluster_that_is_broken_or_was_left_alone_is_a_problem() -> None:
+def test_run_fails_with_a_broken_cluster_no_writes_or_no_faults() -> None:
     assert replace(report(), final_problem="a slot is gone").problems() == ["a slot is gone"]
     assert replace(report(), findings=Analysis()).problems() == ["no write was acknowledged"]
     assert replace(report(), events=[MISSED]).problems() == ["no fault was carried out"]
 
 
-def test_picture() -> None:
+def test_timeline_svg_shows_faults_outages_and_load() -> None:
     root = ET.fromstring(draw(report()))
     assert root.tag == f"{SVG}svg"
     colours = Counter(rect.get("fill") for rect in root.iter(f"{SVG}rect"))
@@ -146,7 +146,7 @@ def test_picture() -> None:
 
 
 @pytest.mark.parametrize("seconds", [0.0, 0.5, 59.0, 1800.0, 90000.0])
-def test_pictures_of_all_lengths(seconds: float) -> None:
+def test_timeline_has_at_most_60_labels_for_any_duration(seconds: float) -> None:
     empty = replace(report(), seconds=seconds, load=[], events=[], failovers=[], outages={})
     root = ET.fromstring(draw(empty))
     labels = [t.text for t in root.iter(f"{SVG}text") if (t.text or "").endswith(" s")]

@@ -23,7 +23,7 @@ SIZE = ClusterSize(shards=3, replicas=2, sentinels=3)
 SEEDS = range(20)
 
 
-def test_a_seed_draws_the_same_again_and_another_one_does_not() -> None:
+def test_schedule_is_determined_by_its_seed() -> None:
     drawn = [generate_schedule(seed, SIZE, KINDS, seconds=300) for seed in SEEDS]
     assert drawn == [generate_schedule(seed, SIZE, KINDS, seconds=300) for seed in SEEDS]
     assert len({str(faults) for faults in drawn}) == len(SEEDS)
@@ -33,7 +33,7 @@ def test_a_seed_draws_the_same_again_and_another_one_does_not() -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_lengths_and_pauses_are_those_that_were_asked_for(seed: int) -> None:
+def test_schedule_respects_the_requested_lengths_and_pauses(seed: int) -> None:
     faults = generate_schedule(seed, SIZE, [KILL], seconds=200, pause=2.0, length=(1.0, 4.0))
     assert len(faults) > 200 / (4 + 4) - 1
     assert [fault.number for fault in faults] == list(range(1, len(faults) + 1))
@@ -45,12 +45,12 @@ def test_lengths_and_pauses_are_those_that_were_asked_for(seed: int) -> None:
         assert 1.9 <= after.start - before.start - before.length <= 4.1
 
 
-def test_as_many_as_were_asked_for() -> None:
+def test_schedule_has_the_requested_number_of_faults() -> None:
     assert len(generate_schedule(5, SIZE, KINDS, seconds=1, count=40)) == 40
     assert generate_schedule(5, SIZE, [], seconds=100) == []
 
 
-def test_everybody_is_hit_and_no_majority_of_the_sentinels_at_once() -> None:
+def test_faults_hit_every_server_but_never_two_sentinels_at_once() -> None:
     faults = [
         fault for seed in SEEDS for fault in generate_schedule(seed, SIZE, KINDS, seconds=300)
     ]
@@ -65,17 +65,17 @@ def test_everybody_is_hit_and_no_majority_of_the_sentinels_at_once() -> None:
     assert {fault.kind for fault in faults} == set(KINDS)
 
 
-def test_disks_are_those_of_nodes() -> None:
+def test_full_disk_faults_never_hit_sentinels() -> None:
     faults = generate_schedule(1, SIZE, [FULL], count=200)
     assert all(place.role != SENTINEL for fault in faults for place in fault.places)
 
 
-def test_a_cluster_of_masters_alone() -> None:
+def test_faults_hit_only_masters_in_a_masters_only_cluster() -> None:
     faults = generate_schedule(1, ClusterSize(3, 0, 0), [KILL], count=50)
     assert {place.role for fault in faults for place in fault.places} == {MASTER}
 
 
-def test_it_is_listed() -> None:
+def test_list_schedule_prints_one_line_per_fault() -> None:
     faults: list[Fault] = generate_schedule(7, ClusterSize(3, 1, 3), ["kill", "stop"], seconds=20)
     lines = list_schedule(faults)
     assert len(lines) == len(faults)

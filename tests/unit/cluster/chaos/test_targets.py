@@ -94,7 +94,7 @@ def test_commands_for_docker(kind: str, begin: list[str], end: list[str]) -> Non
     assert [" ".join(words) for words in end_commands(kind, NODE)] == end
 
 
-def test_what_docker_cannot_do() -> None:
+def test_unsupported_docker_fault_fails() -> None:
     with pytest.raises(Failed):
         begin_commands("flood", NODE)
 
@@ -149,7 +149,7 @@ esac
         await target.find()
 
 
-def test_ports_that_are_cut_off() -> None:
+def test_partition_commands_drop_traffic_with_iptables() -> None:
     assert [" ".join(words) for words in partition_commands([7001])] == [
         f"iptables -w -F {CHAIN}",
         f"iptables -w -A {CHAIN} -p tcp --dport 7001 -j DROP",
@@ -164,7 +164,7 @@ def test_ports_that_are_cut_off() -> None:
     ]
 
 
-def test_ports_that_are_slow() -> None:
+def test_slow_commands_delay_traffic_with_tc() -> None:
     assert slow_commands([]) == []
     lines = [" ".join(words) for words in slow_commands([7001, 17001])]
     assert lines[0].startswith("tc qdisc add dev lo root handle 1: prio bands 4 priomap 0 0")
@@ -184,7 +184,7 @@ def make_folder(folder: Path) -> Path:
     return folder
 
 
-def test_a_folder_that_is_none(tmp_path: Path) -> None:
+def test_folder_without_a_cluster_is_refused(tmp_path: Path) -> None:
     with pytest.raises(Refused):
         LocalTarget(tmp_path)
 
@@ -237,7 +237,9 @@ async def test_processes_of_a_folder(tmp_path: Path, nursery: trio.Nursery) -> N
 
 
 @linux
-async def test_disks_that_are_large(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_full_fault_makes_writes_fail_on_a_large_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("sentrio.cluster.operator.chaos.processes.EXIT_TIMEOUT_SECONDS", 0.0)
     target = LocalTarget(make_folder(tmp_path))
     home = tmp_path / "7001"
@@ -266,7 +268,9 @@ while True:
 
 
 @linux
-async def test_clocks_that_jump(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_clock_fault_shifts_and_restores_the_clock(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     target = LocalTarget(make_folder(tmp_path))
     monkeypatch.setenv(SHIFT_VARIABLE, "clock")
     ports = [*range(7000, 7006), *range(27000, 27003)]
@@ -288,6 +292,6 @@ async def test_clocks_that_jump(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     assert SHIFT_VARIABLE in reasons["clock"]
 
 
-def test_disks_that_are_not_small(tmp_path: Path) -> None:
+def test_ordinary_or_missing_folder_is_not_a_small_disk(tmp_path: Path) -> None:
     assert not is_small_disk(tmp_path)
     assert not is_small_disk(tmp_path / "missing")

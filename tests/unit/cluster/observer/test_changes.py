@@ -20,7 +20,7 @@ def show_event(before: Survey, after: Survey) -> list[str]:
     return [text for text, _ in compare(before, after, MOMENT)]
 
 
-def test_figures_are_not_events() -> None:
+def test_changed_metrics_are_not_events() -> None:
     before = make_cluster()
     assert show_event(before, change(before, 7000, keys=1, ops=2, lag=3, detail="4 s")) == []
 

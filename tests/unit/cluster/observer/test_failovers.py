@@ -69,7 +69,9 @@ def test_a_cluster_without_sentinels_shows_no_end_of_its_election(
     assert conclude(detector, SILENT) == (Cause.UNRESPONSIVE, phases)
 
 
-def test_a_master_that_only_the_sentinels_miss_has_failed(detector: FailoverDetector) -> None:
+def test_master_down_only_for_sentinels_is_classified_as_unresponsive(
+    detector: FailoverDetector,
+) -> None:
     detector.note(Milestone.SUSPECTED, OLD, 10.5, timeout=2.0)
     detector.note(Milestone.DOWN, OLD, 10.5)
     detector.note(Milestone.ELECTED, OLD, 10.6)
@@ -79,7 +81,9 @@ def test_a_master_that_only_the_sentinels_miss_has_failed(detector: FailoverDete
     assert (cause, phases["detection"]) == (Cause.UNRESPONSIVE, 2.0)
 
 
-def test_a_master_that_is_back_before_the_promotion_has_failed(detector: FailoverDetector) -> None:
+def test_master_back_before_the_promotion_is_classified_as_exited(
+    detector: FailoverDetector,
+) -> None:
     detector.observe(see(DEAD, ORPHANED), 10.3)
     for milestone in (Milestone.SUSPECTED, Milestone.DOWN, Milestone.ELECTED, Milestone.RECOVERED):
         detector.note(milestone, OLD, 10.5)
@@ -94,7 +98,7 @@ def test_a_master_that_hands_over_and_exits_has_not_failed(detector: FailoverDet
 
 
 @pytest.mark.parametrize("has_sentinels", [True, False])
-def test_a_failure_that_has_passed_is_forgotten(
+def test_recovered_failure_does_not_affect_a_later_failover(
     detector: FailoverDetector, has_sentinels: bool
 ) -> None:
     detector.observe(see(SILENT, replace(ORPHANED, is_master_down=not has_sentinels)), 10.3)
@@ -110,7 +114,7 @@ def test_a_failure_that_has_passed_is_forgotten(
     assert (detector.expected, detector.successors) == (set(), {})
 
 
-def test_a_late_report_is_not_held_against_the_next_failover(detector: FailoverDetector) -> None:
+def test_late_down_report_does_not_affect_the_next_failover(detector: FailoverDetector) -> None:
     conclude(detector, DEAD)
     detector.note(Milestone.DOWN, OLD, 12.1)
     detector.observe(see(DEAD, PROMOTED), 12.2)
@@ -122,7 +126,7 @@ def test_failover_ends_only_when_writes_are_accepted(detector: FailoverDetector)
     assert len(detector.observe(see(SILENT, PROMOTED), 12.0)) == 1
 
 
-def test_old_master_that_answers_again_has_no_successor(detector: FailoverDetector) -> None:
+def test_successor_is_forgotten_when_the_old_master_returns(detector: FailoverDetector) -> None:
     conclude(detector, SILENT)
     back = NodeObservation(OLD, is_master=False, master=NEW, polled_at=13.0)
     detector.observe(see(back, PROMOTED), 13.1)
@@ -136,7 +140,7 @@ def test_replacing_a_master_that_has_never_answered_is_not_planned() -> None:
     assert detector.observe({NEW: PROMOTED}, 11.6) == [expected]
 
 
-def test_master_at_the_first_sight_is_not_a_failover() -> None:
+def test_first_observation_is_not_a_failover() -> None:
     assert FailoverDetector().observe(see(SILENT, PROMOTED), 12.0) == []
 
 

@@ -66,7 +66,7 @@ def test_state_of_a_node_that_answers(
         (REFUSED, "exited with code 1", ("exited", "code 1")),
     ],
 )
-def test_state_of_a_node_that_does_not(fault: str, end: str, state: tuple[str, str]) -> None:
+def test_state_of_an_unresponsive_node(fault: str, end: str, state: tuple[str, str]) -> None:
     assert describe(probe({}, fault), 3.4, end) == (*state, Severity.BAD)
 
 
@@ -86,7 +86,7 @@ def test_replicas_of_replicas_and_lost_replicas_are_shown() -> None:
     assert len(arrange(circle.nodes)) == 6
 
 
-def test_figures() -> None:
+def test_parsing_of_key_counts_replicas_and_versions() -> None:
     keyspace = {"db0": "keys=3,expires=0,avg_ttl=0", "db12": "keys=4", "dbx": "keys=9"}
     assert count_keys(keyspace) == {0: 3, 12: 4}
     info = {"slave0": "ip=127.0.0.1,port=7001,state=online", "slave_repl_offset": "7"}

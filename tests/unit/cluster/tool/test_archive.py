@@ -44,7 +44,7 @@ SEGMENTS = [
 SNAPSHOTS = ["snapshots/000000000001-aa.rdb", "snapshots/000000000003-bb.rdb"]
 
 
-def test_a_time_needs_marks_around_it_and_all_earlier_segments() -> None:
+def test_restorable_time_needs_surrounding_marks_and_earlier_segments() -> None:
     listing = Listing(map(str, SEGMENTS))
     assert listing.list_ranges() == [(1000, 4000), (9000, 11_000)]
     found = [listing.find(time) for time in (999, 1000, 2999, 3000, 4001, 9500, 11_001)]
@@ -63,12 +63,12 @@ def test_the_retention_keeps_what_the_cutoff_and_the_newest_mark_need(
     assert expired == [*map(str, SEGMENTS[:2]), SNAPSHOTS[0]][:count]
 
 
-def test_marks_that_cannot_be_restored_expire_nothing() -> None:
+def test_unrestorable_marks_do_not_expire_older_objects() -> None:
     inventory = Inventory(map(str, [*SEGMENTS[:3], SegmentName(6, "a", 5, 9000, 9000)]))
     assert (inventory.find_floor(10**9), inventory.find_newest_time()) == (1, 4000)
 
 
-def test_an_inventory_keeps_no_names() -> None:
+def test_inventory_uses_little_memory_per_segment() -> None:
     count, lost = 20_000, 12_345
     sequences = (at * 7919 % count + 1 for at in range(count))  # shuffled
     names = (str(SegmentName(at, "a", at - (at - 1) % 5000, at, at)) for at in sequences)
@@ -104,7 +104,7 @@ def test_the_late_upload_of_a_killed_archiver_is_ignored() -> None:
         ("new", "other", 96, None),
     ],
 )
-def test_a_track_continues_only_with_all_that_was_marked(
+def test_track_resumes_only_if_all_marked_data_is_kept(
     history: str, previous: str, branch: int, offset: int | None
 ) -> None:
     track = Track("t", 1, "old", start=0, end=90, marked=50, began=0, databases=1)
@@ -143,7 +143,7 @@ def test_waiting_segments_leave_a_reserve(monkeypatch: pytest.MonkeyPatch) -> No
             spool.seal()
 
 
-def test_the_delay_doubles_until_the_failures_cease() -> None:
+def test_holdoff_doubles_and_resets_after_a_quiet_period() -> None:
     holdoff, now, delays = Holdoff(100), 0.0, []
     for quiet in (0, 5, 5, 5, 5, 3 * MAX_HOLDOFF_SECONDS):
         holdoff.note_failure(now + quiet)
@@ -182,7 +182,7 @@ class SlowShard:
     pipeline = send_repeatable
 
 
-def test_only_the_pause_itself_delays_only_the_next_pause() -> None:
+def test_cooldown_counts_only_pause_time_and_delays_only_pauses() -> None:
     async def list_times() -> list[float]:
         shard, times = SlowShard(), []
         member = SimpleNamespace(id="a" * 40, me=SimpleNamespace(importing={}))

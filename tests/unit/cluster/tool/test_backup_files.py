@@ -95,7 +95,7 @@ def test_the_owner_of_a_slot_has_the_valid_copy(owner: str, tmp_path: Path) -> N
     ],
     ids=["truncated", "changed", "log", "unknown-type", "text", "empty"],
 )
-def test_a_bad_plain_file_is_named(content: bytes, text: str, tmp_path: Path) -> None:
+def test_error_names_the_bad_rdb_file(content: bytes, text: str, tmp_path: Path) -> None:
     (tmp_path / "dump.rdb").write_bytes(content)
     assert str(tmp_path / "dump.rdb") in expect(verify(tmp_path), 4, text).stderr
 
@@ -152,7 +152,7 @@ def test_requests_stay_small_if_all_keys_share_a_slot() -> None:
     assert max(len(write.wire) for write in batch.writes) < 2 * MAX_WRITE_BYTES
 
 
-def test_a_deadline_of_zero_is_not_taken_for_none() -> None:
+def test_expiry_time_of_zero_is_not_treated_as_persistent() -> None:
     batches = build([Record(0, b"key", b"value", 0, None, None)])
     assert list_requests(batches) == [[b"SET", b"key", b"value", b"PXAT", b"1"]]
     assert batches[0].persistent == 0

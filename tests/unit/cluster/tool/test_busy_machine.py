@@ -121,7 +121,7 @@ async def test_a_busy_machine_moves_whole_slots_at_once(
     assert len(machine.rounds) < 2 * SLOTS
 
 
-async def test_heavy_keys_stop_an_idle_machine_for_a_moment_only(
+async def test_heavy_keys_keep_rounds_short_on_an_idle_machine(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     machine = Machine(0.0001, 0.0003)

@@ -63,7 +63,7 @@ def test_a_mistyped_entry_does_not_select_the_local_cluster(line: str) -> None:
         parse(line)
 
 
-def test_the_variable_lends_its_login_only_to_its_own_hosts(
+def test_sentrio_url_login_applies_only_to_its_own_hosts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("SENTRIO_URL", "rediss://ada:secret@a?ssl_ca_certs=ca.crt rediss://b")

@@ -32,7 +32,7 @@ def locate(named: list[Address]) -> dict[Address, str]:
 
 
 @given(st.data(), st.integers(0, 3))
-def test_everybody_has_a_place(data: st.DataObject, replicas: int) -> None:
+def test_layout_assigns_every_node_and_slot(data: st.DataObject, replicas: int) -> None:
     named = data.draw(nodes(replicas))
     places = plan_layout(locate(named), replicas)
     assert sorted(place.address for place in places) == sorted(named)
@@ -62,7 +62,7 @@ def test_one_host_is_possible() -> None:
     assert count_colocated(plan_layout(locate(named), 1), locate(named)) == 3
 
 
-def test_slots_are_shared_as_redis_does() -> None:
+def test_slots_are_split_as_in_redis() -> None:
     assert split_slots(3) == [range(5461), range(5461, 10923), range(10923, 16384)]
     assert [len(share) for share in split_slots(5)] == [3277, 3277, 3276, 3277, 3277]
 

@@ -52,7 +52,7 @@ def test_a_promoted_replica_takes_the_place_of_its_master() -> None:
     assert successor(cluster, node_id(3)) == ""
 
 
-def test_seconds() -> None:
+def test_format_seconds() -> None:
     texts = [format_seconds(s) for s in (0.0123, 5.04, 59.94, 245, 3600 * 2 + 190)]
     assert texts == ["12 ms", "5.0 s", "59.9 s", "4 min 5 s", "2 h 3 min"]
 

@@ -74,12 +74,12 @@ async def test_other_names_of_a_host() -> None:
         ("x", "no node 'x'. Use an ID, the beginning of one, host:port, or a port alone."),
     ],
 )
-async def test_what_names_no_single_node(text: str, error: str) -> None:
+async def test_ambiguous_or_unknown_node_name_is_refused(text: str, error: str) -> None:
     with pytest.raises(Refused, match=error.replace("?", r"\?")):
         await find_node(survey(), text)
 
 
-async def test_what_a_command_needs() -> None:
+async def test_unreachable_member_and_non_master_are_refused() -> None:
     with pytest.raises(Refused, match="does not answer: Connection refused"):
         await find_member(survey(), "10.0.0.3:7000")
     with pytest.raises(Refused, match=r"is not a master, but a replica of 10.0.0.1:7000"):

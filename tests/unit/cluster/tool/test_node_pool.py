@@ -85,7 +85,7 @@ async def test_a_request_for_a_member_reaches_no_other_node(network: Network) ->
     assert network.writes == [(B, [b"FIRST"])]
 
 
-async def test_a_former_master_whose_clients_are_disconnected(network: Network) -> None:
+async def test_survey_retries_after_a_disconnect_but_a_write_does_not(network: Network) -> None:
     pool = NodePool(network, Address("h", 1), Credentials(), 5)
     network.disconnections = 3
     assert await find_entry(pool, [pool.entry]) == pool.entry

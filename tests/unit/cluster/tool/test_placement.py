@@ -67,12 +67,12 @@ def test_rebuilt_hosts_fill_the_gaps(hosts: int, data: st.DataObject) -> None:
     assert [len(domains) for domains in list_domains(shards)] == [3] * hosts
 
 
-def test_a_whole_cluster_needs_no_step() -> None:
+def test_complete_cluster_needs_no_attachments() -> None:
     nodes = make_ring(3, 1)
     assert plan_attachments(nodes, choose_masters(nodes, 3), 1) == []
 
 
-def test_a_replica_that_is_down_is_not_replaced_and_makes_none_spare() -> None:
+def test_down_replica_causes_no_reassignment() -> None:
     nodes = [
         PlacedNode("a", "h0", slots=1),
         PlacedNode("down", "h1", "a", is_up=False),
@@ -82,7 +82,7 @@ def test_a_replica_that_is_down_is_not_replaced_and_makes_none_spare() -> None:
     assert plan_attachments(nodes, ["a", "b"], 1) == []
 
 
-def test_on_one_host_copies_share_it() -> None:
+def test_shards_get_replicas_even_on_a_single_host() -> None:
     nodes = [PlacedNode("a", "h", slots=1), *(PlacedNode(name, "h") for name in "bcde")]
     assert [len(shard) for shard in apply_plan(nodes, 2, 1)] == [3, 2]
 

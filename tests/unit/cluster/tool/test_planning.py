@@ -124,14 +124,14 @@ def test_the_threshold() -> None:
     assert exceeds_threshold(compute_shares(slots, {}, False), 1.0)
 
 
-def test_slots_by_name() -> None:
+def test_plan_for_explicit_slots() -> None:
     slots = {"a": {0, 1, 2}, "b": {3}}
     assert plan_slots(slots, [1, 3], "b") == [Move(1, "a", "b")]
     with pytest.raises(Refused, match="Slot 9"):
         plan_slots(slots, [9], "b")
 
 
-def test_what_is_left_of_a_plan() -> None:
+def test_remaining_moves_follow_current_owners() -> None:
     moves = [Move(1, "a", "c"), Move(2, "a", "c"), Move(3, "b", "c")]
     # Slot 1 has moved. For slot 2, a's replica r has been promoted.
     assert remaining(moves, {1: "c", 2: "r", 3: "b"}) == [Move(2, "r", "c"), Move(3, "b", "c")]
@@ -148,7 +148,7 @@ def test_groups_are_bounded(keys: dict[int, int]) -> None:
         assert len(group) == 1 or sum(keys.get(slot, 0) for slot in group) <= 60
 
 
-def test_the_slots_of_a_leaving_master_go_where_there_are_few() -> None:
+def test_drain_moves_slots_to_the_master_with_fewer_slots() -> None:
     slots = {"a": set(range(10)), "b": set(range(10, 12)), "c": set(range(12, COUNT))}
     after = apply(slots, plan_drain(slots, "a"))
     assert [len(after[node_id]) for node_id in "abc"] == [0, 12, COUNT - 12]

@@ -62,7 +62,7 @@ def carry_out(state: SlotState, repair: Repair | None) -> SlotState:
 
 
 @given(states())
-def test_every_repair_ends_well(state: SlotState) -> None:
+def test_every_repair_leaves_one_owner_and_keeps_all_keys(state: SlotState) -> None:
     repair = decide(state, MASTERS, choice="a")
     after = carry_out(state, repair)
     assert len(after.owners) == 1
@@ -108,7 +108,7 @@ def test_a_move_to_a_node_that_is_gone_is_closed() -> None:
     assert (repair.finish, repair.close) == ("", ("a",))
 
 
-def test_slots_of_nobody() -> None:
+def test_unowned_slot_gets_an_owner() -> None:
     nothing = decide(SlotState(7, (), {}, {}, {}), MASTERS, choice="c")
     assert nothing is not None
     assert (nothing.owner, nothing.claim) == ("c", True)
@@ -121,7 +121,7 @@ def test_slots_of_nobody() -> None:
     assert decide(SlotState(7, (), {}, {}, {}), {}, choice="") is None
 
 
-def test_of_two_owners_keys_decide_then_epochs() -> None:
+def test_ownership_conflict_is_settled_by_keys_then_epochs() -> None:
     keys = decide(SlotState(7, ("a", "b"), {}, {}, {"a": 1}), MASTERS)
     assert keys is not None
     assert (keys.owner, keys.unassign) == ("a", ("b",))
@@ -130,7 +130,7 @@ def test_of_two_owners_keys_decide_then_epochs() -> None:
     assert (epochs.owner, epochs.unassign) == ("b", ("a",))
 
 
-def test_uncovered_slots_go_to_who_has_few() -> None:
+def test_empty_uncovered_slots_go_to_the_least_loaded_master() -> None:
     cluster = topology(
         Node(1, range(8192), epoch=1),
         Node(2, range(8192, 16380), epoch=2),

@@ -156,7 +156,7 @@ def test_timeouts_of_sentinels() -> None:
     assert "`router-timeout`" in routers
 
 
-def test_replicas_that_wait_for_sentinels_in_vain() -> None:
+def test_warns_if_no_sentinel_monitors_the_replicas() -> None:
     inventory = replace(describe(draw(RING), ()), is_monitored=False)
     assert "no sentinel monitors them" in report(draw(RING), inventory)
 

@@ -62,7 +62,7 @@ def texts(found: list[Finding]) -> list[str]:
     return [finding.text.removeprefix(f"The sentinel {HERE} ") for finding in found]
 
 
-def test_all_is_well() -> None:
+def test_healthy_sentinel_has_no_findings() -> None:
     seen = monitored(
         shard("shop/1", node(1, "master"), node(3, "slave")), shard("shop/2", node(2, "master"))
     )
@@ -74,7 +74,7 @@ def test_all_is_well() -> None:
     assert [row[4] for row in rows] == ["ok", "ok", "ok"]
 
 
-def test_what_does_not_fit() -> None:
+def test_mismatches_with_the_cluster_are_warnings() -> None:
     seen = monitored(
         shard("shop/1", node(3, "master,failover_in_progress"), node(1, "s_down,slave"), others=0),
     )
@@ -97,7 +97,7 @@ def test_what_does_not_fit() -> None:
     ]
 
 
-def test_when_a_sentinel_is_ready() -> None:
+def test_ready_sentinel_knows_all_peers_and_masters() -> None:
     cluster = topology(*CLUSTER)
     both = [shard("shop/1", node(1, "master"), node(3, "slave")), shard("shop/2", node(2))]
     assert check_sentinel(cluster, [monitored(*both)], 2) == ""
@@ -107,7 +107,7 @@ def test_when_a_sentinel_is_ready() -> None:
 
 
 @pytest.mark.parametrize("reply", [None, [b"a"], 5, b"x"])
-def test_what_is_no_answer(reply: Reply) -> None:
+def test_parse_pairs_rejects_malformed_replies(reply: Reply) -> None:
     with pytest.raises(ValueError, match="not a list of fields"):
         parse_pairs(reply)
 

@@ -78,7 +78,7 @@ def test_long_lists_are_cut() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "x", "5-", "9-5", "16384", "1,,2", "-1"])
-def test_what_is_no_range(text: str) -> None:
+def test_invalid_slot_range_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match=r"slot|within"):
         parse_ranges(text)
 
@@ -97,7 +97,7 @@ def test_addresses(text: str, address: tuple[str, int]) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "host", ":7000", "host:", "host:0", "host:70000", "host:x"])
-def test_what_is_no_address(text: str) -> None:
+def test_invalid_address_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="is not an address"):
         parse_address(text)
 

@@ -231,7 +231,7 @@ def test_processes_can_be_killed_and_restarted_only_by_their_owner() -> None:
     assert owner.orders == [("kill", at(7000)), ("start", at(7000))]
 
 
-def test_view_ends_with_its_work() -> None:
+def test_app_exits_with_the_result_of_its_task() -> None:
     async def work(code: int | None) -> Top:
         async def fail(app: Top) -> int:
             if code is None:

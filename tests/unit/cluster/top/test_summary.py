@@ -18,7 +18,7 @@ def test_a_replica_that_is_not_in_sync_yet_is_a_problem() -> None:
     assert assess(change(survey, 7003, is_in_sync=True)).word == HEALTHY
 
 
-def test_the_archive_is_as_old_as_the_newest_report_says() -> None:
+def test_archive_age_comes_from_the_newest_report() -> None:
     def find_line(survey: Survey) -> str:
         lines = [line.plain for line in format_summary(survey, 100)]
         return next((line for line in lines if line.startswith("archive")), "")
@@ -55,6 +55,6 @@ def test_many_shards_fit_on_a_screen_with_the_faulty_ones() -> None:
     assert "1,792 slots have no master. Some keys are unavailable." in lines
 
 
-def test_keys_are_not_called_served_while_their_master_starts() -> None:
+def test_starting_master_is_reported_as_not_serving() -> None:
     survey = change(make_cluster(), 7000, state="starting", level=Severity.TRANSIENT)
     assert assess(survey).summary.startswith("A master does not serve yet")

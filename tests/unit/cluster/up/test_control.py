@@ -241,7 +241,7 @@ async def test_a_folder_that_supports_no_sockets(
     assert names(folder) == []
 
 
-async def test_a_listener_that_is_closed_between_two_clients(tmp_path: Path) -> None:
+async def test_accept_returns_if_the_listener_is_closed(tmp_path: Path) -> None:
     listener = trio.socket.from_stdlib_socket(listen(tmp_path))
     listener.close()
     await ControlServer({}).accept(listener)

@@ -89,7 +89,7 @@ def test_the_scanner_decodes_escapes(character: str) -> None:
     assert compact(text) == serialize(parse(text))
 
 
-def test_the_scanner_sees_each_byte_at_each_place_in_a_word() -> None:
+def test_scanner_checks_every_ascii_byte_at_every_offset() -> None:
     for byte, place in product(range(128), range(10)):
         text = '"{}é{}#]"'.format("x" * place, chr(byte)).encode()
         assert compact(text) == (None if byte < 32 or byte in b'"\\' else text)

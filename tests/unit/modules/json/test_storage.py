@@ -41,7 +41,7 @@ def test_a_document_is_parsed_only_while_in_use(server: LocalServer, client: Loc
 
 
 @pytest.mark.parametrize("removal", ["DEL k", "FLUSHALL SYNC", "JSON.SET k $ 1", "JSON.CLEAR k"])
-def test_the_tree_leaves_with_its_value(client: LocalClient, removal: str) -> None:
+def test_parsed_tree_is_freed_with_its_value(client: LocalClient, removal: str) -> None:
     empty = measure(client)
     make_hot(client, "k")
     client(*removal.split())
@@ -73,7 +73,7 @@ def test_a_small_access_to_a_hot_document_does_not_copy_it(client: LocalClient) 
     assert peak < len(LARGE) / 2
 
 
-def test_many_deletions_leave_a_copy_alone(client: LocalClient) -> None:
+def test_bulk_deletion_does_not_affect_a_copy(client: LocalClient) -> None:
     make_hot(client, "k")
     client("COPY", "k", "copy")
     assert client("JSON.DEL", "k", "$.rows[::2]") == 5000

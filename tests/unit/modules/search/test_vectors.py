@@ -118,7 +118,7 @@ def built() -> Model:
     return model
 
 
-def test_a_filter_of_distant_documents_still_gives_k(built: Model) -> None:
+def test_filter_of_distant_documents_still_returns_k_results(built: Model) -> None:
     query = built.draw()
     distant = BitMap(list(built.scan(query, None))[140:])
     assert len(built.search(query, distant, count=40)) == 40
@@ -149,7 +149,7 @@ def test_equal_and_extreme_vectors_are_all_found(metric: str) -> None:
 
 
 @pytest.mark.parametrize("noise", [0, 1e-6])
-def test_copies_trap_no_search(noise: float, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_duplicates_do_not_trap_a_search(noise: float, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(graph, "MAX_GRAPH_ROWS", 4096)
     model = Model("HNSW")
     frequent = model.draw()
@@ -184,7 +184,7 @@ def test_an_infinite_vector_has_no_cosine() -> None:
     assert model.search(infinite, count=2) == {0: inf, 1: inf}
 
 
-def test_a_hostile_effort_costs_no_more_than_a_scan(built: Model) -> None:
+def test_huge_ef_runtime_costs_less_than_two_scans(built: Model) -> None:
     costs: list[int] = []
     built.index.search(bytes(24), None, {"ef_runtime": b"9" * 18}, costs.append, count=1)
     assert 0 < sum(costs) < 2 * segment.estimate_scan_ns(built.options, 250)

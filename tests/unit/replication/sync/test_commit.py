@@ -25,7 +25,7 @@ def test_the_slowest_replica_and_the_oldest_lease_count() -> None:
     assert (commit.offset, commit.lease_end) == (7, NOW + LEASE_MS)
 
 
-def test_an_acknowledgement_takes_nothing_back() -> None:
+def test_stale_acknowledgement_does_not_lower_the_commit_point() -> None:
     commit, (b,) = make_commit_point(1)
     commit.acknowledge(b, 10, NOW)
     commit.acknowledge(b, 5, 0)

@@ -43,13 +43,13 @@ def test_only_answers_after_a_claim_refute_it() -> None:
     assert (node.claims.unverified, node.claims.refuted) == (0, "v1")
 
 
-def test_a_claim_counts_in_the_end_if_its_other_witness_is_down() -> None:
+def test_unverified_claim_is_accepted_after_a_timeout() -> None:
     node = Node()
     assert node.hear("1", Vote(NEXT)) is node.hear("2", Vote(BASE), 2) is None
     assert node.hear("2", Vote(BASE), 2, NOW + MAX_UNVERIFIED_MS) == NEXT
 
 
-def test_a_sentinel_is_never_believed_alone_or_against_another() -> None:
+def test_lone_or_contradicted_claim_is_never_accepted() -> None:
     node, later = Node(), NOW + MAX_UNVERIFIED_MS
     assert node.hear("1", Vote(NEXT)) is node.hear("1", Vote(NEXT), 2, later) is None
     assert node.hear("2", Vote(make_record(2, "other")), 2, later) is None

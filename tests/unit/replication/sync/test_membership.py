@@ -30,7 +30,7 @@ def test_a_master_does_not_begin_while_a_sentinel_monitors_another() -> None:
     assert shard.run(1) == ["record a"]
 
 
-def test_a_master_without_files_does_not_begin_the_shard_again() -> None:
+def test_master_without_files_does_not_reinitialize_the_shard() -> None:
     shard = Scenario.start_in_sync("a")
     shard["a"].kill()
     shard["a"].node.disk = Disk.make_empty()
@@ -181,7 +181,7 @@ def test_switching_off_empties_the_record_and_any_master_may_begin_again() -> No
     assert shard.run(1) == ["record a", "record a,b"]
 
 
-def test_a_former_asynchronous_replica_can_begin() -> None:
+def test_former_asynchronous_replica_can_initialize_the_shard() -> None:
     shard = Scenario.start_in_sync("ab")
     shard.checker.allows_switching_off = True
     shard.switch("a", is_enabled=False)
@@ -287,6 +287,6 @@ def test_replaying_a_long_write_earns_no_probation() -> None:
         assert replay_long_write(shard, 2) == ["record a", f"a acknowledges {offset}", "record a,b"]
 
 
-def test_a_replica_that_writes_need_may_replay_a_long_write() -> None:
+def test_required_replica_has_time_to_replay_a_long_write() -> None:
     shard = Scenario.start_in_sync("ab", NO_AOF)
     assert replay_long_write(shard, 2) == ["a acknowledges 1"]

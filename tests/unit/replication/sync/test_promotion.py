@@ -95,7 +95,7 @@ def test_the_master_completes_the_proposal_of_a_candidate_that_has_died() -> Non
     assert shard.run(1) == ["record b"]
 
 
-def test_of_two_candidates_each_epoch_has_one() -> None:
+def test_two_candidates_never_win_the_same_epoch() -> None:
     shard = Scenario.start_in_sync("abc")
     shard["a"].kill()
     shard["b"].promote()
@@ -118,7 +118,7 @@ def test_a_master_that_is_told_to_follow_its_replica_returns() -> None:
     assert shard.run(0.3) == ["record a,b"]
 
 
-def test_a_request_outlives_the_nodes_last_proposal_as_the_master() -> None:
+def test_promotion_request_survives_a_pending_proposal() -> None:
     shard = Scenario.start_in_sync("ab")
     shard["b"].kill()
     while shard["a"].in_sync is not None and shard["a"].in_sync.proposed is None:
