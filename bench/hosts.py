@@ -53,7 +53,7 @@ def measure_installation(site: Site, wheels: str, clients: int) -> list[Measurem
     """Install a build on all hosts while clients with their default settings write."""
     report_progress(f"installing {wheels}")
     numbers = range(clients)
-    groups = {
+    groups: dict[str, list[Writer]] = {
         "redis-py": [Writer(site, f"{wheels}:py{n}", retries=True) for n in numbers],
         "ioredis": [IoredisWriter(site, f"{wheels}:js{n}") for n in numbers],
     }
