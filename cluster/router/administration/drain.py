@@ -208,7 +208,7 @@ class ClosingConnection:
             self._finish()
 
     def _find_closure(self, progress: float) -> Closure | None:
-        """Return the kind of closure if it is time to stop accepting requests, or else None."""
+        """Return how the connection closes, or None if it should still accept requests."""
         connection, session = self.connection, self._session
         if connection.ignores_input:  # the client's blocking command was withdrawn
             return Closure.IN_TRANSACTION if self._is_in_transaction else Closure.CLEAN
