@@ -8,7 +8,7 @@ import subprocess
 from typing import Any
 
 from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT, SENTINEL_PORT_OFFSET
-from sentrio.testing import SENTRIO, Cluster, scale_timeout
+from sentrio.testing import SENTRIO, Cluster, scale_timeout, wait_until
 from tests.installation import ROOT
 from tests.pages import list_command_lines
 
@@ -44,7 +44,13 @@ def test_tour(sentrio_cluster: Cluster) -> None:
 
 
 def test_the_sentinel_example_reaches_all_masters(sentrio_cluster: Cluster) -> None:
-    check_program(str(FIRST_PORT + SENTINEL_PORT_OFFSET), str(sentrio_cluster.sentinels[0].port))
+    # The reader's cluster has a router, which SENTINEL MASTERS lists after the shards.
+    assert sentrio_cluster.router.call("PING")
+    sentinel = sentrio_cluster.sentinels[0]
+    wait_until(
+        lambda: "master,router" in repr(sentinel.call("SENTINEL", "MASTERS")), "the router's entry"
+    )
+    check_program(str(FIRST_PORT + SENTINEL_PORT_OFFSET), str(sentinel.port))
 
 
 def test_no_command_of_the_tutorial_needs_redis_programs() -> None:
