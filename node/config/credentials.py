@@ -43,6 +43,7 @@ STAGES: Final = (ADD, USE, RETIRE)
 class CredentialChange:
     """The rotation of one credential from ``old`` to ``new``. The lists hold SHA-256 hashes.
 
+    - ``old``: the former value, or "" from RETIRE on.
     - ``replaced``: the values that were in use when this rotation began.
     - ``retired``: the values that were already out of use when it began.
     - ``accepted``: the default user's passwords when it began. They stay valid until RETIRE.

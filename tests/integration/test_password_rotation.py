@@ -152,6 +152,10 @@ def test_refusals_and_the_folder_of_a_deployment(tmp_path: Path) -> None:
         new = json.loads((folder / "deployment.json").read_text())["password"]
         assert read_folder() == {path: text.replace(OLD, new) for path, text in before.items()}
         assert "Finish that change" in refuse(*ADD, new=NEW)
+        with Client(cluster.router) as client:
+            assert client("AUTH", OLD) == OK
+            assert "pending_rotations:password" in repr(client("INFO", "router"))
+        assert "The old password is still valid" in cluster.attempt("cluster", "check").stdout
 
         sentinel = cluster.describe()["sentinels"][0]
         os.kill(sentinel["process_id"], signal.SIGKILL)

@@ -54,6 +54,20 @@ def test_retiring_leaves_only_the_new_password(tmp_path: Path) -> None:
         assert list_accepted(server) == "bs"
 
 
+@pytest.mark.parametrize(("kind", "old"), [("PASSWORD", '"a"'), ("SECRET", '"s"')])
+def test_retiring_ends_the_change_and_forgets_the_old_value(
+    tmp_path: Path, kind: str, old: str
+) -> None:
+    with start(tmp_path) as server:
+        client = server.connect()
+        assert client("AUTH", "s") == OK
+        for stage, is_pending in (("ADD", True), ("USE", True), ("RETIRE", False)):
+            assert client("CREDENTIALS", kind, stage, "b") == OK
+            assert (old in (tmp_path / "credentials.json").read_text()) == is_pending
+            field = f"pending_rotations:{kind.lower()}"
+            assert (field in repr(client("INFO", "server"))) == is_pending
+
+
 @pytest.mark.parametrize(("kind", "accepted"), [("", "bs"), ("SECRET", "bst"), ("PASSWORD", "st")])
 def test_an_edited_password_prevails_and_revives_no_retired_one(
     tmp_path: Path, kind: str, accepted: str

@@ -190,6 +190,12 @@ def _check_passwords(_: Topology, inventory: Inventory) -> Iterator[str]:
             f"On {_list_names(nodes)}, `masterauth` is not the nodes' password, so replication "
             "fails once a replica has to connect again. Set it to the value of `requirepass`."
         )
+    for kind, option in (("password", ""), ("secret", " --secret")):
+        if pending := [s for s in inventory.servers if kind in s.info.get("pending_rotations", "")]:
+            yield (
+                f"The old {kind} is still valid on {_list_names(pending)}. Once all clients have "
+                f"the new one, run `sentrio cluster password retire{option}`."
+            )
 
 
 def _admits_plain_links(node: ServerFacts) -> bool:

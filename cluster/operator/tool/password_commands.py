@@ -54,8 +54,9 @@ def password() -> None:
 def add(entry: Address | None, **options: Any) -> None:
     """Make all nodes, sentinels and routers accept a new password beside the old one.
 
-    The new value is that of the variable SENTRIO_NEW_PASSWORD. Without it, one is generated and
-    stored in the folder of `sentrio deploy`, or for --secret also in that of `sentrio up`.
+    The new value is that of the variable SENTRIO_NEW_PASSWORD: 16 to 512 letters, digits or any of
+    `._~-`. Without it, one is generated and stored in the folder of `sentrio deploy`, or for
+    --secret also in that of `sentrio up`.
     """
     _change(entry, False, options)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from sentrio.cluster.router.administration.info import ROUTER_SECTION
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.sessions.auth_gate import has_own_password
 from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET
@@ -16,6 +17,8 @@ if TYPE_CHECKING:
 
 class RouterRotation(CredentialRotation):
     """Credential rotation that checks `protected-control` itself, as no node sees the request."""
+
+    section = ROUTER_SECTION  # the only section that a router shows without asking the nodes
 
     def authorize(self, session: Session) -> None:
         client = session.promises

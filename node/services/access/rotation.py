@@ -28,6 +28,7 @@ from sentrio.node.config.syntax import decode, encode
 from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.information import Section
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.server.process import CannotStart
@@ -53,6 +54,8 @@ class CredentialRotation(Component):
     for an edit of the configuration.
     """
 
+    section = "Server"  # the section of INFO that shows unfinished changes
+
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
         self._server = server
@@ -76,6 +79,15 @@ class CredentialRotation(Component):
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
+
+    def sections(self) -> Sequence[Section]:
+        return (Section(self.section, self._list_pending),)
+
+    def _list_pending(self) -> list[tuple[str, str]]:
+        """Return the INFO field that names the credentials whose old value is still valid."""
+        changes = {kind: self._find_change(kind) for kind in (PASSWORD, SECRET)}
+        kinds = [kind for kind, change in changes.items() if change and change.stage != RETIRE]
+        return [("pending_rotations", ",".join(kinds))] if kinds else []
 
     def idle_time(self) -> float:
         return MAX_IDLE_SECONDS
@@ -246,6 +258,7 @@ class CredentialRotation(Component):
         change = replace(change, stage=max(stage, change.stage, key=STAGES.index))
         if stage == RETIRE:  # ACL SETUSER may have added passwords since the change began
             change.replaced = sorted({*change.replaced, *self._hash_values(kind)})
+            change.old = ""  # A retired value may still be in use elsewhere, so it leaves the disk.
         try:
             write_changes(self.path, self._changes | {kind: change}, self._server.files)
         except OSError as error:

@@ -147,6 +147,15 @@ def test_servers_without_a_password() -> None:
     assert report(draw(RING), inventory).startswith(expected)
 
 
+def test_an_unfinished_rotation_is_reported() -> None:
+    inventory = describe(draw(RING))
+    sentinel = inventory.sentinels[0]
+    sentinel.info = {**sentinel.info, "pending_rotations": "password,secret"}
+    password, secret = report(draw(RING), inventory).splitlines()
+    assert password.startswith("password: The old password is still valid on 10.0.0.1:26379.")
+    assert "`sentrio cluster password retire --secret`" in secret
+
+
 def test_timeouts_of_sentinels() -> None:
     inventory = describe(draw(RING))
     inventory.sentinels[0].down_after = 30000
