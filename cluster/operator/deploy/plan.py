@@ -220,7 +220,12 @@ def _check_spread(plan: DeploymentPlan) -> DeploymentPlan:
 def check_address(plan: DeploymentPlan) -> None:
     """Raise Refused if the hosts cannot take turns in holding the plan's address."""
     for host in plan.hosts if plan.address else ():
-        if host.ip == plan.address or (":" in host.ip) != (":" in plan.address):
+        if host.ip == plan.address:
+            raise Refused(
+                f"{host.ip} is both a host and the deployment's shared address. --address needs an "
+                "unused address in the hosts' subnet."
+            )
+        if (":" in host.ip) != (":" in plan.address):
             raise Refused(
                 f"{plan.address} cannot move to and from {host.name}. --address needs an unused "
                 "address in the hosts' subnet."

@@ -80,6 +80,12 @@ class Rollout:
                 f"{source} contains {self._folder}, whose secrets must not be copied to the hosts. "
                 "Use a folder of wheels as SOURCE."
             )
+        if source and source.is_dir():
+            if not any(source.glob("*.whl")) and not (source / "pyproject.toml").exists():
+                raise Refused(
+                    f"{source} has neither wheels nor a pyproject.toml. Name a folder of wheels, "
+                    "a wheel or a checkout."
+                )
         if self._leaving:
             with closing(self._open_pool()) as pool:
                 await self._check_cluster(pool, new)

@@ -353,6 +353,7 @@ def test_a_retired_address_can_return() -> None:
         ("--overwrite --address 10.0.0.2", 4, "needs an unused address"),
         ("--overwrite --address fd00::1", 4, "needs an unused address"),
         ("--install / --yes", 4, "secrets must not be copied"),
+        ("--install /etc --dry-run", 4, "has neither wheels nor a pyproject.toml"),
         ("--install /etc/passwd", 4, "not confirmed"),
         ("--install /etc/passwd --dry-run", 0, "All hosts will run"),
     ],

@@ -106,8 +106,10 @@ async def _find_differences(
         originals = await mirror.fetch(feed, database, keys[at : at + FETCH_KEYS])
         copies = await mirror.target.read(database, keys[at : at + FETCH_KEYS])
         for key, original, _ in originals:
-            if original and not _is_equal(original, copies[key]):
-                different.add((database, key))
+            # Digesting a large value takes seconds, which are wasted on a key that has changed.
+            if original and (database, key) in feed.watched:
+                if not _is_equal(original, copies[key]):
+                    different.add((database, key))
     if different:
         await mirror.catch_up([feed])
     return different & feed.watched

@@ -359,7 +359,7 @@ class _Migration:
 
     async def _ask_for_confirmation(self) -> str:
         if command := self._request.switch_command:
-            self._display.say(f"Running: {command}")
+            self._display.say("Running the switch command")  # Its text may contain a password.
             output = sys.stderr if self._display.as_json else sys.stdout
             done = await trio.run_process(command, shell=True, check=False, stdout=output.fileno())
             if not done.returncode:
