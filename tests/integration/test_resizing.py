@@ -134,7 +134,7 @@ def test_a_cluster_grows_and_shrinks(place: LocalCluster) -> None:
     master = next(node for node in document["nodes"] if node["slots_count"])
     (replica,) = [node for node in document["nodes"] if node["master"] == master["id"]]
     os.kill(replica["process_id"], signal.SIGKILL)
-    assert f"replica {replica['address']}: down" in place.run("status", place.url, code=1)
+    assert f"Replica {replica['address']}: down" in place.run("status", place.url, code=1)
     wait_until(lambda: "killed" in place.run("up", "--json"), "the supervisor to notice")
     assert "cannot be resized" in place.run("up", "--shards", "3", code=4)
     os.kill(master["process_id"], signal.SIGKILL)
