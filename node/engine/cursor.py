@@ -66,7 +66,7 @@ class ArgumentCursor:
     # Taking values.
 
     def take(self, error: bytes = SYNTAX_ERROR) -> bytes:
-        """Take the next argument, or raise ``error`` at the end."""
+        """Take the next argument. Raises ReplyError with the text ``error`` at the end."""
         position = self.position
         if position == len(self._argv):
             raise ReplyError(error)
@@ -74,7 +74,7 @@ class ArgumentCursor:
         return self._argv[position]
 
     def take_many(self, count: int, error: bytes = SYNTAX_ERROR) -> list[bytes]:
-        """Take ``count`` (not negative) arguments, or raise ``error`` if fewer remain."""
+        """Take ``count`` (not negative) arguments. Raises ReplyError if fewer remain."""
         if count > self.remaining():
             raise ReplyError(error)
         start = self.position
@@ -103,11 +103,11 @@ class ArgumentCursor:
     # Taking keywords.
 
     def take_keyword(self) -> bytes:
-        """Take the next argument, and return it in lower case."""
+        """Take the next argument, and return it in lower case. Raises ReplyError at the end."""
         return self.take().translate(_LOWER_CASE)
 
     def take_choice(self, choices: dict[bytes, T], error: bytes = SYNTAX_ERROR) -> T:
-        """Take a keyword and return its value in ``choices``. Raises ``error`` for any other."""
+        """Take a keyword, and return its value in ``choices``. Raises ReplyError for any other."""
         choice = choices.get(self.take_keyword())
         if choice is None:
             raise ReplyError(error)
@@ -132,11 +132,11 @@ class ArgumentCursor:
         return True
 
     def expect(self, keyword: bytes, error: bytes = SYNTAX_ERROR) -> None:
-        """Take ``keyword``, or raise ``error`` if it is not next."""
+        """Take ``keyword``. Raises ReplyError with the text ``error`` if it is not next."""
         if not self.accept(keyword):
             raise ReplyError(error)
 
     def expect_end(self) -> None:
-        """Raise a syntax error if arguments remain."""
+        """Raise ReplyError with Redis's syntax error if arguments remain."""
         if self.remaining():
             raise ReplyError(SYNTAX_ERROR)

@@ -29,6 +29,11 @@ class Handle:
     """A handle with which a module cancels one of its timers, background tasks or observers.
 
     Unloading a module cancels all of its handles.
+
+    Example::
+
+        timer = server.every(60, publish_count, write=True)
+        timer.cancel()
     """
 
     def __init__(self, active: set[Handle], stop: Callable[[], object]) -> None:
@@ -62,16 +67,20 @@ class Background(Component):
 
     @property
     def is_loading(self) -> bool:
+        """Whether the server is loading data, from a file or from its master."""
         return self._server.loading
 
     def add_timer(self, command: Command, interval_ns: int) -> None:
+        """Call ``command`` every ``interval_ns`` nanoseconds, starting one interval from now."""
         self.timers[command] = interval_ns, self.engine.clock.monotonic_ns() + interval_ns
 
     def add_task(self, task: Iterator[object]) -> None:
+        """Schedule an iterator, each item of which marks the end of one step."""
         self.tasks[task] = None
         self._has_work.set()
 
     def tick(self, now_ns: int) -> None:
+        """Run each timer that is due once, even if the timer has missed several intervals."""
         for command, (interval_ns, due_ns) in list(self.timers.items()):
             if due_ns <= now_ns and command in self.timers:
                 missed = (now_ns - due_ns) // interval_ns
@@ -79,6 +88,7 @@ class Background(Component):
                 self._fire(command)
 
     def idle_time(self) -> float:
+        """Return the seconds until the next timer is due, at most MAX_IDLE_SECONDS."""
         if not self.timers:
             return MAX_IDLE_SECONDS
         due_ns = min(due_ns for _, due_ns in self.timers.values())
@@ -104,6 +114,7 @@ class Background(Component):
                 engine.log.warning(f"The timer {command.spec.name} has failed: {text}")
 
     async def run(self) -> None:
+        """Run slices of the background tasks forever, except during loading and scripts."""
         while True:
             if not self.tasks:
                 self._has_work = trio.Event()

@@ -82,6 +82,7 @@ class Modules(Component):
         server.config.statement_sources["loadmodule"] = self._describe_statements
 
     def groups(self) -> Sequence[Group]:
+        """Return the group with the subcommands of MODULE."""
         return (GROUP,)
 
     def installed(self) -> None:
@@ -232,6 +233,10 @@ class Modules(Component):
     # Sections of INFO.
 
     def sections(self) -> Sequence[Section]:
+        """Return the INFO section `Modules`, and the sections that the modules declare.
+
+        A router adds its modules' releases to the section `Router` instead of declared sections.
+        """
         sections = [Section("Modules", self._list_fields, watch=int)]
         if not self._runs:  # on a router, the Modules section describes the masters
             sections.append(Section("Router", self._list_releases))
@@ -270,6 +275,7 @@ class Modules(Component):
         tips=["nondeterministic_output_order"],
     )
     def list_modules(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return a map for each loaded module, with `name`, `ver`, `path` and `args`."""
         return self.engine.modules
 
     @GROUP.command(
@@ -282,6 +288,7 @@ class Modules(Component):
         syntax="path [arg [arg ...]]",
     )
     def load_module(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Load a module. If loading fails, log the reason and raise ReplyError."""
         return self._load_requested(argv[2], argv[3:], [])
 
     @GROUP.command(
@@ -294,6 +301,7 @@ class Modules(Component):
         syntax="path configs=[CONFIG name value [CONFIG name value ...]] [ARGS args [args ...]]",
     )
     def load_configured(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Load a module with directives. Raises ReplyError for bad syntax or a failed load."""
         args = ArgumentCursor(argv, 3)
         settings = []
         while args.accept(b"config"):
@@ -323,6 +331,7 @@ class Modules(Component):
         syntax="name",
     )
     def unload_module(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Unload a module. Raises ReplyError if the module is unknown or cannot be unloaded."""
         try:
             self.unload(decode(argv[2]))
         except ModuleError as error:
@@ -341,6 +350,10 @@ class Modules(Component):
         doc_flags=("syscmd",),
     )
     def restore_metadata(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Merge a serialized revision into the metadata of all shards.
+
+        Raises ReplyError if the revision is malformed or too large, or if a shard refuses it.
+        """
         assert ctx.running is not None
         invocation = Invocation(ctx, ctx.running, argv, SessionPool(), False)
 
@@ -363,6 +376,7 @@ class Modules(Component):
         summary="Lists the subcommands of MODULE.",
     )
     def describe_subcommands(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return the lines of MODULE HELP."""
         return help_reply("module", HELP)
 
 

@@ -57,8 +57,11 @@ class Context:
     def call(self, command: str | bytes, *arguments: str | bytes | float | int) -> Any:
         """Execute a command, as ``redis.call`` does in a script, and return its RESP3 reply.
 
-        Strings are returned as `bytes`, maps as `dict`, and arrays and sets as `list`. An error
-        reply is raised as ReplyError. Blocking commands return at once.
+        Strings are returned as `bytes`, maps as `dict`, and arrays and sets as `list`. Blocking
+        commands return at once.
+
+        Raises ReplyError for an error reply, and for SELECT, MIGRATE and the commands that scripts
+        cannot call. Raises TypeError for an argument of an unsupported type.
 
         Example::
 
@@ -73,7 +76,13 @@ class Context:
     def get(self, key: bytes, value_type: ValueType[T]) -> T | None:
         """Return a key's value for reading, or None if the key does not exist.
 
-        Raises ReplyError (WRONGTYPE) if the key has another type.
+        Raises ReplyError if the key has another type (WRONGTYPE) or the command may not use the
+        key, and TypeError if the key is not `bytes`.
+
+        Example::
+
+            tally = ctx.get(key, TALLY)
+            count = 0 if tally is None else tally[item]
         """
         value = self._invocation.find(key, value_type._methods, False, None)
         return None if value is None else cast("T", value.content)
@@ -90,6 +99,8 @@ class Context:
         A missing key is set to the result of ``create()``. Without ``create``, a missing key raises
         ReplyError ("ERR no such key"). A key of another type raises ReplyError (WRONGTYPE).
         ``event`` is the keyspace event to emit (class ``d``), by default the name of the command.
+
+        Also raises the errors of :meth:`set`.
 
         Example::
 
@@ -111,12 +122,22 @@ class Context:
         """Store a value, and keep the key's TTL.
 
         ``event`` is the keyspace event to emit, by default the name of the command. Raises
-        ReplyError (WRONGTYPE) if the key has another type.
+        ReplyError if the key has another type (WRONGTYPE) or the command may not write the key, and
+        TypeError if the key or the event is not `bytes`.
+
+        Example::
+
+            ctx.set(key, TALLY, Counter(), event=b"tally.reset")
         """
         self._invocation.store(key, value_type._methods, value, event)
 
     def delete(self, key: bytes, event: bytes | None = None) -> bool:
-        """Delete a key of any type, and return whether it existed."""
+        """Delete a key of any type, and return whether it existed.
+
+        ``event`` is the keyspace event to emit, by default the name of the command. Raises
+        ReplyError if the command may not write the key, and TypeError if the key or the event is
+        not `bytes`.
+        """
         return self._invocation.delete(key, event)
 
     @property
@@ -130,13 +151,25 @@ class Context:
         The server restores keys by itself. Use a callback to restore the module's other state, and
         to undo in-place changes to values of a type with ``reverts_edits``. The callback must not
         use a Context.
+
+        Example::
+
+            carts = ctx.server.state(AbandonedCarts)
+            ctx.on_rollback(partial(setattr, carts, "count", carts.count))
+            carts.count += 1
         """
         undo_log = self._invocation.session.db.keyspace.undo_log
         if undo_log is not None:
             undo_log.call_on_roll_back(partial(self.server._revert, function))
 
     def may_read(self, prefix: bytes, db: int) -> bool:
-        """Return whether the ACL rules let this command reveal all keys with a prefix in ``db``."""
+        """Return whether the ACL rules let this command reveal all keys with a prefix in ``db``.
+
+        Example::
+
+            if not ctx.may_read(b"cart:", ctx.db):
+                raise ReplyError("NOPERM This command needs access to all carts")
+        """
         invocation = self._invocation
         return invocation.session.user.allows_prefix(invocation.requested, prefix, db)
 
@@ -154,6 +187,11 @@ class Context:
 
         This method has no effect in a write, a transaction or a script. An async command can use it
         only in its shard functions.
+
+        Example::
+
+            ctx.offload(200 * len(tally))  # about 200 ns for each item
+            items = sorted(tally)
         """
         invocation = self._invocation
         execution = self.server._coroutines.current
@@ -172,11 +210,23 @@ class Context:
 
     @property
     def can_wait(self) -> bool:
-        """Whether an `await` lets other clients run. It is false in a transaction or a script."""
+        """Whether an `await` lets other clients run. It is false in a transaction or a script.
+
+        Raises RuntimeError outside an async command.
+        """
         return self.server._coroutines.find(self._invocation).can_suspend
 
     def checkpoint(self) -> Awaitable[None]:
-        """Let the server serve other clients, if this command has used up its time slice."""
+        """Let the server serve other clients, if this command has used up its time slice.
+
+        A time slice is 2 ms. Raises RuntimeError outside an async command.
+
+        Example::
+
+            for word in words:
+                total += ctx.call("STRLEN", word)
+                await ctx.checkpoint()
+        """
         return self.server._coroutines.find(self._invocation).checkpoint()
 
     def gather(self, function: ShardFunction, request: bytes) -> Awaitable[list[bytes]]:
@@ -185,6 +235,10 @@ class Context:
         If a call raises an error, that error is raised here. A call is retried if its node fails.
         While slots move, a shard may contribute several results if the function uses
         :meth:`find_exclusions`.
+
+        Raises ReplyError if a shard stays unavailable, if the function writes but the command is
+        read-only, or if other shards are needed in a transaction or a script. Raises RuntimeError
+        outside an async command, and inside a shard function.
 
         Example::
 
@@ -198,6 +252,14 @@ class Context:
         If another node has changed the module's metadata first, the command starts over, provided
         that it has not written anything. With empty ``changes``, the call only checks that the
         metadata can be changed.
+
+        Raises ReplyError if the command is read-only, if the metadata of all modules would exceed 4
+        MiB, if the shards cannot store the change, or if other shards are needed in a transaction
+        or a script. Raises RuntimeError outside an async command, and inside a shard function.
+
+        Example::
+
+            await ctx.update_metadata({b"currency": b"EUR", b"discount": None})
         """
         server = self.server
         return shards.update_metadata(server._coroutines, self._invocation, {server.name: changes})
@@ -208,6 +270,11 @@ class Context:
         While slots move, two shards can store the same key. The excluded slots and keys are stored
         here, but another call of the function covers them. The function must read its keys before
         its next `await`.
+
+        Example::
+
+            slots, keys = map(set, ctx.find_exclusions())
+            own = [key for key in found if key not in keys and key_slot(key) not in slots]
         """
         execution = self.server._coroutines.current
         if execution is None or execution.find_exclusions is None:

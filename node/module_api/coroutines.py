@@ -93,6 +93,7 @@ class Coroutines(Component):
             self.current = outer
 
     async def run(self) -> None:
+        """Hold the nursery for the tasks of suspended commands, until the server stops."""
         try:
             async with trio.open_nursery() as self._nursery:
                 await trio.sleep_forever()
@@ -163,4 +164,5 @@ class Coroutines(Component):
                     self.engine.blocking.finish(wait, CANCELLED)
 
     def idle_time(self) -> float:
+        """Return 0 seconds while a command is suspended, and otherwise MAX_IDLE_SECONDS."""
         return 0.0 if self._suspended else MAX_IDLE_SECONDS

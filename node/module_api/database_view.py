@@ -19,6 +19,12 @@ class DatabaseView:
 
     The view includes keys that have expired but are not deleted yet (see :meth:`deadline`), and
     keys of other shards during a slot move (see :meth:`Context.find_exclusions`).
+
+    Example::
+
+        view = server.database(0)
+        size = len(view)
+        fields = view.get_hash(b"cart:1")  # {b"apples": b"3"}, or None
     """
 
     def __init__(self, db: Database) -> None:
@@ -31,7 +37,17 @@ class DatabaseView:
         return key in self._db.table
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
-        """Return the next cursor and about ``count`` keys, with the guarantees of SCAN."""
+        """Return the next cursor and about ``count`` keys, with the guarantees of SCAN.
+
+        An iteration begins with the cursor 0, and is complete when the returned cursor is 0.
+
+        Example::
+
+            cursor, keys = view.scan(0, 100)
+            while cursor:
+                cursor, more = view.scan(cursor, 100)
+                keys += more
+        """
         return self._db.table.scan(cursor, count)
 
     def _find(self, key: bytes) -> Value | None:

@@ -91,7 +91,11 @@ class Execution:
         self._has_written = True
 
     def step(self) -> Reply:
-        """Run the coroutine. Return its reply, or NO_REPLY if it waits for :attr:`job`."""
+        """Run the coroutine. Return its reply, or NO_REPLY if it waits for :attr:`job`.
+
+        The command's own exceptions propagate. Raises TypeError for an unsupported `await` or
+        result, and RuntimeError in place of SystemExit and similar exceptions.
+        """
         self.job = None
         self._dirty = self._engine.keyspace.dirty
         self.invocation.is_running = True

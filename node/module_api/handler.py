@@ -50,7 +50,9 @@ class Handler:
     def execute(self, binding: Binding, session: Session, argv: list[bytes]) -> Reply:
         """Run the command, and return its reply.
 
-        The engine turns an exception into an error reply and a log entry.
+        Raises ReplyError for invalid arguments, and for a write that a replica could not read. The
+        function's own exceptions propagate. The engine turns an unexpected exception into an error
+        reply and a log entry.
         """
         command = session.running
         assert command is not None

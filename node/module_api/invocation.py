@@ -41,7 +41,10 @@ class SessionPool:
         self._depth = 0
 
     def acquire(self, caller: Session) -> Session:
-        """Return a session that acts for ``caller``, and in which commands never block."""
+        """Return a session that acts for ``caller``, and in which commands never block.
+
+        Raises ReplyError if MAX_CALL_DEPTH sessions are already in use.
+        """
         if self._depth >= MAX_CALL_DEPTH:
             raise ReplyError(TOO_DEEP % MAX_CALL_DEPTH)
         self._depth += 1
@@ -61,6 +64,7 @@ class SessionPool:
         return session
 
     def release(self, session: Session) -> None:
+        """Return a session from :meth:`acquire` to the pool."""
         session.caller = None
         self._depth -= 1
         self._idle.append(session)
@@ -106,7 +110,11 @@ class Invocation:
     # Access checks.
 
     def check_access(self, is_write: bool) -> None:
-        """Raise an error unless the function may now read or, with ``is_write``, write."""
+        """Check that the function may now read or, with ``is_write``, write.
+
+        Raises RuntimeError if the call has ended, and ReplyError for a write by a read-only
+        command.
+        """
         if not self.is_running:
             raise RuntimeError("The call of this Context has ended. Keep `ctx.server` instead.")
         if is_write and not self.command.flags & WRITE:
@@ -185,7 +193,10 @@ class Invocation:
     def find(
         self, key: bytes, methods: TypeMethods, is_write: bool, event: bytes | None
     ) -> ModuleValue | None:
-        """Return a key's value. With ``is_write``, the module may change it in place."""
+        """Return a key's value. With ``is_write``, the module may change it in place.
+
+        Return None if the key does not exist. Raises the errors of :meth:`Context.get`.
+        """
         _check_bytes("An event", event or b"")
         if is_write:
             self._check_key(key, False)  # an edit also needs permission to read
@@ -199,7 +210,10 @@ class Invocation:
         return value
 
     def store(self, key: bytes, methods: TypeMethods, content: Any, event: bytes | None) -> None:
-        """Create a key with this content, or replace the content of a key of the same type."""
+        """Create a key with this content, or replace the content of a key of the same type.
+
+        Raises the errors of :meth:`Context.set`.
+        """
         _check_bytes("An event", event or b"")
         value = self._find(key, methods, True)
         is_new = value is None
@@ -213,7 +227,10 @@ class Invocation:
         value.content = content
 
     def delete(self, key: bytes, event: bytes | None) -> bool:
-        """Delete a key of any type, and return whether it existed."""
+        """Delete a key of any type, and return whether it existed.
+
+        Raises the errors of :meth:`Context.delete`.
+        """
         _check_bytes("An event", event or b"")
         self._check_key(key, True)
         db = self.session.db
@@ -342,7 +359,11 @@ class Invocation:
             raise
 
     def finish(self, has_failed: bool) -> None:
-        """Report and log all changes. An async command calls this after each step."""
+        """Report and log all changes. An async command calls this after each step.
+
+        An exception from the module's `save`, `load` or `measure` is raised after the other changes
+        are logged.
+        """
         self.is_running = False
         try:
             if self.by_request and not has_failed:

@@ -49,6 +49,7 @@ class Revision(NamedTuple):
 
     @property
     def version(self) -> int:
+        """The revision's own version. Later revisions have greater versions, and INITIAL has 0."""
         return self.lineage[0]
 
     def encode(self) -> bytes:
@@ -160,15 +161,18 @@ class Metadata(KeyspaceObserver):
             self._engine.propagation.log_entry(LOG_NAME, self.dump())
 
     def flushed(self, databases: list[Database]) -> None:
+        """Reset the metadata if database 0 is among the flushed databases."""
         if databases[0].index == 0 and self.revision.entries:
             self._replace(INITIAL)
 
     # The LoggedState protocol.
 
     def dump(self) -> bytes:
+        """Return the serialized revision, or empty bytes for the initial revision."""
         return self.revision.encode() if self.revision.version else b""
 
     def restore(self, entry: bytes) -> None:
+        """Adopt a revision that :meth:`dump` has serialized. Log and ignore a malformed entry."""
         try:
             revision = parse_revision(entry)
         except ValueError:

@@ -62,8 +62,8 @@ class Module:
     The file or package that `loadmodule` names must have an instance in the variable ``module``.
 
     ``name`` and ``version`` appear in MODULE LIST. ``category`` is the ACL category of the module's
-    commands and their group in COMMAND DOCS, by default the name in lower case. All methods raise
-    ValueError or TypeError for an invalid declaration.
+    commands and their group in COMMAND DOCS, by default the name in lower case. Raises ValueError
+    for an invalid name or a category that Redis already has, and TypeError for an invalid version.
 
     Example::
 
@@ -112,6 +112,16 @@ class Module:
         since           the version that COMMAND DOCS shows as the first with this command
         syntax, arity   replace what is derived from the type hints. Use them for a function that
                         parses its own `Arguments`
+
+        Raises ValueError if the name is invalid or already declared. Raises TypeError if a type
+        hint is unsupported, if an async command has keys, or if a deterministic command has no
+        keys.
+
+        Example::
+
+            @module.command("stock.add", write=True)
+            def add(ctx: Context, key: Key, amount: int = 1) -> int:
+                return ctx.call("INCRBY", key, amount)
         """
         if callable(name):
             raise TypeError('A command needs a name: write @module.command("shop.buy")')
@@ -190,6 +200,8 @@ class Module:
         reverts_edits    the commands undo their own edits (:meth:`Context.on_rollback`).
                          Otherwise a transaction that may roll back copies the values it writes
 
+        Raises ValueError if the name or the version is invalid, or if the name is already declared.
+
         Example::
 
             TALLY = module.data_type("tally-map", save=save_tally, load=load_tally)
@@ -219,6 +231,9 @@ class Module:
         `int` or `str`) determines the type of the directive. An `int` may have bounds, and a `str`
         may have ``choices`` in lower case. :meth:`Server.get` returns the current value.
 
+        Raises ValueError if the name is invalid or already declared, or if the default is outside
+        the bounds or the choices. Raises TypeError for a default of another type.
+
         Example::
 
             PREFIX = module.directive("carts.prefix", "cart:", "The prefix of the keys of carts.")
@@ -237,6 +252,15 @@ class Module:
         """Return a decorator for a function that returns the fields of a section of INFO.
 
         As in Redis, the section and its fields get the module's name as a prefix.
+
+        The function takes the :class:`Server`, and returns a mapping from field names to values.
+        Raises ValueError for an invalid section name, and TypeError for an async function.
+
+        Example::
+
+            @module.info("stats")
+            def collect(server: Server) -> dict[str, int]:
+                return {"abandoned": server.state(AbandonedCarts).count}
         """
         _check_name("section", section)
 
@@ -253,13 +277,31 @@ class Module:
         The function takes the :class:`Server`, and typically starts timers and observers. If it
         raises an exception, the module is not loaded. When the server starts, the function is
         called before the data are loaded.
+
+        Raises TypeError for an async function.
+
+        Example::
+
+            @module.on_load
+            def start(server: Server) -> None:
+                server.every(60, publish_count, write=True)
         """
         _check_synchronous(function)
         self._declared.on_load.append(function)
         return function
 
     def on_metadata(self, function: Callback) -> Callback:
-        """Decorate a function to call whenever :attr:`Server.metadata` has changed."""
+        """Decorate a function to call whenever :attr:`Server.metadata` has changed.
+
+        The function takes the :class:`Server`, and its exceptions are logged. Raises TypeError for
+        an async function.
+
+        Example::
+
+            @module.on_metadata
+            def report(server: Server) -> None:
+                server.log(f"{len(server.metadata)} definitions")
+        """
         _check_synchronous(function)
         self._declared.on_metadata.append(function)
         return function
@@ -275,6 +317,14 @@ class Module:
         ``unchanged_since`` is the version of the module in which the meaning of the function's
         request or result last changed, by default the current version. A node refuses a call from a
         node whose value of ``unchanged_since`` differs.
+
+        Raises ValueError if a function of the same name is already declared.
+
+        Example::
+
+            @module.shard_function()
+            def count_here(ctx: Context, request: bytes) -> bytes:
+                return b"%d" % len(ctx.server.database(ctx.db))
         """
         since = self.version if unchanged_since is None else unchanged_since
 

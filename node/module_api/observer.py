@@ -15,6 +15,17 @@ class Observer:
     Override the methods that you need, and pass an instance to :meth:`Server.observe`. The methods
     are called on masters and replicas, in the middle of the command that makes the change. They
     should therefore only record the change, and leave reading the key to a later command or timer.
+
+    Example::
+
+        class ChangedKeys(Observer):
+            def __init__(self, server: Server) -> None:
+                self.keys: set[bytes] = set()
+
+            def key_changed(self, db: int, key: bytes) -> None:
+                self.keys.add(key)
+
+        server.observe(server.state(ChangedKeys))
     """
 
     def key_changed(self, db: int, key: bytes) -> None:
@@ -53,17 +64,22 @@ class ObserverAdapter(KeyspaceObserver):
             self._report(error)
 
     def key_changed(self, db: Database, key: bytes) -> None:
+        """Call :meth:`Observer.key_changed` with the database's number."""
         self._notify(self._observer.key_changed, db.index, key)
 
     def event_emitted(self, db: Database, key: bytes, event: bytes) -> None:
+        """Call :meth:`Observer.key_event` with the database's number."""
         self._notify(self._observer.key_event, db.index, key, event)
 
     def flushed(self, databases: list[Database]) -> None:
+        """Call :meth:`Observer.database_replaced` for each flushed database."""
         for db in databases:
             self._notify(self._observer.database_replaced, db.index)
 
     def swapped(self, first: Database, second: Database) -> None:
+        """Report both databases of SWAPDB as replaced."""
         self.flushed([first, second])
 
     def loaded(self) -> None:
+        """Report all databases as replaced, after the server has loaded its data."""
         self.flushed(self._keyspace.databases)

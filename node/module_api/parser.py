@@ -70,7 +70,10 @@ class Parameter:
         self.default = default
 
     def take(self, args: ArgumentCursor) -> object:
-        """Take the words of one occurrence, and return their value."""
+        """Take the words of one occurrence, and return their value.
+
+        Raises ReplyError if a word is missing or invalid.
+        """
         words = self.words
         if len(words) == 1:
             return words[0].convert(args.take())

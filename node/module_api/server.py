@@ -59,7 +59,12 @@ class Server:
         return state
 
     def get(self, setting: Setting[S]) -> S:
-        """Return the current value of a directive."""
+        """Return the current value of a directive.
+
+        Example::
+
+            prefix = ctx.server.get(PREFIX)
+        """
         return cast("S", self._engine.config.value(setting.name))
 
     def log(self, text: str) -> None:
@@ -99,7 +104,10 @@ class Server:
         return self._engine.config.integer("maxmemory")
 
     def set_memory(self, size: int) -> None:
-        """Report the bytes that the module holds outside of keys. They count for `maxmemory`."""
+        """Report the bytes that the module holds outside of keys. They count for `maxmemory`.
+
+        ``size`` is the module's total, and replaces the size that was reported before.
+        """
         self._engine.keyspace.module_memory += int(size) - self._memory
         self._memory = int(size)
 
@@ -108,7 +116,10 @@ class Server:
         return DatabaseView(self._engine.keyspace.databases[number])
 
     def observe(self, observer: Observer) -> Handle:
-        """Report changes of keys to an observer from now on."""
+        """Report changes of keys to an observer from now on.
+
+        Exceptions that the observer raises are logged. :class:`Observer` has an example.
+        """
         keyspace = self._engine.keyspace
         adapter = ObserverAdapter(observer, keyspace, self._report_bug)
         keyspace.observe(adapter)
@@ -144,6 +155,19 @@ class Server:
         Clients are served between its steps. The generator can read through :meth:`database`, and
         is paused during loading and long scripts. If it raises an exception, the exception is
         logged and the task ends.
+
+        Example::
+
+            def find_carts(view: DatabaseView, found: set[bytes]) -> Iterator[None]:
+                cursor = 0
+                while True:
+                    cursor, keys = view.scan(cursor, 100)
+                    found.update(key for key in keys if key.startswith(b"cart:"))
+                    if not cursor:
+                        return
+                    yield
+
+            server.spawn(find_carts(server.database(0), carts))
         """
 
         def run() -> Iterator[object]:

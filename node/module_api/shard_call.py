@@ -34,7 +34,7 @@ def offload_call(execution: Execution, cost_ns: int) -> None:
 
 
 async def await_result(call: Call) -> bytes:
-    """Return the result of a function that may be async."""
+    """Return the result of a function that may be async. Raises TypeError unless it is bytes."""
     result = call()
     if isinstance(result, Awaitable):
         result = await result

@@ -35,7 +35,7 @@ class Shards(Protocol):
 
 
 async def gather(ctx: Context, function: ShardFunction, request: bytes) -> list[bytes]:
-    """Implement :meth:`Context.gather`."""
+    """Implement :meth:`Context.gather`. Raises ReplyError, RuntimeError and TypeError."""
     coroutines = ctx.server._coroutines
     execution = _find_coordinator(coroutines, ctx._invocation, function.is_write)
     shards = coroutines.shards
@@ -48,7 +48,10 @@ async def gather(ctx: Context, function: ShardFunction, request: bytes) -> list[
 
 
 async def update_metadata(coroutines: Coroutines, invocation: Invocation, changes: Changes) -> None:
-    """Implement :meth:`Context.update_metadata`, for any number of modules."""
+    """Implement :meth:`Context.update_metadata`, for any number of modules.
+
+    Raises ReplyError and RuntimeError, and Restart if the command has seen stale metadata.
+    """
     execution = _find_coordinator(coroutines, invocation, True)
     shards, metadata = coroutines.shards, coroutines.metadata
     if shards is None or shards.is_alone:

@@ -76,13 +76,16 @@ class TypeMethods:
         return data
 
     def measure(self, value: ModuleValue) -> None:
-        """Update ``value.memory``."""
+        """Set ``value.memory`` to the bytes that the module's `measure` reports, plus overhead."""
         result = self._measure(value.content)
         size: int = result if isinstance(result, int) else int(result)
         value.memory = HOLDER_BYTES + max(0, size)
 
     def make_restore(self, key: bytes, value: ModuleValue, deadline: int | None) -> list[bytes]:
-        """Return the request that gives a key this value and deadline (Unix milliseconds)."""
+        """Return the request that gives a key this value and deadline (Unix milliseconds).
+
+        Raises ValueError or TypeError if the value cannot be saved.
+        """
         payload = dump(self._codecs, value, False)
         return [b"RESTORE", key, b"%d" % (deadline or 0), payload, b"REPLACE", b"ABSTTL"]
 
@@ -105,7 +108,8 @@ class TypeMethods:
             raise ValueError(f"Invalid value of module type '{self.name}': {error!r}") from None
 
     def copy_content(self, value: ModuleValue) -> Any:
-        """Return an independent copy of the content."""
+        """Return an independent copy of the content. Raises what `copy`, `save` or `load` raises.
+        """
         copy = self._copy
         return self.load(self.save(value)) if copy is None else copy(value.content)
 

@@ -145,6 +145,9 @@ def parse_float(text: bytes) -> float | None:
     Accepts decimal and hexadecimal notation, and infinities in upper or lower case. Refuses NaN, an
     empty string, surrounding spaces, finite numbers that overflow a double, and nonzero numbers
     that underflow to zero (`getDoubleFromObject`).
+
+    >>> parse_float(b"1e3"), parse_float(b"-inf"), parse_float(b"nan")
+    (1000.0, -inf, None)
     """
     number = parse_decimal(text)
     if number == number:
@@ -233,6 +236,9 @@ def format_double(number: float) -> bytes:
     notation is that of the fpconv library, which differs from C's and from Python's: 1e+20, 1.5e-7,
     but 0.000001 and 123456789012345680000. (fpconv's Grisu2 sometimes prints a digit more than
     needed; here the digits are always the fewest.)
+
+    >>> format_double(3.0), format_double(0.1), format_double(1e20)
+    (b'3', b'0.1', b'1e+20')
     """
     if -MAX_PLAIN_INTEGER <= number <= MAX_PLAIN_INTEGER:
         whole = int(number)

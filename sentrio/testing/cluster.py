@@ -197,7 +197,8 @@ class Cluster(ServerGroup[ClusterNode]):
                    with the ranges of the other masters, as after rebalancing
 
         The nodes are joined with CLUSTER MEET. Any remaining nodes become masters without slots.
-        Raises TimeoutError if the nodes do not agree in time.
+        Raises ErrorReply if a node refuses its slots or its role, and TimeoutError if the nodes do
+        not agree in time.
 
         Example::
 
@@ -227,13 +228,21 @@ class Cluster(ServerGroup[ClusterNode]):
         return self
 
     def meet(self, node: ClusterNode) -> None:
-        """Send CLUSTER MEET for ``node`` to the first node, without waiting for the handshake."""
+        """Send CLUSTER MEET for ``node`` to the first node, without waiting for the handshake.
+
+        Raises ErrorReply if the first node refuses, and OSError if that node does not answer.
+        """
         self.nodes[0].call("CLUSTER", "MEET", node.ip, node.port, node.bus_port)
 
     def wait_for_members(self, count: int) -> None:
         """Wait until each running node knows exactly ``count`` nodes, with no pending handshake.
 
-        Raises TimeoutError.
+        Raises TimeoutError after 60 seconds.
+
+        Example::
+
+            cluster.meet(cluster.add(NODE))
+            cluster.wait_for_members(len(cluster.nodes))
         """
 
         def knows_all(view: View) -> bool:
@@ -387,6 +396,10 @@ class Cluster(ServerGroup[ClusterNode]):
         """Return the first replica of a key's shard.
 
         Raises LookupError if the shard has no replica, and NotWhole if no node is available.
+
+        Example::
+
+            cluster.replica_of("order:1").info("replication")
         """
         replicas = self.shard_of(key).replicas
         if not replicas:
@@ -396,7 +409,8 @@ class Cluster(ServerGroup[ClusterNode]):
     def owner_of(self, slot: int) -> ClusterNode:
         """Return the first running master that reports itself as the owner of ``slot``.
 
-        Raises LookupError if no running master claims the slot.
+        Raises LookupError if no running master claims the slot, and OSError if a running node does
+        not answer.
         """
         for node in self._list_running():
             line = node.myself()
@@ -411,8 +425,8 @@ class Cluster(ServerGroup[ClusterNode]):
 
         Return once the cluster is healthy again.
 
-        Raises LookupError if the shard has no replica, TimeoutError if the replica is not promoted,
-        and NotWhole if the cluster does not recover.
+        Raises LookupError if the shard has no replica, ErrorReply if the replica refuses,
+        TimeoutError if the replica is not promoted, and NotWhole if the cluster does not recover.
 
         Example::
 
@@ -492,7 +506,8 @@ class Cluster(ServerGroup[ClusterNode]):
     def empty(self) -> None:
         """Reset the cluster as :meth:`ServerGroup.empty` does, and also reset its router.
 
-        The router's faults end, and its scripts are flushed.
+        The router's faults end, and its scripts are flushed. Raises NotWhole, StartFailed,
+        ErrorReply or OSError if the test has left the servers beyond repair.
         """
         if self._router is not None:
             for outage in [*self._router.outages]:
@@ -515,7 +530,7 @@ class Cluster(ServerGroup[ClusterNode]):
         """Return a new redis-py client for the cluster.
 
         ``options`` are those of `redis.cluster.RedisCluster`. By default, the client retries long
-        enough to survive a failover.
+        enough to survive a failover. Raises redis-py's RedisClusterException if no node answers.
 
         Example::
 
@@ -526,7 +541,13 @@ class Cluster(ServerGroup[ClusterNode]):
         return clients.connect_to_cluster(self._addresses, self.access, options)
 
     def async_client(self, **options: Any) -> redis.asyncio.RedisCluster:
-        """Return a new asyncio client for the cluster. See :meth:`client`."""
+        """Return a new asyncio client for the cluster. See :meth:`client`.
+
+        Example::
+
+            async with cluster.async_client() as client:
+                await client.set("order:1", "paid")
+        """
         from sentrio.testing import clients
 
         return clients.connect_to_cluster_async(self._addresses, self.access, options)

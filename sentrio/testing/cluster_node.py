@@ -52,11 +52,20 @@ class ClusterNode(ServerProcess):
         """Return the node's view of the cluster: the parsed reply to CLUSTER NODES.
 
         The view's ``lines`` maps each node ID to its line, and ``own`` is this node's line.
+
+        Example::
+
+            ports = [line.port for line in node.view().lines.values()]
         """
         return parse_view(self.call("CLUSTER", "NODES"))
 
     def myself(self) -> NodeLine:
-        """Return the node's own line of CLUSTER NODES."""
+        """Return the node's own line of CLUSTER NODES.
+
+        Example::
+
+            count = node.myself().slots.bit_count()  # bit n is set if the node owns slot n
+        """
         return self.view().own
 
     def cluster_info(self) -> dict[str, str]:

@@ -283,45 +283,59 @@ class FolderFiles(DiskFullFiles):
         return os.path.join(self._folder, path)  # noqa: PTH118 - as in the base class, text
 
     def is_full(self, descriptor: int) -> bool:
+        """Return whether a write to this descriptor fails. Writes to emulated pipes never fail."""
         return self.full and descriptor not in self._pipes
 
     def open(self, path: str) -> int:
+        """Open a file for reading, and return its descriptor. Raises OSError."""
         return super().open(self._place(path))
 
     def create(self, path: str, mode: int = 0o644) -> int:
+        """Create or empty a file, and return its descriptor for writing. Raises OSError."""
         return super().create(self._place(path), mode)
 
     def create_new(self, path: str, mode: int = 0o644) -> int:
+        """Create a file, and return its descriptor. Raises OSError, also if the file exists."""
         return super().create_new(self._place(path), mode)
 
     def append(self, path: str, mode: int = 0o644) -> int:
+        """Open or create a file for appending, and return its descriptor. Raises OSError."""
         return super().append(self._place(path), mode)
 
     def edit(self, path: str) -> int:
+        """Open an existing file to read and write, and return its descriptor. Raises OSError."""
         return super().edit(self._place(path))
 
     def inherit(self, descriptor: int, path: str) -> None:
+        """Give an open file the mode and, if permitted, the owner of ``path``. Raises OSError."""
         super().inherit(descriptor, self._place(path))
 
     def rename(self, old: str, new: str) -> None:
+        """Rename a file, replacing ``new`` if that file exists. Raises OSError."""
         super().rename(self._place(old), self._place(new))
 
     def remove(self, path: str) -> None:
+        """Delete a file. Raises OSError."""
         super().remove(self._place(path))
 
     def resolve(self, path: str) -> str:
+        """Return the absolute path of a file, with symbolic links resolved."""
         return super().resolve(self._place(path))
 
     def make_folder(self, path: str) -> None:
+        """Create a folder unless it exists. Raises OSError."""
         super().make_folder(self._place(path))
 
     def list_folder(self, path: str) -> list[str]:
+        """Return the names of a folder's entries. Raises OSError."""
         return super().list_folder(self._place(path))
 
     def length(self, path: str) -> int | None:
+        """Return a file's size in bytes, or None if the file does not exist."""
         return super().length(self._place(path))
 
     def is_folder(self, path: str) -> bool:
+        """Return whether a path names a folder."""
         return super().is_folder(self._place(path))
 
     # Normally, a child writes the snapshot for replicas into a pipe, and its parent reads it. Here
@@ -337,7 +351,10 @@ class FolderFiles(DiskFullFiles):
             self._in_child = False
 
     def pipe(self) -> tuple[int, int]:
-        """Return the reading and the writing descriptor of an unlinked file that acts as a pipe."""
+        """Return the reading and the writing descriptor of an unlinked file that acts as a pipe.
+
+        Raises OSError.
+        """
         path = f"pipe-{os.urandom(8).hex()}"
         writing = self.create_new(path)
         try:
@@ -348,9 +365,11 @@ class FolderFiles(DiskFullFiles):
         return reading, writing
 
     async def wait_readable(self, descriptor: int) -> None:
+        """Let other tasks run once. An emulated pipe is a file, so it is always readable."""
         await trio.lowlevel.checkpoint()
 
     def close(self, descriptor: int) -> None:
+        """Close a descriptor, except an emulated pipe's descriptor within :meth:`as_child`."""
         if descriptor in self._pipes:
             if self._in_child:
                 return

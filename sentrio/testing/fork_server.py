@@ -93,7 +93,10 @@ class ForkServer:
     def fork(
         self, words: Sequence[str], folder: str, log: str, variables: Mapping[str, str]
     ) -> int:
-        """Like :meth:`spawn`, but fork `sentrio node`, `sentinel` or `router` without exec."""
+        """Like :meth:`spawn`, but fork `sentrio node`, `sentinel` or `router` without exec.
+
+        Raises OSError.
+        """
         run = _import_program(words[0])
         return self._start(partial(_run_program, run, words, variables), folder, log)
 

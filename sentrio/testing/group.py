@@ -248,6 +248,9 @@ class ServerGroup(FaultTarget, Generic[N]):
         """Kill all servers and remove their data. A fixture can start again, with new servers.
 
         If an exception is propagating, the tail of each server's log is added to it as a note.
+
+        In a group with ``graceful=True``, raises RuntimeError if a server has logged a crash
+        report.
         """
         attach_logs(sys.exception(), self.members)
         servers = self.members

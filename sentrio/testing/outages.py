@@ -51,7 +51,10 @@ class Outage(abc.ABC):
         await run_in_thread(self.end)
 
     def begin(self) -> None:
-        """Inject the fault. Raises Unsupported if a server or the platform does not support it."""
+        """Inject the fault. Raises Unsupported if a server or the platform does not support it.
+
+        Raises StartFailed if the fault needs a restart, and a server does not start.
+        """
         for server in self.servers:
             server.outages.append(self)
         try:
@@ -63,12 +66,19 @@ class Outage(abc.ABC):
             raise
 
     def end(self) -> None:
-        """Remove the fault, and wait until all servers work together again. Raises NotWhole."""
+        """Remove the fault, and wait until all servers work together again.
+
+        Raises NotWhole if the servers do not recover, and the errors of :meth:`repair`.
+        """
         self.repair()
         self._target.wait_until_whole()
 
     def repair(self) -> None:
-        """Remove the fault if it is still active, without waiting for recovery."""
+        """Remove the fault if it is still active, without waiting for recovery.
+
+        Raises StartFailed if a killed server does not start again, and TimeoutError if a server
+        still cannot write after its disk was full.
+        """
         if any(self in server.outages for server in self.servers):
             for server in self.servers:
                 server.outages.remove(self)
@@ -208,7 +218,10 @@ class ClockShift(Outage):
 
 
 def kill_all(servers: Iterable[ServerProcess]) -> None:
-    """Kill servers and their children at the same time, and wait until the servers have exited."""
+    """Kill servers and their children at the same time, and wait until the servers have exited.
+
+    Raises TimeoutError if a server does not exit.
+    """
     running = [server for server in servers if server.is_running]
     for server in running:
         server.send_signal(signal.SIGKILL, to_children=True)

@@ -75,7 +75,15 @@ def sentrio_server(_sentrio_pool: FixturePool) -> Iterator[Server]:
 
 @pytest.fixture
 def sentrio_sentinels(_sentrio_pool: FixturePool) -> Iterator[Sentinels]:
-    """An empty master with two replicas and three sentinels (`sentrio.testing.Sentinels`)."""
+    """An empty master with two replicas and three sentinels (`sentrio.testing.Sentinels`).
+
+    Example::
+
+        def test_failover(sentrio_sentinels):
+            client = sentrio_sentinels.client()
+            with sentrio_sentinels.master.killed():
+                client.set("greeting", "hello")
+    """
     from sentrio.testing import Sentinels
 
     with _sentrio_pool.acquire(Sentinels) as sentinels:

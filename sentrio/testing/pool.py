@@ -32,6 +32,8 @@ class FixturePool:
         """Provide the shared fixture of this kind to one test, reset to its initial state.
 
         If an earlier test has broken the fixture beyond repair, a new fixture replaces it.
+
+        Raises StartFailed or NotWhole if a new fixture does not come up.
         """
         group = self._groups.get(kind)
         if group is not None:

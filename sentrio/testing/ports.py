@@ -38,6 +38,10 @@ def free_port() -> int:
     """Return a free loopback port, without reserving it.
 
     Ports are handed out round-robin. Raises OSError if no port is free.
+
+    Example::
+
+        server = ServerProcess(NODE, "--metrics-port", str(free_port()))
     """
     port = reserve_port()
     release_port(port)

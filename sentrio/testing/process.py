@@ -156,6 +156,16 @@ class ServerProcess(FaultTarget):
         """Make clients and other servers connect through a proxy. Call this before :meth:`start`.
 
         ``port`` becomes the proxy's port. Network faults, such as :meth:`cut_off`, need a proxy.
+
+        Raises ProxyError if the proxy has exited.
+
+        Example::
+
+            server = ServerProcess()
+            with Proxy() as proxy:
+                server.use_proxy(proxy)
+                with server, server.slowed(100):
+                    server.client().ping()
         """
         if self.proxy:
             return
@@ -301,7 +311,14 @@ class ServerProcess(FaultTarget):
         return True
 
     def send_signal(self, number: int, *, to_children: bool = False) -> None:
-        """Send a signal to the process if it runs, and optionally to its children."""
+        """Send a signal to the process if it runs, and optionally to its children.
+
+        Raises Unsupported for SIGSTOP to an embedded node.
+
+        Example::
+
+            server.send_signal(signal.SIGTERM)
+        """
         if self._handle:
             self._handle.send_signal(number, to_children)
 
@@ -316,7 +333,10 @@ class ServerProcess(FaultTarget):
         raise TimeoutError(f"{self.name} did not end in {timeout:g} s")
 
     def kill(self) -> None:
-        """Kill the process with SIGKILL, and wait until it has exited. It can be started again."""
+        """Kill the process with SIGKILL, and wait until it has exited. It can be started again.
+
+        Raises TimeoutError if the process does not exit, or has never been started.
+        """
         self.send_signal(signal.SIGKILL)
         self.wait_for_exit()
 
@@ -334,7 +354,10 @@ class ServerProcess(FaultTarget):
         self.is_paused = False
 
     def recover(self) -> None:
-        """Resume the process if it is paused, or start it again if it has ended."""
+        """Resume the process if it is paused, or start it again if it has ended.
+
+        Raises StartFailed if the process does not start.
+        """
         if not self.is_running:
             self.start()
         elif self.is_paused:
@@ -402,7 +425,14 @@ class ServerProcess(FaultTarget):
         return self.log[self._reported_from :][-MAX_LOG_CHARACTERS:]
 
     def mark_log(self) -> None:
-        """Exclude everything logged so far from :attr:`recent_log` and from failure reports."""
+        """Exclude everything logged so far from :attr:`recent_log` and from failure reports.
+
+        Example::
+
+            server.mark_log()
+            server.call("SAVE")
+            assert "saved" in server.recent_log
+        """
         self._reported_from = len(self.log)
 
     # Requests.
@@ -471,6 +501,11 @@ class ServerProcess(FaultTarget):
         """Wait until this replica has synced with its master (`master_link_status:up`).
 
         Raises TimeoutError after ``timeout`` seconds.
+
+        Example::
+
+            replica.call("REPLICAOF", master.ip, master.port)
+            replica.wait_until_synchronized()
         """
         wait_until(
             lambda: self.info("replication").get("master_link_status") == "up",

@@ -174,7 +174,12 @@ class Proxy:
         self._request("disconnect", server=server)
 
     def throttle(self, server: str, rate: int) -> None:
-        """Limit the bytes per second that each connection carries from a server; 0: no limit."""
+        """Limit the bytes per second that each connection carries from a server; 0: no limit.
+
+        Example::
+
+            proxy.throttle("a", 1_000_000)  # 1 MB per second
+        """
         self._request("throttle", server=server, rate=rate)
 
     def count(self, server: str) -> ConnectionCounts:
@@ -266,7 +271,8 @@ class ProxiedPort:
     """A dedicated proxy for one port of a server, to inject faults into a single link.
 
     ``target`` is the server's port. Only connections to the attribute ``port`` go through the
-    proxy. :meth:`Proxy.add` describes the options.
+    proxy. :meth:`Proxy.add` describes the options. The methods raise ProxyError if the proxy has
+    exited.
 
     Example::
 
@@ -292,7 +298,14 @@ class ProxiedPort:
         self._proxy.close()
 
     def hold(self) -> None:
-        """Block all traffic until :meth:`heal`. Connections stay open, and buffers fill up."""
+        """Block all traffic until :meth:`heal`. Connections stay open, and buffers fill up.
+
+        Example::
+
+            link.hold()
+            master.call("SET", "greeting", "hello")  # the replica does not get this write yet
+            link.heal()
+        """
         self._proxy.cut([self._SERVER], clients=True)
 
     def refuse(self) -> None:

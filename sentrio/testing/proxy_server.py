@@ -503,7 +503,7 @@ class ProxyServer:
         host: str,
         **options: Any,
     ) -> list[int]:
-        """Open a route to each port of a server, and return the proxy's ports."""
+        """Open a route to each port of a server, and return the proxy's ports. Raises OSError."""
         added = []
         try:
             for target, port in zip(targets, ports or [0] * len(targets), strict=True):

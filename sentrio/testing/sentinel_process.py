@@ -70,6 +70,10 @@ class SentinelProcess(ServerProcess):
         """Return the fields of SENTINEL MASTER as strings: ``{"flags": "master", ...}``.
 
         Raises ErrorReply if ``service`` is unknown, and OSError if the sentinel does not answer.
+
+        Example::
+
+            assert sentinel.describe_master(shop.service)["flags"] == "master"
         """
         return parse_pairs(self.call("SENTINEL", "MASTER", service))
 
@@ -78,6 +82,11 @@ class SentinelProcess(ServerProcess):
 
         In each shard, `master` is a dict of the master's fields, and `replicas` is a list with such
         a dict for each replica. Raises the same errors as :meth:`ServerProcess.call`.
+
+        Example::
+
+            shards = cluster.sentinels[0].describe_shards(cluster.service)
+            ports = [shard["master"]["port"] for shard in shards.values()]
         """
         return parse_shards(self.call("SENTINEL", "CLUSTER", service))
 

@@ -86,7 +86,8 @@ class Sentinels(ServerGroup[ServerProcess]):
     def form(self) -> Self:
         """Make all other servers of a group from :meth:`of` replicas of the first server.
 
-        Wait until the replicas have synced, and return the group. Raises TimeoutError.
+        Wait until the replicas have synced, and return the group. Raises ErrorReply if a server
+        refuses its role, and TimeoutError if a replica does not sync.
         """
         master, *replicas = self.nodes
         for replica in replicas:

@@ -61,9 +61,20 @@ class Server(ServerGroup[ServerProcess]):
         return self.access.make_url(self.port)
 
     def client(self, **options: Any) -> redis.Redis:
-        """Return a new redis-py client. ``options`` are those of `redis.Redis`."""
+        """Return a new redis-py client. ``options`` are those of `redis.Redis`.
+
+        Example::
+
+            server.client(decode_responses=True).set("greeting", "hello")
+        """
         return self.nodes[0].client(**options)
 
     def async_client(self, **options: Any) -> redis.asyncio.Redis:
-        """Return a new asyncio client. ``options`` are those of `redis.asyncio.Redis`."""
+        """Return a new asyncio client. ``options`` are those of `redis.asyncio.Redis`.
+
+        Example::
+
+            async with server.async_client() as client:
+                await client.set("greeting", "hello")
+        """
         return self.nodes[0].async_client(**options)

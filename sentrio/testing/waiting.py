@@ -19,12 +19,16 @@ def scale_timeout(seconds: float) -> float:
 
     The factor is the environment variable `SENTRIO_PACE`, or 1. All timeouts of this package pass
     through this function.
+
+    Example::
+
+        client = server.client(socket_timeout=scale_timeout(5))
     """
     return seconds * float(os.environ.get(PACE_VARIABLE, "1"))
 
 
 def poll(timeout: float, interval: float, max_interval: float = 0.0) -> Iterator[None]:
-    """Yield immediately, and then every ``interval`` seconds until ``timeout`` has passed.
+    """Yield immediately, and then every ``interval`` seconds until ``timeout`` seconds pass.
 
     Polling takes CPU time from the servers, so during a long wait the interval grows up to
     ``max_interval``.
