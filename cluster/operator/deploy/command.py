@@ -436,7 +436,8 @@ def show_plan(request: DeployRequest, plan: DeploymentPlan, display: Display, ve
     display.table(["host", "zone", "memory#", "nodes#", "sentinel", "router"], rows)
     if zone := plan.find_weak_zone():
         display.warn(
-            f"If the zone {zone} fails, no master can be replaced. That takes three zones."
+            f"If the zone {zone} fails, no master can be replaced, because that zone has at least "
+            "half of the sentinels. Spread the sentinels evenly over three zones or more."
         )
     if request.hosts and not request.add and "memory" not in request.given:
         display.warn(

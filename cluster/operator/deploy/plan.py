@@ -117,10 +117,13 @@ class DeploymentPlan:
         return [Address(host.ip, SENTINEL_PORT) for host in self.hosts if host.has_sentinel]
 
     def find_weak_zone(self) -> str:
-        """Return a zone that holds a majority of the sentinels, or "" if there is none."""
+        """Return a zone that holds at least half of the sentinels, or "" if there is none.
+
+        If that zone fails, the remaining sentinels are not a majority, and cannot replace a master.
+        """
         zones = Counter(host.domain for host in self.hosts if host.has_sentinel)
         zone, number = zones.most_common(1)[0]
-        return zone if 2 * number > len(self.sentinels) else ""
+        return zone if 2 * number >= len(self.sentinels) else ""
 
 
 def lay_out(draft: DeploymentPlan, shards: int | None) -> DeploymentPlan:

@@ -327,6 +327,14 @@ def test_sentinel_majority_remains_when_a_host_leaves(data: st.DataObject, zones
         assert 2 * len(set(each.sentinels) & set(plan.sentinels)) > len(plan.sentinels)
 
 
+def test_a_zone_with_half_of_the_sentinels_is_weak() -> None:
+    plan = make_plan("a", "b", "c", "d", "e")
+    plan = remove_host(plan, plan.hosts[4])
+    assert plan.find_weak_zone() == ""
+    plan = replace_host(plan, plan.hosts[3], Host("new", "10.0.1.1", 64 << 30, "a"))
+    assert (len(plan.sentinels), plan.find_weak_zone()) == (4, "a")
+
+
 def test_no_host_leaves_if_copies_would_share_a_zone() -> None:
     plan = make_plan("a", "a", "a", "b", shards=2)
     with pytest.raises(Refused, match="2 copies in different zones"):
