@@ -273,6 +273,8 @@ class ClusterSupervisor:
             with trio.CancelScope() as self._resize_scope:
                 await self._resize(replace(self.plan, shards=shards))
                 return
+        except Unreachable:
+            raise  # an OSError, but not a fault of the folder
         except OSError as error:
             raise Failed(f"{self.folder}: {error.strerror or error}") from None
         finally:

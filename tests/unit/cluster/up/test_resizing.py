@@ -11,6 +11,7 @@ import pytest
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
 from sentrio.cluster.operator.up import supervisor
+from sentrio.node.client.errors import Unreachable
 
 
 async def test_a_cluster_is_not_ready_after_a_failed_resize(
@@ -26,3 +27,15 @@ async def test_a_cluster_is_not_ready_after_a_failed_resize(
     assert "--shards 3" in await cluster.await_ready()
     await cluster.resize(3)
     assert await cluster.await_ready() == ""
+
+
+async def test_an_unreachable_node_is_not_reported_as_a_fault_of_the_folder(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = supervisor.ClusterSupervisor(ClusterPlan(1, 1, 7000), tmp_path, ExitStack(), print)
+    errors = [Unreachable("127.0.0.1:7000 does not answer"), OSError(28, "No space left")]
+    monkeypatch.setattr(cluster, "_resize", AsyncMock(side_effect=errors))
+    with pytest.raises(Unreachable):
+        await cluster.resize(3)
+    with pytest.raises(Failed, match="No space left"):
+        await cluster.resize(3)
