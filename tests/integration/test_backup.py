@@ -17,6 +17,7 @@ import trio
 from sentrio.cluster.machine.transactions import messages
 from sentrio.cluster.operator.deployment.errors import find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.tool.backup import saving
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable
 from sentrio.cluster.operator.tool.backup.servers import Servers
 from sentrio.cluster.operator.tool.backup.write_pause import WritePause
@@ -24,6 +25,7 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.system.network import SystemNetwork
+from sentrio.node.system.replacement import replace_file
 from sentrio.testing import Cluster, Sentinels, ServerProcess, scale_timeout, wait_until
 from tests.background import Background
 from tests.backups import PAUSE, back_up, expect, read_strings, restore, running_tool, wait_for_tool
@@ -312,3 +314,17 @@ def test_a_full_disk_leaves_no_files(node: ServerProcess, small_disk: Path) -> N
     node.call("SET", "key", random.randbytes(2 << 20))
     expect(back_up(node, small_disk), 1, "No space left")
     assert list(small_disk.iterdir()) == []
+
+
+@pytest.mark.parametrize("name", ["users.acl", "manifest.json"])
+def test_a_backup_that_fails_after_its_downloads_leaves_no_files(
+    node: ServerProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    def fail_to_flush(path: str, content: bytes, mode: int) -> None:
+        replace_file(path, content, mode)
+        if path.endswith(name):
+            raise OSError(5, "Input/output error")
+
+    monkeypatch.setattr(saving, "replace_file", fail_to_flush)
+    expect(back_up(node, tmp_path), 1, "Input/output error")
+    assert list(tmp_path.iterdir()) == []

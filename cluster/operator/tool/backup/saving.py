@@ -58,7 +58,7 @@ async def back_up(pool: NodePool, request: BackupRequest, display: Display) -> d
     """Write a backup to a folder, which is created if needed. Return the result for `--json`.
 
     Raises Refused if the folder already contains a backup. Can also raise Failed and Unreachable,
-    in which case the folder has no manifest.
+    in which case no file of the backup remains.
     """
     folder = request.folder
     servers = await Servers.connect(pool)
@@ -126,7 +126,7 @@ def _claim(folder: Path) -> Iterator[None]:
 async def _attempt(
     pool: NodePool, snapshotter: Snapshotter, request: BackupRequest, display: Display
 ) -> Manifest:
-    """Make one attempt at the whole backup. If it fails, remove the partial files."""
+    """Make one attempt at the whole backup. If the attempt fails, remove all of its files."""
     folder = request.folder
     masters = await snapshotter.find_masters()
     users = None
@@ -140,17 +140,20 @@ async def _attempt(
             shards = await gather(lambda pair: _download(*pair, display), pairs)
         for path in paths:
             SYSTEM_FILES.rename(f"{path}{PARTIAL_SUFFIX}", str(path))
-    finally:
-        for path in paths:
+        if users is not None:
+            replace_file(str(folder / USERS_NAME), users, FILE_MODE)
+        manifest = Manifest(created, shards, FileEntry.of(USERS_NAME, users) if users else None)
+        # The other files must reach the disk before the manifest does.
+        SYSTEM_FILES.sync_folder(str(folder))
+        content = json.dumps(manifest.as_json(), indent=2) + "\n"
+        replace_file(str(folder / MANIFEST_NAME), content.encode(), FILE_MODE)
+    except BaseException:
+        # The manifest goes first, so that it never lists a missing file.
+        partial_paths = [f"{path}{PARTIAL_SUFFIX}" for path in paths]
+        for written in (folder / MANIFEST_NAME, folder / USERS_NAME, *paths, *partial_paths):
             with suppress(OSError):
-                SYSTEM_FILES.remove(f"{path}{PARTIAL_SUFFIX}")
-    if users is not None:
-        replace_file(str(folder / USERS_NAME), users, FILE_MODE)
-    manifest = Manifest(created, shards, FileEntry.of(USERS_NAME, users) if users else None)
-    # The other files must reach the disk before the manifest does.
-    SYSTEM_FILES.sync_folder(str(folder))
-    content = json.dumps(manifest.as_json(), indent=2) + "\n"
-    replace_file(str(folder / MANIFEST_NAME), content.encode(), FILE_MODE)
+                SYSTEM_FILES.remove(str(written))
+        raise
     return manifest
 
 
