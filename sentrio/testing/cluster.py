@@ -377,14 +377,20 @@ class Cluster(ServerGroup[ClusterNode]):
         return [node for shard in self.shards for node in shard.replicas]
 
     def shard_of(self, key: str | bytes) -> Shard:
-        """Return the shard that owns a key's slot. Raises NotWhole if no node is available."""
+        """Return the shard that owns a key's slot.
+
+        Raises LookupError if the slot is not assigned, and NotWhole if no node is available.
+        """
         slot = self._find_node().call("CLUSTER", "KEYSLOT", key)
-        return next(shard for shard in self.shards if shard.slots >> slot & 1)
+        for shard in self.shards:
+            if shard.slots >> slot & 1:
+                return shard
+        raise LookupError(f"No shard has slot {slot}, which holds {key!r}. Assign the slot first.")
 
     def master_of(self, key: str | bytes) -> ClusterNode:
         """Return the master of a key's shard.
 
-        Raises NotWhole if no node is available.
+        Raises LookupError if the key's slot is not assigned, and NotWhole if no node is available.
 
         Example::
 

@@ -150,9 +150,7 @@ class Delay(Cut):
 
     def _cause(self) -> None:
         # The proxy delays both the request and the reply, so each gets half of the delay.
-        self._number = self._proxy.slow(
-            self._routes, self._milliseconds / 2, self._others, clients=not self._others
-        )
+        self._number = self._proxy.slow(self._routes, self._milliseconds / 2, self._others)
 
 
 class FullDisk(Outage):

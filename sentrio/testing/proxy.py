@@ -155,8 +155,11 @@ class Proxy:
         lifetimes     byte limits for the first connections, in order: the proxy closes each
                       connection after that many bytes from the server; 0: no limit
 
-        Raises ProxyError if a port is in use.
+        Raises ProxyError if a port is in use, and ValueError if ``ports`` has another length than
+        ``targets``.
         """
+        if ports and len(ports) != len(targets):
+            raise ValueError(f"{server} has {len(ports)} ports. Pass one port for each target.")
         opened: list[int] = self._request(
             "add",
             server=server,
@@ -201,8 +204,8 @@ class Proxy:
         """Block all traffic between ``side`` and ``others``. Return a number for :meth:`heal`.
 
         Both arguments are collections of server names, and may contain CLIENTS. By default,
-        ``others`` is all other servers, plus all clients if ``clients`` is true. Servers on the
-        same side still reach each other.
+        ``others`` is all other servers. With ``clients``, all clients are cut off as well. Servers
+        on the same side still reach each other.
 
         Existing and new connections stay open, but carry no data. With ``refuse``, they are reset
         instead, as by a firewall that rejects them.
@@ -221,14 +224,16 @@ class Proxy:
         milliseconds: float,
         others: Collection[str] | None = None,
         *,
-        clients: bool = True,
+        clients: bool | None = None,
     ) -> int:
         """Delay the traffic between ``side`` and ``others``. Return a number for :meth:`heal`.
 
         Each direction is delayed by ``milliseconds``, so a round trip is delayed by twice that. If
-        several delays affect a connection, the longest applies. :meth:`cut` describes the other
-        arguments.
+        several delays affect a connection, the longest applies. By default, clients are delayed
+        only if ``others`` is not given. :meth:`cut` describes the other arguments.
         """
+        if clients is None:
+            clients = others is None
         return self._begin(side, others, clients=clients, delay=milliseconds / 1000)
 
     def heal(self, fault: int | None = None) -> None:
@@ -241,7 +246,7 @@ class Proxy:
         others: Collection[str] | None,
         *,
         clients: bool,
-        delay: float = 0.0,
+        delay: float | None = None,
         refuse: bool = False,
     ) -> int:
         number: int = self._request(

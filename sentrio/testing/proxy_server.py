@@ -77,8 +77,9 @@ class NetworkFault:
     """A cut or a delay between servers.
 
     side     the names of the affected servers
-    others   the names on the other side; None: all other servers, and CLIENTS if `clients` is set
-    delay    the delay in each direction, in seconds; 0: all traffic is blocked
+    others   the names on the other side; None: all other servers
+    clients  whether CLIENTS is on the other side, too
+    delay    the delay in each direction, in seconds; None: all traffic is blocked
     refuse   whether connections are reset, instead of staying open and silent
     """
 
@@ -87,7 +88,7 @@ class NetworkFault:
         side: Collection[str],
         others: Collection[str] | None,
         clients: bool,
-        delay: float,
+        delay: float | None,
         refuse: bool,
     ) -> None:
         self.side = frozenset(side)
@@ -103,9 +104,11 @@ class NetworkFault:
     def _separates(self, one: str, other: str) -> bool:
         if one not in self.side:
             return False
-        if self.others is not None:
-            return other in self.others
-        return other not in self.side and (other != CLIENTS or self.clients)
+        if other in (self.others or ()):
+            return True
+        return other not in self.side and (
+            self.clients if other == CLIENTS else self.others is None
+        )
 
 
 class LinkEnd:
@@ -578,7 +581,7 @@ class ProxyServer:
             state, delay = FREE, 0.0
             for fault in self.faults.values():
                 if fault.hits(link.owner or CLIENTS, link.route.server):
-                    if fault.delay:
+                    if fault.delay is not None:
                         delay = max(delay, fault.delay)
                     else:
                         state = max(state, REFUSED if fault.refuse else HELD)

@@ -62,9 +62,12 @@ class SentinelProcess(ServerProcess):
     def master_port(self, service: str) -> int:
         """Return the port of the master that this sentinel reports to clients for ``service``.
 
-        Raises OSError if the sentinel does not answer.
+        Raises LookupError if ``service`` is unknown, and OSError if the sentinel does not answer.
         """
-        return int(self.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", service)[1])
+        address = self.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", service)
+        if address is None:
+            raise LookupError(f"{self.name} monitors no master named {service!r}. Check the name.")
+        return int(address[1])
 
     def describe_master(self, service: str) -> dict[str, str]:
         """Return the fields of SENTINEL MASTER as strings: ``{"flags": "master", ...}``.

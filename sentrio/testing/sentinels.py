@@ -144,7 +144,8 @@ class Sentinels(ServerGroup[ServerProcess]):
     def master(self) -> ServerProcess:
         """The master, as the first available sentinel sees it.
 
-        Raises NotWhole if no sentinel is available.
+        Raises NotWhole if no sentinel is available, and LookupError if that sentinel does not
+        monitor the group.
         """
         return self.node_at(self._find_sentinel().master_port(self.service))
 

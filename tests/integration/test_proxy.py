@@ -198,6 +198,13 @@ def test_proxy_leaves_nothing_behind() -> None:
         proxy.heal()
 
 
+def test_a_wrong_number_of_ports_does_not_end_the_proxy() -> None:
+    with Proxy() as proxy:
+        with pytest.raises(ValueError, match="one port for each target"):
+            proxy.add("a", [7000, 17000], [0])
+        assert proxy.count("a") == (0, 0)
+
+
 # Faults between a server and clients.
 
 
@@ -243,6 +250,28 @@ def test_a_cut_can_refuse(proxy: Proxy, listener: socket.socket) -> None:
         proxy.heal(cut)
         with connect(port), listener.accept()[0]:
             pass
+
+
+def test_a_cut_from_named_servers_can_include_the_clients(
+    proxy: Proxy, listener: socket.socket
+) -> None:
+    client, server = pair(proxy, listener)
+    with client, server:
+        proxy.slow(["a"], 3_600_000, ["b"])
+        proxy.cut(["a"], ["b"], refuse=True)
+        client.sendall(b"1")
+        assert server.recv(1) == b"1"
+        proxy.cut(["a"], ["b"], clients=True, refuse=True)
+        with pytest.raises(ConnectionResetError):
+            client.recv(1)
+
+
+def test_a_delay_of_zero_blocks_nothing(proxy: Proxy, listener: socket.socket) -> None:
+    client, server = pair(proxy, listener)
+    with client, server:
+        proxy.slow(["a"], 0)
+        client.sendall(b"1")
+        assert server.recv(1) == b"1"
 
 
 def test_a_delay_affects_both_directions(proxy: Proxy, listener: socket.socket) -> None:

@@ -26,6 +26,7 @@ from sentrio.testing import (
     NODE,
     SENTINEL,
     Cluster,
+    SentinelProcess,
     Sentinels,
     Server,
     StartFailed,
@@ -416,3 +417,13 @@ def _run(program: str) -> str:
         check=False,
     )
     return done.stdout
+
+
+def test_a_sentinel_has_no_port_for_an_unknown_master() -> None:
+    with SentinelProcess() as sentinel, pytest.raises(LookupError, match="'shop'"):
+        sentinel.master_port("shop")
+
+
+def test_a_key_in_an_unassigned_slot_has_no_shard() -> None:
+    with Cluster.of([NODE]) as cluster, pytest.raises(LookupError, match="slot 15495"):
+        cluster.shard_of("a")
