@@ -14,6 +14,7 @@ from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.pool import Pool
 from sentrio.cluster.router.upstream.request import Request, RequestGroup, Sender
+from sentrio.node.acl.user import User
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import READONLY, Command
 from sentrio.node.engine.session import GATE_NO_TOUCH
@@ -75,6 +76,7 @@ class Client(Sender):
     - ``caching_request``: a CLIENT CACHING to send along with the next request, or empty.
     - ``caching_target``: the request to which ``caching_request`` applies; empty until it arrives.
     - ``is_new_login``: its user's ACL rules have not been fetched since it logged in.
+    - ``confirmed_user``: the last cached ACL rules that were confirmed to belong to its login.
     - ``is_fenced``: its next request waits for all pending replies (:meth:`try_fence`).
     - ``has_unordered``: some in-flight requests may have been sent without ordering (``router-order
       key``).
@@ -104,6 +106,7 @@ class Client(Sender):
         "caching_request",
         "caching_target",
         "is_new_login",
+        "confirmed_user",
         "is_fenced",
         "has_unordered",
         "needs_plan",
@@ -138,6 +141,7 @@ class Client(Sender):
         self.caching_request: list[bytes] = []
         self.caching_target: list[bytes] = []
         self.is_new_login = False
+        self.confirmed_user: User | None = None
         self.is_fenced = False
         self.has_unordered = False
         self.needs_plan = False

@@ -396,3 +396,32 @@ def test_a_login_does_not_outlast_its_user(cluster: Cluster, changes: list[str])
         reconnect_router(cluster)
         for request in (["GET", "a"], ["MGET", "a", "b", "c"]):
             assert fails(client(*request), b"WRONGPASS"), request
+
+
+def test_an_idle_client_does_not_get_the_rights_of_a_namesake(cluster: Cluster) -> None:
+    change_user(cluster, "SETUSER", "ida", "reset", "on", ">old", "+ping")
+    words = ("--masterauth", PASSWORD, "--cluster-secret", "bus")
+    with (
+        RouterProcess(cluster.nodes, *words) as router,
+        Client(router) as idle,
+        Client(router) as victim,
+    ):
+        assert idle("AUTH", "ida", "old") == victim("AUTH", PASSWORD) == OK
+        assert idle("PING") == PONG
+        change_user(cluster, "DELUSER", "ida")
+        change_user(cluster, "SETUSER", "ida", "on", ">new", "~*", "+@all")
+        for request in (["CLIENT", "KILL", "ID", str(client_id(victim))], ["PING"]):
+            assert fails(idle(*request), b"WRONGPASS"), request
+        assert victim("PING") == PONG
+        assert idle("AUTH", "ida", "new") == OK
+        assert idle("PING") == PONG
+
+
+def test_a_user_deleted_in_a_transaction_loses_its_clients(router: int) -> None:
+    with Client(router) as admin, Client(router) as idle:
+        log_in(idle, "replaced", "+ping")
+        assert admin("AUTH", PASSWORD) == admin("MULTI") == OK
+        admin("ACL", "DELUSER", "replaced")
+        admin("ACL", "SETUSER", "replaced", "on", ">new", "~*", "+@all")
+        assert admin("EXEC") == [1, OK]
+        assert idle.read_rest() == b""

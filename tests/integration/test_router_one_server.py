@@ -459,6 +459,19 @@ def test_a_script_of_eval_is_known_to_all_masters(client: Client) -> None:
     assert [get_error(client("EVALSHA", digest, 1, key))[:8] for key in KEYS] == [b"NOSCRIPT"] * 3
 
 
+def test_only_a_committed_transaction_loads_a_script(client: Client) -> None:
+    def run(*requests: list[str]) -> Reply:
+        return client.pipeline([["MULTI"], *requests, ["EXEC"]])[-1]
+
+    load = ["SCRIPT", "LOAD", "return 9"]
+    digest = hashlib.sha1(b"return 9").hexdigest()
+    refused = ["MIGRATE", "127.0.0.1", "1", "a", "0", "1"]
+    assert get_error(run(load, refused)).startswith(b"CROSSSLOT")
+    assert get_error(client("EVALSHA", digest, 0)).startswith(b"NOSCRIPT")
+    assert run(load, ["EVALSHA", digest, "0"]) == [digest.encode(), 9]
+    assert client("EVALSHA", digest, 0) == 9
+
+
 def test_other_routers_forget_flushed_scripts(client: Client, other_router: RouterProcess) -> None:
     with Client(other_router) as other:
         digest = other("SCRIPT", "LOAD", "return 8")

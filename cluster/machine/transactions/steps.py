@@ -170,17 +170,19 @@ def reply_with(wire: bytes) -> Finish:
 class ScriptState:
     """What the scripts of one request keep from one attempt to the next.
 
-    seed   the seed for the scripts' random numbers, so that a retry draws the same numbers
-    begun  how many scripts the current attempt has begun
-    stop   the text of the error with which the scripts have been killed; empty otherwise
+    seed    the seed for the scripts' random numbers, so that a retry draws the same numbers
+    begun   how many scripts the current attempt has begun
+    stop    the text of the error with which the scripts have been killed; empty otherwise
+    loaded  the texts of the transaction's SCRIPT LOADs by digest. Nodes get them after the commit
     """
 
-    __slots__ = ("seed", "begun", "stop")
+    __slots__ = ("seed", "begun", "stop", "loaded")
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
         self.begun = 0
         self.stop = b""
+        self.loaded: dict[bytes, bytes] = {}
 
 
 class Execution(ABC):

@@ -252,7 +252,8 @@ class ScriptPlans:
         check = execution.make(CHECK, argv, slot)
         yield from execution.run([check])
         if check.reply.startswith(b"-NOSCRIPT "):
-            text = self.recall(argv[1]) or (yield from self._ask_masters(execution, argv))
+            text = execution.script_state.loaded.get(argv[1].lower()) or self.recall(argv[1])
+            text = text or (yield from self._ask_masters(execution, argv))
             if text:
                 check = execution.make(CHECK, [b"EVAL", text, b"0"], slot, False)
                 yield from execution.run([check])

@@ -16,6 +16,7 @@ import trio
 from sentrio.cluster.mode.sharing.scope import LIBRARY_CHANGES
 from sentrio.cluster.router.call import NO_SLOT, Call
 from sentrio.cluster.router.client import Client, Handlers
+from sentrio.cluster.router.encoded import read_items, write_items
 from sentrio.cluster.router.execution.collector import ReplyCollector
 from sentrio.cluster.router.planning.broadcasts import (
     Broadcasts,
@@ -177,21 +178,39 @@ class Broadcasting:
         self._dispatcher.flush()
 
     def complete_settings(
-        self, client: Client, settings: list[QueuedCommand], then: Callable[[], None]
+        self,
+        client: Client,
+        settings: dict[int, QueuedCommand],
+        wire: bytes,
+        fulfill: Callable[[bytes], None],
     ) -> None:
-        """Propagate a transaction's changes of settings to all nodes, then call ``then``."""
+        """Propagate a transaction's changes of settings to all nodes, then call ``fulfill``.
+
+        ``settings`` maps positions in the transaction to commands, and ``wire`` is the reply to
+        EXEC. Each command's reply filter and observer run as they do outside a transaction.
+        """
+
+        def reply() -> None:
+            merged = read_items(wire)
+            filtered = list(merged)
+            for at, queued in settings.items():
+                filtered[at] = self._filter_reply(queued.command, queued.argv, merged[at])
+            fulfill(write_items(filtered))
+            for at, queued in settings.items():
+                self._notify_observer(client, queued.command, queued.argv, merged[at])
+
         dispatcher = self._dispatcher
         dispatcher.expire_topology()
-        for queued in settings:
+        for queued in settings.values():
             command, argv = queued.command, queued.argv
             if concerns_all_nodes(command, argv) and not self.broadcasts.is_shared(command, argv):
                 for target in dispatcher.slotless_nodes:
                     take = partial(self._filter_slotless_reply, command, target, _ignore)
                     self._post(client.pool, dispatcher.make(argv, 0, False), target, take)
-        if any(self.broadcasts.is_shared(each.command, each.argv) for each in settings):
-            self._start(partial(self._call_when_followed, then))
+        if any(self.broadcasts.is_shared(each.command, each.argv) for each in settings.values()):
+            self._start(partial(self._call_when_followed, reply))
         else:
-            then()
+            reply()
 
     async def _call_when_followed(self, then: Callable[[], None]) -> None:
         await self._await_nodes()
@@ -208,14 +227,21 @@ class Broadcasting:
         return not lagging
 
     def _reply(self, broadcast: _Broadcast, wire: bytes) -> None:
-        name, argv = broadcast.call.command.name, broadcast.call.argv
-        if changes_settings(broadcast.call.command):
+        command, argv = broadcast.call.command, broadcast.call.argv
+        if changes_settings(command):
             self._dispatcher.expire_topology()
-        rewrite_reply = self.reply_filters.get(name)
-        reply = wire if rewrite_reply is None else rewrite_reply(argv, wire)
-        broadcast.batch.fulfill(broadcast.index, reply)
-        if name in self.observers:
-            self.observers[name](broadcast.client, argv, wire)
+        broadcast.batch.fulfill(broadcast.index, self._filter_reply(command, argv, wire))
+        self._notify_observer(broadcast.client, command, argv, wire)
+
+    def _filter_reply(self, command: Command, argv: list[bytes], wire: bytes) -> bytes:
+        rewrite_reply = self.reply_filters.get(command.name)
+        return wire if rewrite_reply is None else rewrite_reply(argv, wire)
+
+    def _notify_observer(
+        self, client: Client, command: Command, argv: list[bytes], wire: bytes
+    ) -> None:
+        if command.name in self.observers:
+            self.observers[command.name](client, argv, wire)
 
     def _end_in_chunks(
         self, broadcast: _Broadcast, coverage: Coverage, chunks: list[bytes]

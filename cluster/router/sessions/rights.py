@@ -11,6 +11,10 @@ The cached rules are refreshed:
 - after the client has logged in, and after this router has forwarded a change of users,
 - otherwise when they are older than MAX_RULES_AGE_NS. A request waits for such a refresh only
   briefly, so that PING and the transactions of healthy shards do not depend on a node that hangs.
+
+Rules are fetched by name, and a name may pass to a new user. If the rules lack the client's
+password, then either the password was changed or the user was deleted and created again. Only the
+nodes know which, so a node must accept the client's login before the rules apply to the client.
 """
 
 from __future__ import annotations
@@ -26,7 +30,7 @@ from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.node.acl.selector import RuleError, Selector
-from sentrio.node.acl.user import Denial, User
+from sentrio.node.acl.user import Denial, User, digest_password
 from sentrio.node.acl.users import DEFAULT, find_context, find_database
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
 from sentrio.node.protocol import refusals
@@ -118,6 +122,11 @@ class Rights:
             rules.waits.append(client.postpone(call))
             return NO_REPLY
         user = rules.user
+        if user is not None and user is not client.confirmed_user:
+            if name != DEFAULT and not _has_password(user, client.password):
+                call.has_current_rules = is_current
+                return self._confirm_login(client, call, user)
+            client.confirmed_user = user
         if user is None:
             error = Error(WRONG_PASSWORD)
         elif not user.is_open and self._lacks_login(client):
@@ -138,6 +147,14 @@ class Rights:
         if client.user or client.password:
             return False
         return not (client.is_admitted and self._dispatcher.was_open)
+
+    def _confirm_login(self, client: Client, call: Call, user: User) -> Reply:
+        """Postpone a request until a node has accepted the client's login. Return NO_REPLY."""
+        pool = self._dispatcher.find_pool(client.identity)
+        finish = partial(_finish_confirmation, client.postpone(call), user)
+        # HELLO needs no permission, so only a refused login or an outage makes it fail.
+        self._dispatcher.ask(pool, [b"HELLO"], client.home_slot, finish, True, client)
+        return NO_REPLY
 
     # Fetching the rules from a node.
 
@@ -252,6 +269,19 @@ def _check_transaction(user: User, session: Session) -> Denial | None:
     return denial
 
 
+def _has_password(user: User, password: bytes) -> bool:
+    """Return whether a password is valid for a user, even if the user is disabled."""
+    return user.needs_no_password or digest_password(password) in user.passwords
+
+
+def _finish_confirmation(postponed: PostponedCall, user: User, wire: bytes) -> None:
+    if wire[0] == ERROR:
+        _resume(postponed, wire[1:-2])
+    else:
+        postponed.client.confirmed_user = user
+        postponed.resume()
+
+
 def _finish_refresh(rules: UserRules, wire: bytes) -> None:
     rules.refresh_ns = None
     _release(rules)
@@ -286,8 +316,7 @@ def _resume(postponed: PostponedCall, error: bytes) -> None:
 def parse_user(wire: bytes, commands: Mapping[bytes, Command]) -> User | None:
     """Parse a reply to ACL GETUSER. Return None if the user does not exist.
 
-    The result has no name and no passwords. Rules about commands that are not among ``commands``
-    are left out.
+    The result has no name. Rules about commands that are not among ``commands`` are left out.
     """
     if wire in NULLS:
         return None
@@ -296,6 +325,7 @@ def parse_user(wire: bytes, commands: Mapping[bytes, Command]) -> User | None:
     parsed = User(b"")
     parsed.enabled = b"on" in flags
     parsed.needs_no_password = b"nopass" in flags
+    parsed.passwords = dict.fromkeys(map(read_text, read_items(fields[b"passwords"])))
     others = map(read_pairs, read_items(fields[b"selectors"]))
     parsed.selectors = [_parse_selector(each, commands) for each in (fields, *others)]
     return parsed.copy()  # copying recomputes `unlimited` from the selectors

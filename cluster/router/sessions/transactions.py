@@ -28,6 +28,7 @@ from sentrio.cluster.router.execution.collector import ReplyCollector
 from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
 from sentrio.cluster.router.planning.merging import take_first
 from sentrio.cluster.router.planning.planner import is_script, is_setting, lock_keys
+from sentrio.cluster.router.planning.script_runner import make_digest
 from sentrio.cluster.router.planning.scripts import EVALS
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests, may_share
@@ -278,17 +279,16 @@ class _ExecReceiver(Receiver):
             _reset_watch_state(client)
         elif self._plan.is_watched and client.own_pool is not None:
             self._router.end_watches(client)
-        settings = []
-        for queued in self._plan.queue if wire[0] == ARRAY and wire not in NULLS else ():
+        settings: dict[int, QueuedCommand] = {}
+        executed = self._plan.queue if wire[0] == ARRAY and wire not in NULLS else []
+        for position, queued in enumerate(executed):
             if is_setting(queued.command):
-                settings.append(queued)
-                if queued.command.name == b"script|flush":
-                    self._router.scripts.forget_all()
+                settings[position] = queued
             elif queued.command.name in EVALS:
                 self._router.scripts.remember(queued.argv[1])
         if settings:
-            reply = partial(self._batch.fulfill, self._index, wire)
-            self._router.broadcasting.complete_settings(client, settings, reply)
+            fulfill = partial(self._batch.fulfill, self._index)
+            self._router.broadcasting.complete_settings(client, settings, wire, fulfill)
         else:
             self._batch.fulfill(self._index, _explain_failure(wire))
 
@@ -354,7 +354,7 @@ class _TransactionPlan:
                 finishes.append(reply_with(OK.wire))
             else:
                 if command.name == b"script|load":
-                    self._cross_slot.scripts.remember(argv[2])
+                    execution.script_state.loaded[make_digest(argv[2])] = argv[2]
                 finish = yield from self._cross_slot.planner.plan(execution, command, argv)
                 if command.name == b"select":
                     finish = partial(self._select, finish, execution.context.db)
