@@ -289,13 +289,18 @@ def test_the_log_takes_a_transaction_as_one(server: LocalServer) -> None:
 
 def test_time_stands_still_in_exec(server: LocalServer) -> None:
     client = server.connect()
+
+    def take_a_second(ctx: Session, argv: list[bytes]) -> object:
+        server.clock.ns += 1_000_000_000
+        return 0
+
+    server.engine.table.commands[b"ping"].handler = take_a_second
     client("MULTI")
-    client("TIME")
     client("SET", "key", "1", "PX", 100)
+    client("PING")
     client("PTTL", "key")
-    reply = client("EXEC")
-    assert isinstance(reply, list)
-    assert reply[2] == 100
+    assert client("EXEC") == [OK, 0, 100]
+    assert client("PTTL", "key") == -2
 
 
 def test_time_of_exec_includes_its_commands(server: LocalServer) -> None:
