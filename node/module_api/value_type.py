@@ -108,7 +108,9 @@ class TypeMethods:
             raise ValueError(f"Invalid value of module type '{self.name}': {error!r}") from None
 
     def copy_content(self, value: ModuleValue) -> Any:
-        """Return an independent copy of the content. Raises what `copy`, `save` or `load` raises.
+        """Return an independent copy of the content.
+
+        Exceptions from the module's `copy`, `save` or `load` propagate.
         """
         copy = self._copy
         return self.load(self.save(value)) if copy is None else copy(value.content)
