@@ -48,6 +48,11 @@ def test_no_prefetch_is_left_for_the_compiler_to_remove() -> None:
     assert users == [NATIVE / "base/platform.h"], "use PREFETCH"
 
 
+def test_address_sanitizer_is_detected_in_one_place() -> None:
+    users = [path for path in HEADERS + SOURCES if "__SANITIZE_ADDRESS__" in path.read_text()]
+    assert users == [NATIVE / "base/platform.h"], "use WITH_ADDRESS_SANITIZER"
+
+
 @pytest.mark.slow
 def test_every_file_compiles_alone_without_warnings(tmp_path: Path) -> None:
     if not shutil.which("cc"):

@@ -18,7 +18,7 @@
 /* The garbage collector frees thousands of small blocks in a row, which overflows malloc's fast
    free lists. So up to this many bytes of freed blocks are cached for reuse. The cache is disabled
    with AddressSanitizer, which must see each free(). */
-#ifdef __SANITIZE_ADDRESS__
+#ifdef WITH_ADDRESS_SANITIZER
 #define MACHINE_MAX_SPARE_BYTES 0
 #else
 #define MACHINE_MAX_SPARE_BYTES (512 * 1024)

@@ -309,7 +309,7 @@ fields_set_deadline(Buckets *self, PyObject *const *args, Py_ssize_t nargs)
 {
     FieldsPosition position;
     if (nargs != 2) {
-        PyErr_SetString(PyExc_TypeError, "set_time takes a field and a time");
+        PyErr_SetString(PyExc_TypeError, "set_deadline takes a field and a deadline");
         return NULL;
     }
     int64_t deadline;

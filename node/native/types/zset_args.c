@@ -3,14 +3,13 @@
 #include "base/pyutil.h"
 
 FORCE_INLINE int
-zset_args_read_scores(PyObject *const *args, Py_ssize_t nargs, int score_count,
-                      int set_ops_contains, double *scores)
+zset_args_read_scores(PyObject *const *args, Py_ssize_t nargs, int score_count, int has_member,
+                      double *scores)
 {
-    if (nargs != score_count + set_ops_contains
-        || (set_ops_contains && !PyBytes_Check(args[score_count]))) {
+    if (nargs != score_count + has_member || (has_member && !PyBytes_Check(args[score_count]))) {
         PyErr_Format(PyExc_TypeError,
-                     set_ops_contains ? "expected %d scores and a member, which is bytes"
-                                      : "expected %d scores",
+                     has_member ? "expected %d scores and a member, which is bytes"
+                                : "expected %d scores",
                      score_count);
         return 0;
     }
@@ -19,7 +18,7 @@ zset_args_read_scores(PyObject *const *args, Py_ssize_t nargs, int score_count,
         if (scores[at] == -1.0 && PyErr_Occurred())
             return 0;
         if (isnan(scores[at])) {
-            PyErr_SetString(PyExc_ValueError, "NaN is no score");
+            PyErr_SetString(PyExc_ValueError, "a score must not be NaN");
             return 0;
         }
     }

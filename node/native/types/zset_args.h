@@ -10,10 +10,10 @@
    codes. */
 enum { ZSET_PUT_FULL = -1, ZSET_PUT_UNCHANGED, ZSET_PUT_UPDATED };
 
-/* Read `score_count` scores, none of them NaN. If `set_ops_contains`, check that one more argument
+/* Read `score_count` scores, none of them NaN. If `has_member`, check that one more argument
    follows, which is bytes. On failure, return 0 with an exception set. */
-int zset_args_read_scores(PyObject *const *args, Py_ssize_t nargs, int score_count,
-                          int set_ops_contains, double *scores);
+int zset_args_read_scores(PyObject *const *args, Py_ssize_t nargs, int score_count, int has_member,
+                          double *scores);
 
 /* Read two ranks, and clamp them to 0 <= `*start` <= `*stop` <= `total`. On failure, return 0 with
    an exception set. */

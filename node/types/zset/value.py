@@ -107,7 +107,7 @@ class SortedSet(Packable):
 
     def add(self, member: bytes, score: float) -> int:
         """Set a member's score. Return ADDED, UPDATED, or UNCHANGED if the score is the same."""
-        assert score == score, "NaN is no score"
+        assert score == score, "a score must not be NaN"
         scores = self.scores
         if self.journal is not None:
             self._keep(member, scores.get(member))

@@ -112,6 +112,11 @@ def test_encoding(make: Callable[[], Fields], count: int) -> None:
         fields.encode(0, fields.size + 1)
 
 
+def test_an_error_about_arguments_names_the_method(make: Callable[[], Fields]) -> None:
+    with pytest.raises(TypeError, match="set_deadline"):
+        make().set_deadline(b"name")  # type: ignore[call-arg]
+
+
 def test_order_of_a_small_hash(make: Callable[[], Fields]) -> None:
     fields = make()
     for number in range(128):
