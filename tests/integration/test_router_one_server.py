@@ -461,7 +461,9 @@ def test_a_script_of_eval_is_known_to_all_masters(client: Client) -> None:
 
 def test_only_a_committed_transaction_loads_a_script(client: Client) -> None:
     def run(*requests: list[str]) -> Reply:
-        return client.pipeline([["MULTI"], *requests, ["EXEC"]])[-1]
+        for request in (["MULTI"], *requests):
+            client(*request)
+        return client("EXEC")
 
     load = ["SCRIPT", "LOAD", "return 9"]
     digest = hashlib.sha1(b"return 9").hexdigest()
