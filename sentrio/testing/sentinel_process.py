@@ -62,14 +62,21 @@ class SentinelProcess(ServerProcess):
     def master_port(self, service: str) -> int:
         """Return the port of the master that this sentinel reports to clients for ``service``.
 
-        Raises OSError if the sentinel does not answer.
+        Raises LookupError if ``service`` is unknown, and OSError if the sentinel does not answer.
         """
-        return int(self.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", service)[1])
+        address = self.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", service)
+        if address is None:
+            raise LookupError(f"{self.name} monitors no master named {service!r}. Check the name.")
+        return int(address[1])
 
     def describe_master(self, service: str) -> dict[str, str]:
         """Return the fields of SENTINEL MASTER as strings: ``{"flags": "master", ...}``.
 
         Raises ErrorReply if ``service`` is unknown, and OSError if the sentinel does not answer.
+
+        Example::
+
+            assert sentinel.describe_master(shop.service)["flags"] == "master"
         """
         return parse_pairs(self.call("SENTINEL", "MASTER", service))
 
@@ -78,6 +85,11 @@ class SentinelProcess(ServerProcess):
 
         In each shard, `master` is a dict of the master's fields, and `replicas` is a list with such
         a dict for each replica. Raises the same errors as :meth:`ServerProcess.call`.
+
+        Example::
+
+            shards = cluster.sentinels[0].describe_shards(cluster.service)
+            ports = [shard["master"]["port"] for shard in shards.values()]
         """
         return parse_shards(self.call("SENTINEL", "CLUSTER", service))
 
