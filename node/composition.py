@@ -72,6 +72,7 @@ from sentrio.node.telemetry.telemetry import Telemetry
 from sentrio.node.types.hash.registration import HASH_TYPE
 from sentrio.node.types.list.registration import LIST_TYPE
 from sentrio.node.types.set.registration import SET_TYPE
+from sentrio.node.types.stream.component import ProducerCleanup
 from sentrio.node.types.stream.registration import STREAM_TYPE
 from sentrio.node.types.string.registration import STRING_TYPE
 from sentrio.node.types.zset.registration import ZSET_TYPE
@@ -218,7 +219,7 @@ def _make_components(
         migration,
         telemetry,
         scripts,
-        *(make(server.engine) for data_type in DATA_TYPES for make in data_type.components),
+        ProducerCleanup(server.engine),
         functions,
         child,
         snapshots,

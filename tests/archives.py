@@ -14,7 +14,7 @@ import trio
 from sentrio.cluster.operator.tool.archive.segments import (
     LOG_FOLDER,
     SNAPSHOT_FOLDER,
-    Listing,
+    SegmentListing,
     decode_index,
 )
 from sentrio.cluster.operator.tool.archive.store import open_store
@@ -72,14 +72,14 @@ class Archive:
     @property
     def ranges(self) -> list[tuple[int, int]]:
         """The periods that it covers, in Unix milliseconds."""
-        return Listing(self.list_names(LOG_FOLDER)).list_ranges()
+        return SegmentListing(self.list_names(LOG_FOLDER)).list_ranges()
 
     @property
     def marks(self) -> list[int]:
         """The times of its marks, in Unix milliseconds."""
         store = open_store(self.location)
         times: list[int] = []
-        for segment in Listing(self.list_names(LOG_FOLDER)).restorable:
+        for segment in SegmentListing(self.list_names(LOG_FOLDER)).restorable:
             content = io.BytesIO()
             trio.run(store.get, str(segment), content)
             times += [mark.time for mark in decode_index(content.getvalue()).marks]

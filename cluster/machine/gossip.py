@@ -63,7 +63,7 @@ TLS_CONNECT_TIMEOUT_MS: Final = 10_000
 # The minimum time between two attempts to connect to another shard's node that seems to be down. A
 # node that restarts connects to the others, which then connect back at once.
 MIN_REDIAL_INTERVAL_MS: Final = 1_000
-HUB_REDIAL_INTERVAL_MS: Final = 250
+FULLY_LINKED_REDIAL_INTERVAL_MS: Final = 250
 # How many silent nodes of other shards are pinged per second while the node falls back from the
 # catalog to gossip. If the sentinels are silent due to overload, pinging all nodes would add to it.
 MAX_FALLBACK_PINGS: Final = 5
@@ -137,17 +137,19 @@ class GossipProtocol:
         peers.sort(
             key=lambda node: (node.dialed_at, node.name < self._state.myself.name, node.name)
         )
-        for node in peers if is_urgent or machine.catalog.links.is_hub else peers[:MAX_DIALS]:
+        for node in (
+            peers if is_urgent or machine.catalog.links.is_fully_linked else peers[:MAX_DIALS]
+        ):
             self._connect(node)
 
     def _is_dial_due(self, node: ClusterNode) -> bool:
         machine = self._machine
         if node.inbound is not None:
             return True
-        if machine.catalog.links.is_hub:
+        if machine.catalog.links.is_fully_linked:
             # Retry quickly. A restarted node does not know that this node has subscribers, which
             # miss its published messages until the link is back.
-            return machine.now - node.dialed_at >= HUB_REDIAL_INTERVAL_MS
+            return machine.now - node.dialed_at >= FULLY_LINKED_REDIAL_INTERVAL_MS
         down_for = node.dialed_at - (node.ping_sent or node.dialed_at)
         interval = max(MIN_REDIAL_INTERVAL_MS, min(down_for, self._settings.node_timeout))
         return machine.now - node.dialed_at >= interval

@@ -13,7 +13,7 @@ from sentrio.cluster.machine.state import ClusterNode, State
 from sentrio.node.client.topology import View
 
 
-class Step(Enum):
+class MoveStep(Enum):
     """The next step of a move. The steps and their order are the same as in a resharding tool."""
 
     IMPORT = auto()  # SETSLOT IMPORTING on the target
@@ -37,7 +37,7 @@ def find_target(state: State, slot: int) -> ClusterNode:
     return target
 
 
-def choose_step(myself: ClusterNode, slot: int, has_keys: bool, view: View) -> Step | None:
+def choose_step(myself: ClusterNode, slot: int, has_keys: bool, view: View) -> MoveStep | None:
     """Return the next step, or None if the target has taken the slot. Raises Obstacle.
 
     ``view`` is the target's view of the cluster. ``has_keys`` says whether the source still has
@@ -53,13 +53,13 @@ def choose_step(myself: ClusterNode, slot: int, has_keys: bool, view: View) -> S
         # This node may have been replaced without knowing it.
         raise Obstacle("The target does not take this node for the slot's owner")
     if target.importing.get(slot) != myself.name:
-        return Step.IMPORT
+        return MoveStep.IMPORT
     if has_keys:
-        return Step.SEND_KEYS
+        return MoveStep.SEND_KEYS
     # The target's claim must have a greater epoch than this node's, or Redis would give the slot
     # back and delete its keys. If two masters have equal epochs, either may be about to bump its
     # own.
     epoch = myself.config_epoch
     if epoch and (view.lines[myself.name].epoch < epoch or target.epoch == epoch):
         raise Obstacle("The target has not learned this node's config epoch")
-    return Step.ASSIGN
+    return MoveStep.ASSIGN

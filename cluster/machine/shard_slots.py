@@ -44,7 +44,7 @@ class Membership(Enum):
     MASTER = auto()  # this node was promoted since it started, and knows of no successor
 
 
-class Succession(Enum):
+class DataContinuity(Enum):
     """What a promoted node's data are known to contain."""
 
     FIRST = auto()  # the shard has had no in-sync set before
@@ -53,7 +53,7 @@ class Succession(Enum):
 
 
 @dataclass(slots=True, eq=False)
-class Assignment:
+class PendingAssignment:
     """Slots, as bits, that an operator has assigned, and that the catalog has yet to confirm.
 
     node        the slots' new owner, or None to leave them unassigned
@@ -102,7 +102,7 @@ class ShardDriver:
         """Return whether the configured sentinels store the shard's record, if there is one."""
         raise NotImplementedError
 
-    def succession(self) -> Succession:
+    def data_continuity(self) -> DataContinuity:
         """Return how complete this node's data were when it became the recorded master."""
         raise NotImplementedError
 
@@ -160,7 +160,7 @@ class ShardSlots:
         self.is_serving = False
         self.is_registered = False
         self.is_decided = False
-        self.assignments: list[Assignment] = []
+        self.assignments: list[PendingAssignment] = []
         # The fields of the slot table that `State` does not hold. Used while `is_serving`.
         self.sent: dict[str, str] = {}
         self.fences: dict[str, str] = {}
@@ -320,12 +320,12 @@ class ShardSlots:
         machine = self._machine
         state = self._state
         myself = state.myself
-        succession = self.driver.succession()
+        continuity = self.driver.data_continuity()
         myself.shard = self.driver.shard_id()
         table = self.table
-        if table is None or table.shard != myself.shard or succession is Succession.FIRST:
+        if table is None or table.shard != myself.shard or continuity is DataContinuity.FIRST:
             table = SlotTable(myself.shard)
-        is_complete = table is self.table and succession is Succession.COMPLETE
+        is_complete = table is self.table and continuity is DataContinuity.COMPLETE
         machine.catalog.adopt(table.catalog)
         machine.slot_moves.abandon_grants()
         had = slot_bits(myself.slots)
@@ -335,7 +335,7 @@ class ShardSlots:
             state.close_all_slots()
             state.stale_slots = table.stale
             state.move(table.owned, myself)
-        elif succession is not Succession.FIRST:
+        elif continuity is not DataContinuity.FIRST:
             self._is_unverified = True
             self._reconcile(table)
         self._restore_open_slots(table)
@@ -384,7 +384,7 @@ class ShardSlots:
 
     # Following the catalog.
 
-    def assign(self, slots: int, node: ClusterNode | None) -> Assignment:
+    def assign(self, slots: int, node: ClusterNode | None) -> PendingAssignment:
         """Ask the catalog to give slots, as bits, to a node's shard, or to unassign them.
 
         This master must be registered. It may take any slots, but give away only its own.
@@ -393,7 +393,7 @@ class ShardSlots:
         for earlier in self.assignments:
             if earlier.node is None:
                 earlier.slots &= ~slots
-        assignment = Assignment(slots, node)
+        assignment = PendingAssignment(slots, node)
         self.assignments.append(assignment)
         if node is not self._state.myself:
             self._machine.slot_moves.apply_pauses()

@@ -15,7 +15,7 @@ from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.state import ClusterNode
-    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.cluster.mode.context import ClusterContext
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
@@ -48,7 +48,7 @@ class CatalogChanges(Component):
     ``first_slot_at`` is when this node, as an empty master, was first offered slots.
     """
 
-    def __init__(self, server: Server, cluster: ClusterMode) -> None:
+    def __init__(self, server: Server, cluster: ClusterContext) -> None:
         super().__init__(server.engine)
         self.first_slot_at = 0
         self._server = server

@@ -27,7 +27,7 @@ from sentrio.cluster.machine.completions import (
     encode_open,
     read_serial,
 )
-from sentrio.cluster.machine.shard_slots import Succession
+from sentrio.cluster.machine.shard_slots import DataContinuity
 from sentrio.node.acl.selector import COMPLETIONS as COMMAND_NAME
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
@@ -39,8 +39,10 @@ from sentrio.node.protocol.refusals import RUNAWAY_REQUEST
 from sentrio.node.protocol.resp import encode_error
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.cluster.mode.context import ClusterContext
+    from sentrio.cluster.mode.shard_log import ShardLog
     from sentrio.node.acl.user import Denial
+    from sentrio.node.engine.engine import Engine
     from sentrio.node.protocol.resp import Reply
 
 COMPLETIONS: Final = b"sentrio-completions"
@@ -54,10 +56,11 @@ class CompletionLog(Component):
     This is the driver of :class:`CompletionTable`, which it registers as a :class:`LoggedState`.
     """
 
-    def __init__(self, cluster: ClusterMode) -> None:
-        super().__init__(cluster.engine)
+    def __init__(self, engine: Engine, cluster: ClusterContext, shard_log: ShardLog) -> None:
+        super().__init__(engine)
         self.table = CompletionTable()
-        self._cluster = cluster
+        self._state = cluster.state
+        self._shard_log = shard_log
         self._sync = sync = cluster.sync
         self._is_serving = False
         self._is_enabled = sync.is_enabled
@@ -80,7 +83,7 @@ class CompletionLog(Component):
         self._key = sha256(repr(self.engine.keyspace.random.getstate()).encode()).digest()
         self.engine.keyspace.logged_states[COMPLETIONS] = self
         self.engine.recorder.make_entry = self._make_entry
-        self.engine.users.on_denial.append(self._note_denial)
+        self.engine.observers.denials.append(self._note_denial)
         sync.on_take_over.append(self._begin)
         sync.on_event.append(self._check_role)
 
@@ -132,7 +135,7 @@ class CompletionLog(Component):
     def _begin(self) -> None:
         self._end_streams()
         self._is_serving = True
-        if self.table.epoch and self._cluster.shard_log.succession() is Succession.COMPLETE:
+        if self.table.epoch and self._shard_log.data_continuity() is DataContinuity.COMPLETE:
             self._log(TAKEOVER)
         else:
             self._log(encode_begin(self._make_secret()))
@@ -174,7 +177,7 @@ class CompletionLog(Component):
         if is_recording and session.user.may_write:
             self._serial += 1
             name = b"%d-%b" % (self._serial, self._make_secret())
-            shard = self._cluster.shard_log.shard_id().encode()
+            shard = self._shard_log.shard_id().encode()
             stream_id = b":".join((shard, self.table.epoch, name))
             self._unlogged.append(encode_open(name))
             self._log_waiting()
@@ -236,8 +239,8 @@ class CompletionLog(Component):
         """
         shard, epoch, name = stream_id.split(b":")
         sync = self._sync
-        myself = self._cluster.machine.myself
-        if shard.decode("latin-1") not in (self._cluster.shard_log.shard_id(), myself.shard):
+        myself = self._state.myself
+        if shard.decode("latin-1") not in (self._shard_log.shard_id(), myself.shard):
             return [ELSEWHERE]
         if not sync.is_enabled and myself.is_master:
             return [UNKNOWN]
@@ -246,7 +249,7 @@ class CompletionLog(Component):
         # The reply acknowledges writes, so those writes must be on enough nodes. Writes inherited
         # from an earlier master already are.
         is_inherited = read_serial(name) <= self._inherited_serial
-        is_safe = is_inherited or self._cluster.shard_log.is_writable()
+        is_safe = is_inherited or self._shard_log.is_writable()
         if not is_safe and sync.availability.is_postponing:
             return [LATER]
         stream = self._by_name.get(name)

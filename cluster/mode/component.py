@@ -2,7 +2,8 @@
 
 The component is the machine's :class:`.machine.machine.ClusterDriver`. It gives the machine access
 to the clock, the bus, replication and the keys of each slot, and saves the machine's state
-(:mod:`.saving`).
+(:mod:`.saving`). The parts that the component creates see it only as a
+:class:`.context.ClusterContext`.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from sentrio.cluster.mode.config_file import (
     format_state,
     parse_state,
 )
+from sentrio.cluster.mode.endpoints import find_replication_port
 from sentrio.cluster.mode.migration.component import SlotMigration
 from sentrio.cluster.mode.routing import Redirector
 from sentrio.cluster.mode.saving import Saver
@@ -127,7 +129,7 @@ class ClusterMode(Component, ClusterDriver):
             self._config.path("cluster-config-file"), server.files, self._log.warning
         )
         self._config.pin_path("cluster-config-file")
-        state = self._load()
+        self.state = state = self._load()
         for db in self.engine.keyspace.databases:
             index_keys(db, SlotIndex(self.hidden_slots, ForeignSlots(state).select))
         self.redirector = Redirector(self.engine, state)
@@ -135,10 +137,12 @@ class ClusterMode(Component, ClusterDriver):
         self.migration = SlotMigration(server, self, node)
         self.shard_log = ShardLog(server, self, node)
         self.changes = CatalogChanges(server, self)
-        self.sharing = Sharing(server, self)
         random = self.engine.keyspace.random
         self.machine = Machine(state, settings, self, self.migration, random, self.shard_log)
-        self.transactions = ShardTransactions(server, self, node)
+        self.transactions = ShardTransactions(server, self, self.migration, node)
+        self.on_slots_moved.append(self.transactions.note_new_slots)
+        self.sharing = Sharing(server, self, self.changes, self.transactions)
+        self.shard_log.on_catalog_response += [self.sharing.review, self.changes.review]
         self.bus.serve(self.machine)
         self.saver = Saver(
             self.file, self.machine, self.bus, self._log, self.settle, server.hub.urgent
@@ -157,10 +161,6 @@ class ClusterMode(Component, ClusterDriver):
         self._replication.restart.on_change.append(self._recheck_state)
         if state.myself.master is not None and state.myself.master.has_address:
             self.follow(state.myself.master)
-
-    @property
-    def state(self) -> State:
-        return self.machine.state
 
     def sections(self) -> Sequence[Section]:
         # A router uses this field to count each host's memory only once.
@@ -444,15 +444,8 @@ class ClusterMode(Component, ClusterDriver):
         self.bus.close(link)
 
     def follow(self, master: ClusterNode) -> None:
-        self._replication.follow(master.ip, self.replication_port(master), master.name)
-
-    def replication_port(self, master: ClusterNode) -> int:
-        """Return the port at which this node replicates a master.
-
-        A Redis 7.0 node announces only one of its ports.
-        """
-        secure = self._config.boolean("tls-replication")
-        return master.client_port(secure) or master.client_port(not secure)
+        port = find_replication_port(self._config, master)
+        self._replication.follow(master.ip, port, master.name)
 
     def leave_shard(self) -> None:
         self._replication.history.lacks_data = True
@@ -472,7 +465,8 @@ class ClusterMode(Component, ClusterDriver):
     def is_following(self, master: ClusterNode) -> bool:
         link = self._replication.link
         return self._replication.is_replica and (
-            link.connected or (link.host, link.port) == (master.ip, self.replication_port(master))
+            link.connected
+            or (link.host, link.port) == (master.ip, find_replication_port(self._config, master))
         )
 
     def replication_offset(self) -> int:

@@ -51,6 +51,7 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
     BusDebugging(node.debugging, cluster)
     redirector = cluster.redirector
     redirector.is_wanted_elsewhere = cluster.machine.forwarder.is_wanted
+    engine.tentative.serves_all_keys = redirector.serves_all_keys
 
     def configure() -> None:
         redirector.endpoint = ENDPOINTS[config.text("cluster-preferred-endpoint-type")]
@@ -75,7 +76,7 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
     queries = ClusterQueries(engine, cluster, redirector)
     node.telemetry.fields.append(queries.collect_info)
     migration = cluster.migration
-    completions = CompletionLog(cluster)
+    completions = CompletionLog(engine, cluster, cluster.shard_log)
     shards = ClusterShards(server, cluster, node.modules)
     open_slots = OpenSlots(server, cluster, node.migration)
     recovery = CutRecovery(server, cluster, node)
@@ -90,7 +91,7 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
         cluster.transactions,
         recovery,
         recovery.steps,
-        SentKeys(cluster, node.migration),
+        SentKeys(engine, cluster, node.migration),
         open_slots,
         ClusterCommands(engine, cluster),
         queries,
@@ -101,8 +102,10 @@ def install_mode(server: Server, node: NodeComponents) -> list[Component]:
         CompletionCommands(engine, completions),
         CoverageCommand(engine, cluster),
         cluster.sharing,
-        SharedSettings(server, cluster, node.access, node.scrub),
-        SharedLibraries(cluster, node.functions),
+        SharedSettings(
+            server, cluster.state, cluster.sharing, cluster.changes, node.access, node.scrub
+        ),
+        SharedLibraries(cluster.state, cluster.sharing, node.functions),
         SettingsCommand(engine, cluster),
         RouterRegistry(engine, cluster),
         TransactionCommands(engine, cluster, open_slots, recovery.steps),

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.cluster.machine.state import ClusterNode, State
+from sentrio.node.config import Config
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.client_addresses import IPV4_BITS, Subnet
 
@@ -102,3 +103,12 @@ def find_internal_address(state: State, session: Session, host: str, port: int) 
             ):
                 return node.ip, node.client_port(session.socket.is_tls)
     return host, port
+
+
+def find_replication_port(config: Config, node: ClusterNode) -> int:
+    """Return the port at which this node replicates another node, or sends it requests.
+
+    A Redis 7.0 node announces only one of its ports.
+    """
+    secure = config.boolean("tls-replication")
+    return node.client_port(secure) or node.client_port(not secure)

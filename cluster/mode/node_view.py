@@ -32,9 +32,6 @@ class NodeView:
     def owns_slot(self, slot: int) -> bool:
         return self._state.owners[slot] is self._state.myself
 
-    def serves_all_keys(self) -> bool:
-        return self._cluster.redirector.serves_all_keys()
-
     def list_shard_slots(self) -> list[tuple[int, int]]:
         myself = self._state.myself
         return (myself.master or myself).slot_ranges.pairs

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.machine.shard_slots import Membership, ShardDriver, ShardSlots, Succession
+from sentrio.cluster.machine.shard_slots import DataContinuity, Membership, ShardDriver, ShardSlots
 from sentrio.cluster.machine.slot_table import apply_entry
 from sentrio.cluster.mode.tasks import TaskComponent
 from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
@@ -23,7 +23,7 @@ from sentrio.node.replication.sync.sentinels import SentinelConnections
 from sentrio.node.server.waiting import wait_for_script
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.cluster.mode.context import ClusterContext
     from sentrio.node.composition import NodeComponents
     from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
@@ -37,12 +37,14 @@ NOT_RECORDED: Final = (
 class ShardLog(TaskComponent, ShardDriver):
     """The driver of :class:`ShardSlots`. It also logs the slot table, as a :class:`LoggedState`."""
 
-    def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
+    def __init__(self, server: Server, cluster: ClusterContext, node: NodeComponents) -> None:
         super().__init__(server.engine)
         self._server = server
         self._cluster = cluster
         self._sync = sync = node.replication.sync
         self._confirmed_offset = -1
+        # Called after the machine has processed a sentinel's response about the catalog.
+        self.on_catalog_response: list[Callable[[], None]] = []
         self._sentinels = SentinelConnections(
             server, "SYNC-CATALOG", CatalogResponse, self._receive
         )
@@ -163,8 +165,8 @@ class ShardLog(TaskComponent, ShardDriver):
     def _receive(self, sentinel: str, response: CatalogResponse) -> None:
         cluster = self._cluster
         self._run_event(lambda: cluster.machine.catalog.receive(sentinel, response, cluster.now()))
-        cluster.sharing.review()
-        cluster.changes.review()
+        for notify in self.on_catalog_response:
+            notify()
 
     def voters(self) -> tuple[str, ...]:
         machine = self._sync.machine
@@ -178,14 +180,14 @@ class ShardLog(TaskComponent, ShardDriver):
             machine.record is None or machine.has_quorum(self._sync.now())
         )
 
-    def succession(self) -> Succession:
+    def data_continuity(self) -> DataContinuity:
         machine = self._sync.machine
         assert machine is not None
         assert machine.record is not None
         old = machine.replaced
         if old is None or not old.members:
-            return Succession.FIRST
-        return Succession.COMPLETE if old.loss == machine.record.loss else Succession.LOSSY
+            return DataContinuity.FIRST
+        return DataContinuity.COMPLETE if old.loss == machine.record.loss else DataContinuity.LOSSY
 
     def append(self, entry: bytes) -> None:
         self.engine.propagation.log_entry(SLOT_TABLE, entry)

@@ -67,7 +67,7 @@ class AnnouncedSubscriptions(Component):
             # reply, so a backlog of subscriptions would lose results.
             self._announcer.expect_more(self._now())
         if self._announcer.has_subscribers:
-            self._links.become_hub(self._now())
+            self._links.link_to_all(self._now())
         is_linking = self._links.find_deadline(self._now()) != 0
         if not self._announcer.announce(self._now()) or is_linking:
             if session.promises is None:

@@ -10,7 +10,7 @@ from sentrio.cluster.router.administration.clients import ClusterClients
 from sentrio.cluster.router.administration.colocation import Colocation
 from sentrio.cluster.router.administration.drain import Drain
 from sentrio.cluster.router.administration.info import ROUTER_SECTION
-from sentrio.cluster.router.administration.monitoring import Monitoring
+from sentrio.cluster.router.administration.monitoring import MonitorRouting
 from sentrio.cluster.router.administration.peers import Peers
 from sentrio.cluster.router.administration.reports import list_report_merges
 from sentrio.cluster.router.administration.server_commands import add_server_handlers
@@ -30,7 +30,7 @@ from sentrio.cluster.router.sessions.scans import Scans
 from sentrio.cluster.router.sessions.subscriptions import Subscriptions
 from sentrio.cluster.router.sessions.transactions import TransactionRouter
 from sentrio.cluster.router.sessions.unsupported import make_refusing_handlers
-from sentrio.cluster.router.upstream.connector import Connector
+from sentrio.cluster.router.upstream.connector import PoolConnector
 from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS, Dispatcher
 from sentrio.cluster.router.upstream.isolation import IsolationDetector
@@ -85,7 +85,7 @@ class Router(Component):
         self._claims = Claims(dispatcher)
         self.recoveries = Recoveries(dispatcher, self._wake)
         self.discovery = Discovery(dispatcher, network, server.log, seeds, auth_gate)
-        self._connector = Connector(dispatcher, self.discovery, network)
+        self._connector = PoolConnector(dispatcher, self.discovery, network)
         self._watchdog = Watchdog(dispatcher, self.discovery, self._start)
         self._isolation = IsolationDetector(self.discovery, server.network, server.log, self._start)
 
@@ -114,7 +114,7 @@ class Router(Component):
         clients = ClusterClients(handlers, dispatcher, self._peers, self._start)
         broadcasting.observers[b"acl|deluser"] = clients.disconnect_users
         broadcasting.observers[b"script|flush"] = clients.flush_scripts_elsewhere
-        self._monitoring = Monitoring(handlers, dispatcher, self._peers, scripts, self._start)
+        self._monitoring = MonitorRouting(handlers, dispatcher, self._peers, scripts, self._start)
         affinity = self.coordination.affinity
         self._colocation = Colocation(dispatcher, self.discovery, affinity, self._start)
         self._drain = Drain(server, self._peers, self.coordination)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.acl.categories import list_categories
+from sentrio.node.acl.categories import CATEGORIES, sort_categories
 from sentrio.node.protocol import pattern as glob
 
 if TYPE_CHECKING:
@@ -475,3 +475,14 @@ def _parse_databases(text: bytes) -> list[int]:
 def _has_space(text: bytes) -> bool:
     """Return whether text contains whitespace or a zero byte, which are invalid in a rule."""
     return len(text.split()) > 1 or text.strip() != text or b"\0" in text
+
+
+def list_categories(commands: Mapping[bytes, Command]) -> list[str]:
+    """Return all categories of a server that has these commands."""
+    names: set[str] = set(CATEGORIES)
+    for command in commands.values():
+        names.update(command.spec.categories)
+        if command.subcommands is not None:
+            for subcommand in command.subcommands.values():
+                names.update(subcommand.spec.categories)
+    return sort_categories(frozenset(names))

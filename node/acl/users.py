@@ -5,17 +5,16 @@ The error messages are those of ``ACLLoadFromFile`` and ``ACLSetUser`` (acl.c) i
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.control import FAILOVER_COMMANDS
 from sentrio.node.acl.selector import UNKNOWN_COMMAND, RuleError
 from sentrio.node.acl.tokens import OPERATOR_PREFIX, PREFIX, is_signed, read_digest
-from sentrio.node.acl.user import Denial, User, join_selectors
+from sentrio.node.acl.user import User, join_selectors
 
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
-    from sentrio.node.engine.session import Session
 
 DEFAULT: Final = b"default"
 MAX_DELETED_USERS: Final = 10_000  # how many names of deleted users are remembered
@@ -47,18 +46,6 @@ class Users:
         # installed.
         self.commands: Mapping[bytes, Command] = {}
         self.all_channels = False  # new users may use all channels (acl-pubsub-default)
-        # Called when a request is denied, with the ACL LOG context: toplevel, multi, lua or module.
-        self.on_denial: list[Callable[[Session, Denial, bytes], None]] = []
-
-    def check(
-        self, session: Session, command: Command, argv: list[bytes], context: bytes
-    ) -> Denial | None:
-        """Check a request against the user's ACL. Report and return the denial, or None."""
-        denial = session.user.check(command, argv, find_database(session))
-        if denial is not None:
-            for notify in self.on_denial:
-                notify(session, denial, context)
-        return denial
 
     def use_commands(self, commands: Mapping[bytes, Command]) -> None:
         """Replace `commands`, so that rules such as ``-@write`` cover a new module's commands.
@@ -128,32 +115,13 @@ class Users:
         if len(self._deleted) > MAX_DELETED_USERS:
             del self._deleted[next(iter(self._deleted))]
 
-    def is_application(self, session: Session) -> bool:
-        """Return whether `protected-control` is on and treats the client as a non-operator."""
-        return self.is_control_protected and not (
-            session.user is self.operator or session.is_replaying
-        )
-
-    def may_disturb(self, session: Session, other: Session) -> bool:
-        """Return whether ``session`` may kill, unblock or redirect invalidations to ``other``.
-
-        With `protected-control`, an application must not interfere with a control connection.
-        """
-        return not self.is_application(session) or self.is_application(other)
-
-    def may_be_sentinel(self, session: Session) -> bool:
-        """Return whether a client has a sentinel's rights. Access to all channels is not enough."""
-        if self.is_application(session):
-            return False
-        return (
-            session.is_replaying
-            or session.user.unlimited
-            or any(
-                selector.allows(name)
-                for name in FAILOVER_COMMANDS
-                if self._has_command(name)
-                for selector in session.user.selectors
-            )
+    def may_cause_failover(self, user: User) -> bool:
+        """Return whether a user may run a command with which sentinels replace a master."""
+        return user.unlimited or any(
+            selector.allows(name)
+            for name in FAILOVER_COMMANDS
+            if self._has_command(name)
+            for selector in user.selectors
         )
 
     def _has_command(self, name: bytes) -> bool:
@@ -253,19 +221,6 @@ class Users:
     def write(self) -> bytes:
         """Return the content of a file that defines all users."""
         return b"".join([user.describe() + b"\n" for user in self.sorted()])
-
-
-def find_database(session: Session) -> int:
-    """Return the database that a client's next request will use, counting a queued SELECT."""
-    transaction = session.transaction
-    if transaction is None or transaction.database < 0:
-        return session.db.index
-    return transaction.database
-
-
-def find_context(session: Session) -> bytes:
-    """Return the ACL LOG context of a request that the client has sent directly."""
-    return b"toplevel" if session.transaction is None else b"multi"
 
 
 class SetUserError(Exception):

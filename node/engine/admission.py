@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.acl.users import find_context
+from sentrio.node.acl.user import Denial
 from sentrio.node.engine.command import (
     MAY_REPLICATE,
     NO_AUTH,
@@ -88,7 +88,7 @@ def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
         if gate & GATE_UNAUTHENTICATED and not session.authenticated and not flags & NO_AUTH:
             return refuse(session, command, Error(b"NOAUTH Authentication required."))
         if gate & GATE_RESTRICTED:
-            denial = engine.users.check(session, command, argv, find_context(session))
+            denial = check_rights(session, command, argv, find_context(session))
             if denial is not None:
                 text = b"NOPERM " + denial.explain(session.user.name)
                 return refuse(session, command, Error(text))
@@ -127,6 +127,30 @@ def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
         session.transaction.add(command, argv, engine.table.find_flags(command, argv))
         return QUEUED
     return None
+
+
+def check_rights(
+    session: Session, command: Command, argv: list[bytes], context: bytes
+) -> Denial | None:
+    """Check a request against the user's ACL. Report and return the denial, or None."""
+    denial = session.user.check(command, argv, find_database(session))
+    if denial is not None:
+        for observer in session.engine.observers.denials:
+            observer(session, denial, context)
+    return denial
+
+
+def find_database(session: Session) -> int:
+    """Return the database that a client's next request will use, counting a queued SELECT."""
+    transaction = session.transaction
+    if transaction is None or transaction.database < 0:
+        return session.db.index
+    return transaction.database
+
+
+def find_context(session: Session) -> bytes:
+    """Return the ACL LOG context of a request that the client has sent directly."""
+    return b"toplevel" if session.transaction is None else b"multi"
 
 
 def refuse(session: Session, command: Command | None, refusal: Reply) -> Reply:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from sortedcontainers import SortedList
 
+from sentrio.node.engine.meter import request_size
 from sentrio.node.engine.proxies import NO_WAIT_MS
 from sentrio.node.engine.session import GATE_NO_KEYSPACE
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
@@ -271,15 +272,14 @@ class Blocking:
         engine = self.engine
         size = engine.reply(wait.session, reply)
         if size > engine.meter.large_reply or wait.size > engine.meter.large_request // 8:
-            engine.meter.report_wait(wait, size)
+            request = request_size(wait.argv)
+            engine.meter.report(wait.session, wait.command, wait.argv, request, size)
         if wait.session.wake is not None:
             wait.session.wake()
 
     def finish(self, wait: Wait, reply: Reply) -> None:
         """End the wait with ``reply`` without running the command again, and count the call."""
-        if type(reply) is Error:
-            wait.command.failed += 1
-            self.engine.statistics.count_error(reply.text)
+        self.engine.count_failure(wait.command, reply)
         self.finish_counted(wait, reply)
 
     def finish_counted(self, wait: Wait, reply: Reply) -> None:
@@ -363,12 +363,7 @@ class Blocking:
 
     def _count(self, wait: Wait, reply: Reply) -> None:
         """Update the statistics for a blocked command that ends without being run again."""
-        engine = self.engine
-        wait.command.nanoseconds += wait.spent
-        wait.command.histogram[wait.spent.bit_length()] += 1
-        engine.statistics.executed += 1
-        if wait.spent > engine.observers.slow_ns:
-            engine.observers.report_slow(wait.session, wait.command, wait.argv, wait.spent, reply)
+        self.engine.count_call(wait.session, wait.command, wait.argv, wait.spent, reply)
 
     def serve(self) -> None:
         """Resume the clients blocked on ``keyspace.ready``, until no more keys become ready."""
@@ -384,6 +379,14 @@ class Blocking:
                     self._serve_key(db, key)
         finally:
             self._serving = False
+
+    def serve_after_unit(self) -> None:
+        """Like :meth:`serve`, after a transaction or a script.
+
+        The time was frozen during the unit. Update it first, so that expired keys serve no client.
+        """
+        self.engine.refresh()
+        self.serve()
 
     def _serve_key(self, db: Database, key: bytes) -> None:
         waits = self.queues.get((db, key))

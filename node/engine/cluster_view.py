@@ -25,9 +25,6 @@ class ClusterView(Protocol):
     def owns_slot(self, slot: int) -> bool:
         """Return whether this node is the owner of a slot."""
 
-    def serves_all_keys(self) -> bool:
-        """Return whether this node owns all slots, and none of them is locked or moving."""
-
     def list_shard_slots(self) -> list[tuple[int, int]]:
         """Return the slots of this node's shard, as (first slot, last slot) ranges."""
 

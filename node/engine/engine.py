@@ -36,11 +36,11 @@ from sentrio.node.engine.command_table import CommandTable
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import Guards
 from sentrio.node.engine.meter import OVERSIZED, SizeMeter, is_oversized
-from sentrio.node.engine.observers import EngineObservers
+from sentrio.node.engine.observers import NEVER_NS, EngineObservers
 from sentrio.node.engine.offloading import Offloading, SlowRead
 from sentrio.node.engine.output_limits import OutputLimits
 from sentrio.node.engine.propagation import Propagation
-from sentrio.node.engine.proxies import is_shared
+from sentrio.node.engine.proxies import CROWDED, is_shared
 from sentrio.node.engine.recording import Recorder
 from sentrio.node.engine.reply_marks import ACCESS_READ
 from sentrio.node.engine.session import (
@@ -136,20 +136,20 @@ class Engine:
         self.log = log
         self.keyspace = keyspace
 
-        # The stages that a request passes through, in order.
+        # The stages that a request passes through. Each comes after the stages that it uses.
         self.guards = Guards()
         self.blocking = Blocking(self)
         self.suspension = Suspension(self)
-        self.tentative = Tentative(self)
-        self.offloading = Offloading(self)
+        self.offloading = Offloading(keyspace)
         self.observers = EngineObservers()
         # CONFIG RESETSTAT replaces this object, so do not keep a reference to it.
         self.statistics = EngineStatistics()
         self.command_log = CommandLog()
-        self.propagation = Propagation(self, keyspace, self.command_log)
+        self.propagation = Propagation(keyspace, self.command_log, self.blocking, self.suspension)
+        self.tentative = Tentative(keyspace, self.propagation)
         self.recorder = Recorder(self.command_log)
-        self.output_limits = OutputLimits(self)
-        self.meter = SizeMeter(self)
+        self.output_limits = OutputLimits(keyspace, log)
+        self.meter = SizeMeter(self.observers)
 
         # Components and their commands. Only modules change them once the server runs.
         self.components: list[Component] = []  # in the order of installation
@@ -241,6 +241,7 @@ class Engine:
         self.statistics = EngineStatistics()
         self.keyspace.statistics = KeyspaceStatistics()
         self.keyspace.trash.freed = 0
+        self.output_limits.disconnections = 0
         for command in self.table.walk():
             command.reset_stats()
         for component in self.components:
@@ -411,7 +412,7 @@ class Engine:
             self.statistics.count_error(error.text)
             reply = Error(error.text)
         except SlowRead:
-            return self.offloading.take_over(session, command, argv)
+            return self._offload(session, command, argv)
         except Exception as bug:  # not named `error`, which mypyc has typed as ReplyError
             reply = self.report_bug(command, bug)
             command.failed += 1
@@ -443,6 +444,50 @@ class Engine:
         if ended > self._refresh_ns and not session.in_exec:
             self.refresh()
         return reply
+
+    def _offload(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+        """Finish :meth:`call` for a handler that has raised SlowRead. Return the reply.
+
+        The offloader counts the call later, with :meth:`count_call`.
+        """
+        offloading = self.offloading
+        reply = offloading.start(session, command, argv)
+        if reply is None:
+            threshold_ns, offloading.threshold_ns = offloading.threshold_ns, NEVER_NS
+            reply = self.call(session, command, argv)
+            offloading.threshold_ns = threshold_ns
+            return reply
+        if reply is not CROWDED and not session.resumed:
+            self.observers.announce(session, command, argv)
+        if session.gate & GATE_READS and command.flags & READONLY:
+            for observer in self.observers.reads:
+                observer(session, command, argv)
+        if self.keyspace.pending:
+            self.propagation.settle(session, argv)
+        session.running = None
+        began_ns = self.ended_ns
+        self.refresh()
+        self.statistics.spent_ns += self.ended_ns - began_ns
+        return reply
+
+    def count_call(
+        self, session: Session, command: Command, argv: list[bytes], duration_ns: int, reply: Reply
+    ) -> None:
+        """Add a command that ends outside :meth:`call` to the statistics and the slow log.
+
+        The caller counts an error reply separately, with :meth:`count_failure`.
+        """
+        command.nanoseconds += duration_ns
+        command.histogram[duration_ns.bit_length()] += 1
+        self.statistics.executed += 1
+        if duration_ns > self.observers.slow_ns:
+            self.observers.report_slow(session, command, argv, duration_ns, reply)
+
+    def count_failure(self, command: Command, reply: Reply) -> None:
+        """Count a failed call of ``command`` if ``reply`` is an error."""
+        if type(reply) is Error:
+            command.failed += 1
+            self.statistics.count_error(reply.text)
 
     def resume(self, wait: Wait) -> None:
         """Run a blocked command again, because a key that it waits for has been created.

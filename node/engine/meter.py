@@ -16,19 +16,16 @@ EXEC's request, and the size of EXEC's reply up to and including its own.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from mypy_extensions import i64
 
 from sentrio.node.engine.command import SKIP_SLOWLOG, Command
+from sentrio.node.engine.observers import EngineObservers
 from sentrio.node.engine.session import GATE_LARGE, GATE_REPLY, Session
 from sentrio.node.engine.transaction import QueuedCommand
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import Encoded, Error, Map, Push, Reply, SetReply, Verbatim, encode
-
-if TYPE_CHECKING:
-    from sentrio.node.engine.blocking import Wait
-    from sentrio.node.engine.engine import Engine
 
 NO_LIMIT: Final = (1 << 62) - 1  # a limit that no size exceeds
 
@@ -56,7 +53,7 @@ class SizeMeter:
     """Reports the request and reply sizes of an engine's commands to observers."""
 
     __slots__ = (
-        "_engine",
+        "_engine_observers",
         "_observers",
         "on_exec",
         "spent_ns",
@@ -66,8 +63,8 @@ class SizeMeter:
         "on_large_reply",
     )
 
-    def __init__(self, engine: Engine) -> None:
-        self._engine = engine
+    def __init__(self, engine_observers: EngineObservers) -> None:
+        self._engine_observers = engine_observers
         self._observers: list[MeterObserver] = []
         # Called after each EXEC while there are observers.
         self.on_exec: list[Callable[[Session], None]] = []
@@ -88,7 +85,7 @@ class SizeMeter:
             self._observers.append(observer)
         else:
             self._observers.remove(observer)
-        self._engine.observers.observe_slow(self._measure, 0 if self._observers else None)
+        self._engine_observers.observe_slow(self._measure, 0 if self._observers else None)
 
     def _measure(
         self, session: Session, command: Command, argv: list[bytes], duration_ns: int, reply: Reply
@@ -109,7 +106,7 @@ class SizeMeter:
                     size = session.exec_size + array_head_size(session.exec_length)
         for observer in self._observers:
             observer(session, command, argv, duration_ns, request, size)
-        engine = self._engine
+        engine = session.engine
         now = engine.clock.monotonic_ns()
         if session.blocked is None:
             self.spent_ns += now - engine.ended_ns
@@ -137,10 +134,6 @@ class SizeMeter:
                 _notify(self.on_large_request, session, command, argv, request)
             if reply > self.large_reply:
                 _notify(self.on_large_reply, session, command, argv, reply)
-
-    def report_wait(self, wait: Wait, reply: int) -> None:
-        """Like :meth:`report`, for a blocked command whose wait has ended."""
-        self.report(wait.session, wait.command, wait.argv, request_size(wait.argv), reply)
 
     def report_transaction(
         self, session: Session, queue: list[QueuedCommand], replies: list[Reply]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from sentrio.node.acl.user import Denial
 from sentrio.node.engine.command import (
     Command,
 )
@@ -30,12 +31,23 @@ SlowObserver = Callable[[Session, Command, list[bytes], int, Reply], None]
 class EngineObservers:
     """The observers of an engine. Components add and remove their callbacks in these lists."""
 
-    __slots__ = ("commands", "reads", "import_errors", "flushes", "stalls", "slow_ns", "_slow")
+    __slots__ = (
+        "commands",
+        "reads",
+        "denials",
+        "import_errors",
+        "flushes",
+        "stalls",
+        "slow_ns",
+        "_slow",
+    )
 
     def __init__(self) -> None:
         self.commands: list[CommandObserver] = []  # called for every command (MONITOR)
         # Called for each read-only command of a session with GATE_READS (client-side caching).
         self.reads: list[CommandObserver] = []
+        # Called for each ACL denial, with the ACL LOG context: toplevel, multi, lua or module.
+        self.denials: list[Callable[[Session, Denial, bytes], None]] = []
         # Called for each error reply to a session with GATE_IMPORT (an incoming slot migration).
         self.import_errors: list[Callable[[Session, Error], None]] = []
         # Called before FLUSHDB or FLUSHALL, with the databases that will be emptied.

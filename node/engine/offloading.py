@@ -19,17 +19,15 @@ each step may be offloaded (:meth:`Offloading.run_step`).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
-from sentrio.node.engine.command import READONLY, Command
+from sentrio.node.engine.command import Command
 from sentrio.node.engine.observers import NEVER_NS
 from sentrio.node.engine.proxies import CROWDED
-from sentrio.node.engine.session import GATE_READS, Session
+from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.protocol.resp import Encoded, Error, Reply
 from sentrio.node.structures.collection import Collection
-
-if TYPE_CHECKING:
-    from sentrio.node.engine.engine import Engine
 
 # The estimated cost of one element in compiled code, in nanoseconds. Each byte of the element adds
 # about one nanosecond.
@@ -126,14 +124,14 @@ class Offloading:
       handler raised SlowRead. None before that point.
     """
 
-    __slots__ = ("threshold_ns", "offloader", "is_child", "counted", "_engine", "_proxy")
+    __slots__ = ("threshold_ns", "offloader", "is_child", "counted", "_keyspace", "_proxy")
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, keyspace: Keyspace) -> None:
         self.threshold_ns = NEVER_NS
         self.offloader: Offloader | None = None
         self.is_child = False
         self.counted: tuple[int, int] | None = None
-        self._engine = engine
+        self._keyspace = keyspace
         self._proxy: Session | None = None  # set while :meth:`run_step` runs this proxy's step
 
     def begin_child(self) -> None:
@@ -148,7 +146,7 @@ class Offloading:
         """
         if self.is_child:
             if self.counted is None:
-                statistics = self._engine.keyspace.statistics
+                statistics = self._keyspace.statistics
                 self.counted = (statistics.hits, statistics.misses)
             return True
         offloader = self.offloader
@@ -189,47 +187,15 @@ class Offloading:
         reply = self.offloader.start_step(proxy, session, command, argv, read)
         return read() if reply is None else reply
 
-    def take_over(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Finish ``Engine.call`` for a handler that has raised SlowRead. Return the reply.
+    def start(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+        """Pass a request whose handler has raised SlowRead to the offloader.
 
-        The call is counted later, by :meth:`count_call`.
+        Return the reply, NO_REPLY if the client now waits, or None if the fork has failed.
         """
         if self._proxy is not None:
             raise SlowRead  # `run_step` catches it, since the child must repeat the whole step
-        engine = self._engine
         assert self.offloader is not None
-        reply = self.offloader.start(session, command, argv)
-        if reply is None:
-            threshold_ns, self.threshold_ns = self.threshold_ns, NEVER_NS
-            reply = engine.call(session, command, argv)
-            self.threshold_ns = threshold_ns
-            return reply
-        if reply is not CROWDED and not session.resumed:
-            engine.observers.announce(session, command, argv)
-        if session.gate & GATE_READS and command.flags & READONLY:
-            for observer in engine.observers.reads:
-                observer(session, command, argv)
-        if engine.keyspace.pending:
-            engine.propagation.settle(session, argv)
-        session.running = None
-        began_ns = engine.ended_ns
-        engine.refresh()
-        engine.statistics.spent_ns += engine.ended_ns - began_ns
-        return reply
-
-    def count_call(
-        self, session: Session, command: Command, argv: list[bytes], duration_ns: int, reply: Reply
-    ) -> None:
-        """Add an offloaded read that has ended to the statistics and the slow log."""
-        engine = self._engine
-        command.nanoseconds += duration_ns
-        command.histogram[duration_ns.bit_length()] += 1
-        engine.statistics.executed += 1
-        if type(reply) is Error:
-            command.failed += 1
-            engine.statistics.count_error(reply.text)
-        if duration_ns > engine.observers.slow_ns:
-            engine.observers.report_slow(session, command, argv, duration_ns, reply)
+        return self.offloader.start(session, command, argv)
 
 
 def offload(ctx: Session, cost_ns: int) -> bool:

@@ -8,7 +8,7 @@ networking.c).
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.node.engine.proxies import is_shared
 from sentrio.node.engine.session import (
@@ -20,9 +20,8 @@ from sentrio.node.engine.session import (
     LARGE_REPLY,
     Session,
 )
-
-if TYPE_CHECKING:
-    from sentrio.node.engine.engine import Engine
+from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.system.log import Log
 
 # The hard limit of a client that has not authenticated, in bytes
 # (REPLY_BUFFER_SIZE_UNAUTHENTICATED_CLIENT).
@@ -37,18 +36,22 @@ class OutputLimits:
     __slots__ = (
         "script_reply",
         "on_eviction",
-        "_engine",
+        "disconnections",
+        "_keyspace",
+        "_log",
         "_by_class",
         "_client_memory",
         "_limits_normal",
     )
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, keyspace: Keyspace, log: Log) -> None:
         # The size limit in bytes for the reply to a command that a script calls. 0: no limit.
         self.script_reply = 0
         # Called with a client that is disconnected because one reply exceeds maxmemory-clients.
         self.on_eviction: list[Callable[[Session], None]] = []
-        self._engine = engine
+        self.disconnections = 0  # clients disconnected by client-output-buffer-limit
+        self._keyspace = keyspace
+        self._log = log
         # By client class: (hard limit in bytes, soft limit in bytes, seconds). 0: no limit.
         self._by_class: list[tuple[int, int, int]] = [(0, 0, 0)] * 3
         self._client_memory = 0  # maxmemory-clients, in bytes; 0: no limit
@@ -155,7 +158,7 @@ class OutputLimits:
             return False
         exceeded = hard > 0 and size >= hard
         if soft > 0 and size >= soft:
-            now = self._engine.keyspace.now / 1000
+            now = self._keyspace.now / 1000
             if session.account.soft_limit_since == 0.0:
                 session.account.soft_limit_since = now
             elif now - session.account.soft_limit_since > seconds:
@@ -167,8 +170,8 @@ class OutputLimits:
         return exceeded
 
     def _report(self, session: Session, size: int) -> None:
-        self._engine.statistics.output_limit_disconnections += 1
-        self._engine.log.warning(
+        self.disconnections += 1
+        self._log.warning(
             f"Client id={session.id} addr={session.socket.address.decode(errors='replace')} "
             f"omem={size} scheduled to be closed ASAP for overcoming of output buffer limits."
         )

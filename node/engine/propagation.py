@@ -8,10 +8,9 @@ is logged as a whole when it ends. Behaviour follows ``propagatePendingCommands`
 
 from __future__ import annotations
 
-import traceback
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
+from sentrio.node.engine.blocking import Blocking
 from sentrio.node.engine.command import (
     TOUCHES_ARBITRARY_KEYS,
 )
@@ -19,13 +18,11 @@ from sentrio.node.engine.command_log import FILE_ONLY, MESSAGE, REPLICAS_ONLY, C
 from sentrio.node.engine.session import (
     Session,
 )
+from sentrio.node.engine.suspension import Suspension
 from sentrio.node.keyspace.database import UNCONFIRMED_MASTER, Database
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.keyspace.logged_state import encode_entry
 from sentrio.node.keyspace.observer import KeyspaceObserver
-
-if TYPE_CHECKING:
-    from sentrio.node.engine.engine import Engine
 
 
 class Propagation(KeyspaceObserver):
@@ -36,7 +33,8 @@ class Propagation(KeyspaceObserver):
     """
 
     __slots__ = (
-        "_engine",
+        "_blocking",
+        "_suspension",
         "_keyspace",
         "_log",
         "_dirty_seen",
@@ -45,9 +43,12 @@ class Propagation(KeyspaceObserver):
         "_after_unit",
     )
 
-    def __init__(self, engine: Engine, keyspace: Keyspace, log: CommandLog) -> None:
+    def __init__(
+        self, keyspace: Keyspace, log: CommandLog, blocking: Blocking, suspension: Suspension
+    ) -> None:
         super().__init__()
-        self._engine = engine
+        self._blocking = blocking
+        self._suspension = suspension
         self._keyspace = keyspace
         self._log = log
         self._dirty_seen = 0  # ``keyspace.dirty`` when changes were last settled
@@ -73,14 +74,14 @@ class Propagation(KeyspaceObserver):
             if self._deletions:
                 self._deletions = []
             if keyspace.ready and self._unit is None:
-                self._engine.blocking.serve()
+                self._blocking.serve()
             return
         if self._unit is None and session.effects is None and not self._deletions:
             if keyspace.dirty != self._dirty_seen:
                 self._dirty_seen = keyspace.dirty
                 self._log.append_one(session.db.index, argv)
             if keyspace.ready:
-                self._engine.blocking.serve()
+                self._blocking.serve()
             return
         changes = self._deletions
         self._deletions = []
@@ -104,16 +105,12 @@ class Propagation(KeyspaceObserver):
             atomic = command is None or not command.flags & TOUCHES_ARBITRARY_KEYS
             self._log.append(changes, atomic=atomic)
         if keyspace.ready:
-            self._engine.blocking.serve()
+            self._blocking.serve()
 
     def settle_background(self) -> None:
         """Log the changes of background work (expiry, eviction), then serve blocked clients."""
-        if self._keyspace.pending and self._engine.suspension.is_active:
-            self._engine.statistics.unexpected += 1
-            stack = "".join(traceback.format_stack())
-            self._engine.log.warning(
-                f"Unexpected change of the data while a script is suspended:\n{stack}"
-            )
+        if self._keyspace.pending and self._suspension.is_active:
+            self._suspension.report_change()
         self._keyspace.pending = False
         changes = self._deletions
         if changes:
@@ -123,7 +120,7 @@ class Propagation(KeyspaceObserver):
             else:
                 self._unit.extend(changes)  # log them after the transaction's changes so far
         if self._keyspace.ready and self._unit is None:
-            self._engine.blocking.serve()
+            self._blocking.serve()
 
     def log_background(self, db: Database, argv: list[bytes]) -> None:
         """Log a change that was made while no command was running, as the request ``argv``."""
@@ -217,9 +214,7 @@ class Propagation(KeyspaceObserver):
         while self._after_unit:
             self._after_unit.pop(0)()
         if self._keyspace.ready:
-            # The time was frozen during the unit. Update it, so that expired keys serve no client.
-            self._engine.refresh()
-            self._engine.blocking.serve()
+            self._blocking.serve_after_unit()
 
     def deleted_automatically(self, db: Database, request: list[bytes]) -> None:
         if self._log.readers:

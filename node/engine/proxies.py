@@ -71,13 +71,20 @@ def is_internal_name(name: bytes) -> bool:
     return name == ROUTER_NAME or SENTINEL_NAME.fullmatch(name) is not None
 
 
+def may_be_sentinel(session: Session) -> bool:
+    """Return whether a client has a sentinel's rights. Access to all channels is not enough."""
+    if session.is_application:
+        return False
+    return session.is_replaying or session.engine.users.may_cause_failover(session.user)
+
+
 def is_sentinel(session: Session) -> bool:
     """Return whether a client has both a sentinel's connection name and a sentinel's rights.
 
     The name alone proves nothing, because every user may choose a name with HELLO.
     """
     is_named = SENTINEL_NAME.fullmatch(session.info.name) is not None
-    return is_named and session.engine.users.may_be_sentinel(session)
+    return is_named and may_be_sentinel(session)
 
 
 def check_hello(session: Session) -> None:
@@ -86,9 +93,7 @@ def check_hello(session: Session) -> None:
     Sentinels and the operator's tools log in at the addresses announced there, and sentinels follow
     the master that a hello names. No sentinel sends its hellos through a router.
     """
-    if serves_router(session) or not session.engine.users.may_be_sentinel(
-        session.caller or session
-    ):
+    if serves_router(session) or not may_be_sentinel(session.caller or session):
         raise ReplyError(HELLO_IS_RESERVED)
 
 

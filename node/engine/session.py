@@ -265,6 +265,19 @@ class Session:
         return self.from_master or self.id == 0
 
     @property
+    def is_application(self) -> bool:
+        """True if `protected-control` is on and treats the client as a non-operator."""
+        users = self.engine.users
+        return users.is_control_protected and not (self.user is users.operator or self.is_replaying)
+
+    def may_disturb(self, other: Session) -> bool:
+        """Return whether this client may kill, unblock or redirect invalidations to ``other``.
+
+        With `protected-control`, an application must not interfere with a control connection.
+        """
+        return not self.is_application or other.is_application
+
+    @property
     def is_routed(self) -> bool:
         """True if the client's requests are forwarded to other servers."""
         return self.promises is not None and self.promises.is_routed

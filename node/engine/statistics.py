@@ -11,14 +11,7 @@ MAX_ERROR_CODES: Final = 128
 class EngineStatistics:
     """Counters that CONFIG RESETSTAT clears."""
 
-    __slots__ = (
-        "executed",
-        "spent_ns",
-        "errors",
-        "error_counts",
-        "unexpected",
-        "output_limit_disconnections",
-    )
+    __slots__ = ("executed", "spent_ns", "errors", "error_counts", "unexpected")
 
     def __init__(self) -> None:
         self.executed = 0  # commands that have ended; one that blocks counts when its wait ends
@@ -27,7 +20,6 @@ class EngineStatistics:
         # The number of error replies by error code, for up to MAX_ERROR_CODES codes.
         self.error_counts: dict[bytes, int] = {}
         self.unexpected = 0  # internal errors, and failed commands of a master's stream
-        self.output_limit_disconnections = 0  # clients disconnected by client-output-buffer-limit
 
     def count_error(self, text: bytes) -> None:
         """Count an error reply by its code (INFO errorstats)."""

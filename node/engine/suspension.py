@@ -16,11 +16,12 @@ pauses takes place after the handler, by one of these means:
 - A task awaits :func:`sentrio.node.server.waiting.wait_for_script`.
 
 The handler, in turn, continues with the time and the other state that it was suspended with. A
-change that breaks the rule is reported as a bug (``Propagation.settle_background``).
+change that breaks the rule is reported as a bug (:meth:`Suspension.report_change`).
 """
 
 from __future__ import annotations
 
+import traceback
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
@@ -118,6 +119,14 @@ class Suspension:
         self._deferred.pop((function, arguments), None)
         self._deferred[function, arguments] = None
         return True
+
+    def report_change(self) -> None:
+        """Log it as a bug that background work has changed the data during a suspended handler."""
+        self.engine.statistics.unexpected += 1
+        stack = "".join(traceback.format_stack())
+        self.engine.log.warning(
+            f"Unexpected change of the data while a script is suspended:\n{stack}"
+        )
 
     def drop_deferred(self) -> None:
         """Discard the deferred calls, because the handler will never complete."""

@@ -89,7 +89,7 @@ _WORDS: Final = re.compile(r'"[^"]*"|\.\.\.|[\[\]<>|]|[^\s\[\]<>|"]+')
 _SINCE: Final = re.compile(r"@([0-9]+(?:\.[0-9]+)+)$")
 
 
-class Argument:
+class ArgumentSyntax:
     """An argument of a command, as in the reply of ``COMMAND DOCS``.
 
     ``display`` is empty for groups (``oneof`` and ``block``). ``key_spec`` is -1 if the argument is
@@ -119,7 +119,7 @@ class Argument:
         self.optional = False
         self.multiple = False
         self.multiple_token = False
-        self.arguments: list[Argument] = []
+        self.arguments: list[ArgumentSyntax] = []
 
 
 class _Word:
@@ -181,7 +181,7 @@ def _same(first: list[_Node], second: list[_Node]) -> bool:
     return len(first) == len(second) and all(a.same(b) for a, b in zip(first, second, strict=True))
 
 
-def parse(syntax: str, key_specs: int = 0) -> list[Argument]:
+def parse(syntax: str, key_specs: int = 0) -> list[ArgumentSyntax]:
     """Parse the argument syntax of a command that has ``key_specs`` key specifications.
 
     Raises ValueError if the notation is malformed.
@@ -285,8 +285,8 @@ class _Reader:
         nodes.append(_Repeat(first, label, bracket.since))
 
 
-def _build_sequence(nodes: list[_Node]) -> list[Argument]:
-    found: list[Argument] = []
+def _build_sequence(nodes: list[_Node]) -> list[ArgumentSyntax]:
+    found: list[ArgumentSyntax] = []
     at = 0
     while at < len(nodes):
         node = nodes[at]
@@ -294,13 +294,13 @@ def _build_sequence(nodes: list[_Node]) -> list[Argument]:
         if not (isinstance(node, _Word) and node.is_token):
             found.append(_build(node))
             continue
-        values: list[Argument] = []
+        values: list[ArgumentSyntax] = []
         while at < len(nodes) and _is_value(nodes[at]):
             values.append(_build(nodes[at]))
             at += 1
         token = node.text.strip('"') if node.text != '""' else '""'
         if not values:
-            argument = Argument(_token_name(token), "pure-token")
+            argument = ArgumentSyntax(_token_name(token), "pure-token")
         elif len(values) == 1:
             argument = values[0]
         else:
@@ -321,7 +321,7 @@ def _is_value(node: _Node) -> bool:
     return not node.optional
 
 
-def _build(node: _Node) -> Argument:
+def _build(node: _Node) -> ArgumentSyntax:
     if isinstance(node, _Word):
         return _build_word(node)
     if isinstance(node, _Repeat):
@@ -341,7 +341,7 @@ def _build(node: _Node) -> Argument:
             argument = _make_block(arguments, "")
         argument.optional = argument.optional or node.optional
     else:
-        argument = Argument("", "oneof")
+        argument = ArgumentSyntax("", "oneof")
         for alternative in node.alternatives:
             arguments = _build_sequence(alternative)
             argument.arguments.append(
@@ -356,10 +356,10 @@ def _build(node: _Node) -> Argument:
     return argument
 
 
-def _build_word(word: _Word) -> Argument:
+def _build_word(word: _Word) -> ArgumentSyntax:
     if word.is_token:
         token = word.text.strip('"') or '""'
-        argument = Argument(_token_name(token), "pure-token")
+        argument = ArgumentSyntax(_token_name(token), "pure-token")
         argument.token = token
         argument.since = word.since
         return argument
@@ -368,7 +368,7 @@ def _build_word(word: _Word) -> Argument:
     if kind not in TYPES or not name:
         name = text
         kind = infer_type(name)
-    argument = Argument(name.replace(":", "-").replace("/", "-"), kind)
+    argument = ArgumentSyntax(name.replace(":", "-").replace("/", "-"), kind)
     argument.display = name
     argument.since = word.since
     if spec:
@@ -380,14 +380,14 @@ def _token_name(token: str) -> str:
     return _SIGNS.get(token, token.lower())
 
 
-def _make_block(arguments: list[Argument], name: str) -> Argument:
+def _make_block(arguments: list[ArgumentSyntax], name: str) -> ArgumentSyntax:
     _make_unique(arguments)
-    block = Argument(name or f"{arguments[0].name}-block", "block")
+    block = ArgumentSyntax(name or f"{arguments[0].name}-block", "block")
     block.arguments = arguments
     return block
 
 
-def _choice_name(alternatives: list[Argument]) -> str:
+def _choice_name(alternatives: list[ArgumentSyntax]) -> str:
     tokens = tuple(argument.token for argument in alternatives)
     name = _CHOICE_NAMES.get(tokens)
     if name is not None:
@@ -412,7 +412,7 @@ def infer_type(name: str) -> str:
     return "string"
 
 
-def _make_unique(arguments: list[Argument]) -> None:
+def _make_unique(arguments: list[ArgumentSyntax]) -> None:
     """Make the names of siblings unique, by adding the token or, if necessary, a number."""
     taken: set[str] = set()
     names = [argument.name for argument in arguments]
@@ -427,7 +427,7 @@ def _make_unique(arguments: list[Argument]) -> None:
         taken.add(argument.name)
 
 
-def _number_keys(arguments: list[Argument], key_specs: int) -> None:
+def _number_keys(arguments: list[ArgumentSyntax], key_specs: int) -> None:
     """Assign key specifications to key arguments in order, reusing the last for extra keys."""
     following = 0
     pending = list(arguments)
@@ -439,12 +439,12 @@ def _number_keys(arguments: list[Argument], key_specs: int) -> None:
         pending[:0] = argument.arguments
 
 
-def render(arguments: list[Argument]) -> str:
+def render(arguments: list[ArgumentSyntax]) -> str:
     """Format ``arguments`` in the notation that clients show."""
     return " ".join(map(_render, arguments))
 
 
-def _render(argument: Argument) -> str:
+def _render(argument: ArgumentSyntax) -> str:
     if argument.kind == "pure-token":
         text = argument.token
     elif argument.kind == "oneof":

@@ -16,8 +16,9 @@ from sentrio.node.engine.undo import UndoLog
 
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
-    from sentrio.node.engine.engine import Engine
+    from sentrio.node.engine.propagation import Propagation
     from sentrio.node.engine.session import Session
+    from sentrio.node.keyspace.keyspace import Keyspace
     from sentrio.node.protocol.resp import Reply
 
 
@@ -31,6 +32,8 @@ class Tentative:
     - ``messages``: the PUBLISH and SPUBLISH requests that any undo log has held back.
     - ``count_subscribers``: returns the reply that such a request would get. The pub/sub component
       sets it.
+    - ``serves_all_keys``: returns whether this node owns all slots, and none of them is locked or
+      moving. Cluster mode sets it, and it is None on other servers.
 
     Example::
 
@@ -41,15 +44,24 @@ class Tentative:
         engine.propagation.end_unit()
     """
 
-    __slots__ = ("is_open", "has_failed", "messages", "count_subscribers", "_engine", "_undo")
+    __slots__ = (
+        "is_open",
+        "has_failed",
+        "messages",
+        "count_subscribers",
+        "serves_all_keys",
+        "_propagation",
+        "_undo",
+    )
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, keyspace: Keyspace, propagation: Propagation) -> None:
         self.is_open = False
         self.has_failed = False
         self.messages: list[tuple[Command, list[bytes]]] = []
         self.count_subscribers: Callable[[list[bytes]], int] = len
-        self._engine = engine
-        self._undo = UndoLog(engine.keyspace)
+        self.serves_all_keys: Callable[[], bool] | None = None
+        self._propagation = propagation
+        self._undo = UndoLog(keyspace)
 
     def begin(self, session: Session, has_digests: bool = False) -> None:
         """Begin a tentative run if the client is a router and the request might not finish here.
@@ -57,11 +69,11 @@ class Tentative:
         That is the case if this node does not serve all keys, or with ``has_digests``: the request
         uses EVALSHA, and only the router may know the script.
         """
-        cluster = self._engine.cluster
+        serves_all_keys = self.serves_all_keys
         if (
             session.is_proxy
-            and cluster is not None
-            and (has_digests or not cluster.serves_all_keys())
+            and serves_all_keys is not None
+            and (has_digests or not serves_all_keys())
         ):
             self.is_open = True
             self._undo.resume()
@@ -74,7 +86,7 @@ class Tentative:
         if self.has_failed:
             self.has_failed = False
             self.messages = []
-            self._engine.propagation.clear_unit()
+            self._propagation.clear_unit()
             self._undo.roll_back()
             note_refusal(session, DISTRIBUTED)
             return DISTRIBUTED

@@ -21,8 +21,6 @@ from sentrio.node.structures.part import Part
 
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Group
-    from sentrio.node.engine.component import Component
-    from sentrio.node.engine.engine import Engine
 
 MAX_ELEMENTS_PER_REQUEST: Final = 64
 """The limit for one command of a rewritten AOF (Redis's AOF_REWRITE_ITEMS_PER_CMD)."""
@@ -87,7 +85,6 @@ class DataType:
     Optional:
 
     titles          the headings of its groups in docs/reference/commands.md, by their names
-    components      factories of the components that the type needs, e.g. for periodic work
     make_index      makes a database's index of the values that need one (:class:`ValueIndex`)
     copy            for COPY; by default `Collection.copy`
     encoding        for OBJECT ENCODING; by default `Collection.encoding`
@@ -107,7 +104,7 @@ class DataType:
 
     __slots__ = (
         *("name", "type_reply", "value_classes", "groups", "codec", "rewrite", "digest", "titles"),
-        *("components", "make_index", "copy", "encoding", "make_portable", "packed_kind"),
+        *("make_index", "copy", "encoding", "make_portable", "packed_kind"),
         *("list_elements", "list_buckets", "make_samples", "read_part"),
     )
 
@@ -121,7 +118,6 @@ class DataType:
         rewrite: Callable[[bytes, Any], Iterable[list[bytes]]],
         digest: Callable[[int, Any], int],
         titles: Mapping[str, str] | None = None,
-        components: Sequence[Callable[[Engine], Component]] = (),
         make_index: Callable[[Limits], ValueIndex] | None = None,
         copy: Callable[[Any], Value] | None = None,
         encoding: Callable[[Any], str] | None = None,
@@ -140,7 +136,6 @@ class DataType:
         self.rewrite = rewrite
         self.digest = digest
         self.titles = titles or {group.name: group.name.capitalize() for group in groups}
-        self.components = components
         self.make_index = make_index
         self.copy: Callable[[Any], Value] = copy or _copy_collection
         self.encoding: Callable[[Any], str] = encoding or _get_encoding

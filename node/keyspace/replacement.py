@@ -9,7 +9,7 @@ from __future__ import annotations
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import make_table
 from sentrio.node.keyspace.trash import Trash
-from sentrio.node.keyspace.undo_records import Replacement
+from sentrio.node.keyspace.undo_records import ReplacementRecord
 from sentrio.node.keyspace.watches import fail_replaced_watches
 
 
@@ -43,7 +43,7 @@ class DatabaseContents:
         db.expire_cursor = 0
 
 
-class Flush(Replacement):
+class Flush(ReplacementRecord):
     """The flush of a non-empty database, which can be committed or rolled back."""
 
     __slots__ = ("_db", "_contents")
@@ -63,7 +63,7 @@ class Flush(Replacement):
         self._db.keyspace.report_swap(self._db, self._db)
 
 
-class Swap(Replacement):
+class Swap(ReplacementRecord):
     """The undo record of a SWAPDB."""
 
     __slots__ = ("_one", "_other")

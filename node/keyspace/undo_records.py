@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from sentrio.node.keyspace.keyspace import Keyspace
 
 
-class Replacement:
+class ReplacementRecord:
     """The undo record of an operation that replaces all data of a database: a flush or a swap.
 
     ``memory`` is the number of bytes that the record keeps in use.
@@ -59,14 +59,14 @@ class UndoRecords:
         self.kept = KeptKeys()  # the keys changed since the last flush or swap
         self._keyspace = keyspace
         # Each flush or swap so far, with the keys that had changed before it.
-        self._earlier: list[tuple[KeptKeys, Replacement]] = []
+        self._earlier: list[tuple[KeptKeys, ReplacementRecord]] = []
         self._events: list[HeldEvent] = []
         self._on_commit: list[Callable[[], None]] = []
         self._on_roll_back: list[Callable[[], None]] = []
 
     # Recording changes and side effects.
 
-    def keep_replacement(self, replacement: Replacement) -> None:
+    def keep_replacement(self, replacement: ReplacementRecord) -> None:
         """Record a flush or a swap. Key names may refer to other values afterwards."""
         self._earlier.append((self.kept, replacement))
         self.kept = KeptKeys()

@@ -1,6 +1,6 @@
 """Compiles Lua scripts and runs them in a sandbox, from which they can call Python functions.
 
-The work is done by ``lua_libraries.Machine`` (machine.c), or by its slower equivalent in
+The work is done by ``lua_libraries.LuaMachine`` (machine.c), or by its slower equivalent in
 portable.py.
 """
 
@@ -20,7 +20,7 @@ from sentrio.node.protocol.resp import Reply
 from sentrio.node.system.compilation import USE_C
 
 if USE_C:
-    from sentrio.node.native.lua_libraries import Machine
+    from sentrio.node.native.lua_libraries import LuaMachine
 
 NEVER: Final = (1 << 63) - 1
 DEFAULT_STACK_BYTES: Final = 8 * 1024 * 1024
@@ -76,13 +76,13 @@ class Interpreter:
 
     def _make_machine(
         self, make: Callable[[bytes, Any], Reply], pause: Callable[[], bytes | None]
-    ) -> Machine | PortableMachine:
+    ) -> LuaMachine | PortableMachine:
         sandbox = self._sandbox
         # The callers compute deadlines with this clock. C's CLOCK_MONOTONIC is another clock on
         # macOS, where the two drift apart whenever the machine sleeps.
         clock = time.monotonic_ns
         if sandbox.is_compiled:
-            return Machine(sandbox.runtime, make, pause, clock)
+            return LuaMachine(sandbox.runtime, make, pause, clock)
         return PortableMachine(sandbox.runtime, make, pause, clock, sandbox.machine)
 
     def compile(self, text: bytes, name: bytes) -> int:

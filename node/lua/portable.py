@@ -29,7 +29,7 @@ NO_MEMORY: Final[Failure] = (b"ERR not enough memory", False, None, 0)
 
 
 class PortableMachine:
-    """The pure Python equivalent of ``lua_libraries.Machine``, with the same interface."""
+    """The pure Python equivalent of ``lua_libraries.LuaMachine``, with the same interface."""
 
     def __init__(
         self,

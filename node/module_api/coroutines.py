@@ -22,7 +22,7 @@ from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_PAUSE, STAGE_SHUTDOWN, STAGE_SYNC
 from sentrio.node.engine.proxies import CANCELLED
 from sentrio.node.engine.session import Session
-from sentrio.node.module_api.execution import Begin, Execution
+from sentrio.node.module_api.execution import AsyncExecution, Begin
 from sentrio.node.module_api.invocation import Invocation
 from sentrio.node.module_api.metadata import Metadata
 from sentrio.node.protocol import refusals
@@ -46,10 +46,10 @@ class Coroutines(Component):
     def __init__(self, server: Server, metadata: Metadata) -> None:
         super().__init__(server.engine)
         self.metadata = metadata
-        self.current: Execution | None = None
+        self.current: AsyncExecution | None = None
         self.shards: Shards | None = None
         self._hub = server.hub
-        self._suspended: dict[Session, Execution] = {}
+        self._suspended: dict[Session, AsyncExecution] = {}
         self._nursery: trio.Nursery | None = None
         self._turn = trio.Lock()  # serializes steps, so that clients are served between any two
 
@@ -58,7 +58,7 @@ class Coroutines(Component):
         if session.resumed:
             return self.resume(session)
         nursery = None if session.deny_blocking else self._nursery
-        execution = Execution(session, invocation, begin, self.metadata, nursery is not None)
+        execution = AsyncExecution(session, invocation, begin, self.metadata, nursery is not None)
         reply = self._step(execution)
         if nursery is not None and execution.job is not None:
             wait = self.engine.blocking.wait(session, invocation.argv, 0, NO_REPLY)
@@ -74,8 +74,8 @@ class Coroutines(Component):
         """Run the next step of a session's suspended command."""
         return self._step(self._suspended[session])
 
-    def find(self, invocation: Invocation) -> Execution:
-        """Return the Execution of an invocation.
+    def find(self, invocation: Invocation) -> AsyncExecution:
+        """Return the AsyncExecution of an invocation.
 
         Raises RuntimeError unless the invocation belongs to the async command that is running.
         """
@@ -83,7 +83,7 @@ class Coroutines(Component):
             raise RuntimeError("This method of Context needs a running `async def` command")
         return self.current
 
-    def _step(self, execution: Execution) -> Reply:
+    def _step(self, execution: AsyncExecution) -> Reply:
         if not execution.invocation.command.spec.keys:
             self.engine.keyspace.hide_uncommitted()
         outer, self.current = self.current, execution
@@ -99,7 +99,7 @@ class Coroutines(Component):
         finally:
             self._nursery = None
 
-    async def _drive(self, execution: Execution, wait: Wait, scope: trio.CancelScope) -> None:
+    async def _drive(self, execution: AsyncExecution, wait: Wait, scope: trio.CancelScope) -> None:
         try:
             with scope:
                 while execution.job is not None:
@@ -148,7 +148,7 @@ class Coroutines(Component):
             engine.blocking.cancel(probe.blocked)
         return refusal
 
-    def _interrupt(self, execution: Execution, wait: Wait, refusal: Error) -> None:
+    def _interrupt(self, execution: AsyncExecution, wait: Wait, refusal: Error) -> None:
         if wait.command.flags & WRITE and execution.has_written:
             refusal = Error(refusals.INTERRUPTED % refusal.text)
         if wait.session.blocked is wait:

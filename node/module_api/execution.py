@@ -1,8 +1,8 @@
 """One call of an `async def` command, which runs in atomic steps.
 
 The coroutine does not run as a trio task. Each step runs inside the command's handler, and ends
-when the coroutine yields a :class:`Job`. A task awaits the job on the coroutine's behalf
-(:mod:`.coroutines`).
+when the coroutine yields an :class:`AwaitedOperation`. A task awaits the operation on the
+coroutine's behalf (:mod:`.coroutines`).
 """
 
 from __future__ import annotations
@@ -27,23 +27,23 @@ SLICE_NS: Final = 2_000_000
 FOREIGN_AWAIT: Final = "A command can await only the methods of its Context"
 
 
-class Restart(BaseException):
+class StartOver(BaseException):
     """Makes a command that has changed nothing start over. Modules must not catch it."""
 
 
-class Job(NamedTuple):
+class AwaitedOperation(NamedTuple):
     """The operation that a suspended command waits for. It must not access the keyspace."""
 
     run: Callable[[], Awaitable[object]]
 
 
 @types.coroutine
-def suspend(run: Callable[[], Awaitable[T]]) -> Generator[Job, T, T]:
+def suspend(run: Callable[[], Awaitable[T]]) -> Generator[AwaitedOperation, T, T]:
     """End the current step, and return the result of ``await run()`` in the next one."""
-    return (yield Job(run))
+    return (yield AwaitedOperation(run))
 
 
-class Execution:
+class AsyncExecution:
     """The coroutine of one async command, and its state between steps.
 
     session           the client's session. `invocation` has a different session if it acts for a
@@ -70,7 +70,7 @@ class Execution:
         self.is_on_shard = False
         self.find_exclusions: Callable[[], Exclusions] | None = None
         self.seen: Entries = metadata.revision.entries
-        self.job: Job | None = None  # None unless the command is suspended
+        self.job: AwaitedOperation | None = None  # None unless the command is suspended
         self._engine = session.engine
         self._metadata = metadata
         self._begin = begin
@@ -109,28 +109,28 @@ class Execution:
         self.job = job
         return NO_REPLY
 
-    def _advance(self) -> Job:
+    def _advance(self) -> AwaitedOperation:
         outcome, self._outcome = self._outcome, None
         try:
             if isinstance(outcome, BaseException):
                 job = self._coroutine.throw(outcome)
             else:
                 job = self._coroutine.send(outcome)
-        except Restart:
+        except StartOver:
             self._has_written = False
             self.seen = self._metadata.revision.entries
             self._coroutine = self._begin()
             job = self._coroutine.send(None)
-        if not isinstance(job, Job):
+        if not isinstance(job, AwaitedOperation):
             self.close()
             raise TypeError(FOREIGN_AWAIT)
         return job
 
-    async def await_job(self, job: Job) -> None:
+    async def await_job(self, job: AwaitedOperation) -> None:
         """Await a job, and store its result or exception for the next step."""
         try:
             self._outcome = await job.run()
-        except (Exception, Restart) as error:
+        except (Exception, StartOver) as error:
             self._outcome = error
 
     async def checkpoint(self) -> None:

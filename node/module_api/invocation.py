@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from mypy_extensions import mypyc_attr
 
+from sentrio.node.engine.admission import check_rights
 from sentrio.node.engine.arguments import WRONG_TYPE, arity_error
 from sentrio.node.engine.command import MAY_REPLICATE, MODULE, NOSCRIPT, READONLY, WRITE, Command
 from sentrio.node.engine.engine import Engine
@@ -143,7 +144,7 @@ class Invocation:
         """Apply the ACL and routing checks to a request that the declared keys do not cover."""
         engine = session.engine
         if session.gate & GATE_RESTRICTED:
-            denial = engine.users.check(session, command, argv, b"module")
+            denial = check_rights(session, command, argv, b"module")
             if denial is not None:
                 raise ReplyError(b"NOPERM " + denial.explain(session.user.name))
         refusal = engine.guards.ask(STAGE_ROUTE, STAGE_ROUTE, session, command, argv)

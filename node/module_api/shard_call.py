@@ -10,10 +10,10 @@ import trio
 
 from sentrio.node.engine.command import WRITE
 from sentrio.node.engine.offloading import Offloader
-from sentrio.node.module_api.execution import FOREIGN_AWAIT, Execution, suspend
+from sentrio.node.module_api.execution import FOREIGN_AWAIT, AsyncExecution, suspend
 from sentrio.node.protocol.resp import Error, ReplyError
 
-Call = Callable[[], bytes | Awaitable[bytes]]
+BoundShardFunction = Callable[[], bytes | Awaitable[bytes]]
 
 CROWDED_POLL_SECONDS: Final = 0.01
 
@@ -25,7 +25,7 @@ class SlowCall(BaseException):
         self.offloader = offloader
 
 
-def offload_call(execution: Execution, cost_ns: int) -> None:
+def offload_call(execution: AsyncExecution, cost_ns: int) -> None:
     """Raise SlowCall if the running shard function should be repeated in a forked child."""
     offloading = execution.session.engine.offloading
     if execution.can_offload and cost_ns >= offloading.threshold_ns:
@@ -33,7 +33,7 @@ def offload_call(execution: Execution, cost_ns: int) -> None:
             raise SlowCall(offloading.offloader)
 
 
-async def await_result(call: Call) -> bytes:
+async def await_result(call: BoundShardFunction) -> bytes:
     """Return the result of a function that may be async."""
     result = call()
     if isinstance(result, Awaitable):
@@ -43,7 +43,7 @@ async def await_result(call: Call) -> bytes:
     return result
 
 
-async def call_here(execution: Execution, call: Call) -> bytes:
+async def call_here(execution: AsyncExecution, call: BoundShardFunction) -> bytes:
     """Call a shard function on this server, and return its result.
 
     The function is repeated in a forked child if it offloads its work. Its errors are propagated.
@@ -64,7 +64,9 @@ async def call_here(execution: Execution, call: Call) -> bytes:
         execution.is_on_shard = execution.can_offload = False
 
 
-async def _call_in_child(execution: Execution, offloader: Offloader, call: Call) -> bytes:
+async def _call_in_child(
+    execution: AsyncExecution, offloader: Offloader, call: BoundShardFunction
+) -> bytes:
     sender, receiver = trio.open_memory_channel[bytes | Error](1)
     read = partial(_run_through, execution, call)
     command = execution.invocation.command
@@ -80,7 +82,7 @@ async def _call_in_child(execution: Execution, offloader: Offloader, call: Call)
     return result
 
 
-def _run_through(execution: Execution, call: Call) -> bytes:
+def _run_through(execution: AsyncExecution, call: BoundShardFunction) -> bytes:
     execution.can_suspend = False
     try:
         await_result(call).send(None)

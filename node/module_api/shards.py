@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from sentrio.node.module_api.coroutines import Coroutines
-from sentrio.node.module_api.execution import Execution, suspend
+from sentrio.node.module_api.execution import AsyncExecution, suspend
 from sentrio.node.module_api.invocation import Invocation
 from sentrio.node.module_api.metadata import Changes
 from sentrio.node.module_api.shard_call import call_here
@@ -26,12 +26,12 @@ class Shards(Protocol):
         """Whether this node serves all keys of the cluster at this moment."""
 
     async def gather(
-        self, execution: Execution, module: str, function: ShardFunction, request: bytes
+        self, execution: AsyncExecution, module: str, function: ShardFunction, request: bytes
     ) -> list[bytes]:
         """Call a shard function on all shards. Together, the results cover each key once."""
 
-    async def update_metadata(self, execution: Execution, changes: Changes) -> None:
-        """Change the metadata on all shards. Raises Restart if the command saw stale metadata."""
+    async def update_metadata(self, execution: AsyncExecution, changes: Changes) -> None:
+        """Change the metadata on all shards. Raises StartOver if the command saw an old version."""
 
 
 async def gather(ctx: Context, function: ShardFunction, request: bytes) -> list[bytes]:
@@ -59,7 +59,9 @@ async def update_metadata(coroutines: Coroutines, invocation: Invocation, change
         await suspend(partial(shards.update_metadata, execution, changes))
 
 
-def _find_coordinator(coroutines: Coroutines, invocation: Invocation, is_write: bool) -> Execution:
+def _find_coordinator(
+    coroutines: Coroutines, invocation: Invocation, is_write: bool
+) -> AsyncExecution:
     invocation.check_access(is_write)
     execution = coroutines.find(invocation)
     if execution.is_on_shard:
@@ -67,6 +69,6 @@ def _find_coordinator(coroutines: Coroutines, invocation: Invocation, is_write: 
     return execution
 
 
-def _check_can_wait(execution: Execution) -> None:
+def _check_can_wait(execution: AsyncExecution) -> None:
     if not execution.can_suspend:
         raise ReplyError(refusals.NEEDS_ALL_SHARDS % execution.invocation.command.name)

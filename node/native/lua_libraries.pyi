@@ -6,7 +6,7 @@ from sentrio.node.protocol.resp import Reply
 def connect(path: str) -> None:
     """Look up Lua's C functions in lupa's extension module. Raise ImportError if one is missing."""
 
-class Machine:
+class LuaMachine:
     """Runs scripts in the Lua state that most recently loaded the libraries.
 
     See :class:`sentrio.node.lua.interpreter.Interpreter` for the arguments and attributes.

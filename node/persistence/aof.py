@@ -38,7 +38,7 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.persistence.aof_directory import AofDirectory
 from sentrio.node.persistence.aof_loader import AofLoader
-from sentrio.node.persistence.aof_manifest import Manifest, temporary_incremental_name
+from sentrio.node.persistence.aof_manifest import AofManifest, temporary_incremental_name
 from sentrio.node.persistence.aof_position import ReplicationPosition
 from sentrio.node.persistence.aof_rewriter import write_base
 from sentrio.node.persistence.aof_writer import ALWAYS, POLICIES, SECOND_NS, AofWriter
@@ -400,7 +400,7 @@ class AppendOnlyFile(Component):
         """Create and open another incremental file; return False, and log why, if that failed."""
         files = self._files
         log = self._log
-        manifest: Manifest | None = None
+        manifest: AofManifest | None = None
         if self.state == WAIT_REWRITE:
             name = temporary_incremental_name(self._name)
         else:

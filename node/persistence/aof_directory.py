@@ -15,7 +15,7 @@ from typing import Final
 
 from sentrio.node.persistence.aof_lengths import SyncedLengths
 from sentrio.node.persistence.aof_manifest import (
-    Manifest,
+    AofManifest,
     ManifestError,
     format_manifest,
     manifest_name,
@@ -54,7 +54,7 @@ class AofDirectory:
         self.parent = ""  # the directive `dir`, which contains the log's directory
         self.path = ""  # the log's directory; set by set_parent(), like `parent`
         # The manifest on disk. Never changed in place: change a copy and persist() it.
-        self.manifest = Manifest(name)
+        self.manifest = AofManifest(name)
         self.lengths = SyncedLengths(files, log, name)
         # The length up to which each file is known to have been synced, by file name. Set by
         # read().
@@ -104,7 +104,7 @@ class AofDirectory:
 
         Raises DamagedFile, or LoadFailed after logging the reason.
         """
-        self.manifest = Manifest(self.name)
+        self.manifest = AofManifest(self.name)
         path = self.path_of(manifest_name(self.name))
         log = self._log
         copy, self.synced = self.lengths.read(self.path, log)
@@ -155,7 +155,7 @@ class AofDirectory:
             log.warning(f"Reading the manifest file {path}\n")
         log.warning(f"{error.reason}\n")
 
-    def _list_files(self, manifest: Manifest | None, *, with_first_base: bool) -> dict[str, int]:
+    def _list_files(self, manifest: AofManifest | None, *, with_first_base: bool) -> dict[str, int]:
         """Return the sequence number of each AOF file, by file name.
 
         The result has the files of ``manifest``, and all files in the directory that are named like
@@ -180,11 +180,11 @@ class AofDirectory:
             path = self.path_of(manifest_name(self.name))
             set_aside(path, self._files, self._clock.wall(), self._log.warning)
         old = self._list_files(self.manifest, with_first_base=True)
-        self.manifest = manifest = Manifest(self.name)
+        self.manifest = manifest = AofManifest(self.name)
         manifest.base_sequence = manifest.incremental_sequence = max(old.values(), default=0)
         return [self.path_of(name) for name in old]
 
-    def persist(self, manifest: Manifest) -> bool:
+    def persist(self, manifest: AofManifest) -> bool:
         """Replace the manifest on disk. On failure, log the reason and return False.
 
         If only the sync of the directory failed, :attr:`manifest` is updated anyway.

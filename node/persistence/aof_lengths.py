@@ -22,7 +22,7 @@ import os
 from typing import Final
 
 from sentrio.node.persistence.aof_manifest import (
-    Manifest,
+    AofManifest,
     ManifestError,
     format_manifest,
     parse_manifest,
@@ -59,7 +59,9 @@ class SyncedLengths:
         self._last = ""
         self._length = 0
 
-    def read(self, folder: str, log: Log | None = None) -> tuple[Manifest | None, dict[str, int]]:
+    def read(
+        self, folder: str, log: Log | None = None
+    ) -> tuple[AofManifest | None, dict[str, int]]:
         """Return the copy of the manifest, if intact, and the synced lengths by file name.
 
         Damage is reported to ``log``.
@@ -85,7 +87,7 @@ class SyncedLengths:
                 lengths[manifest.incremental[-1].name] = int(length)
         return manifest, lengths
 
-    def write(self, folder: str, manifest: Manifest) -> None:
+    def write(self, folder: str, manifest: AofManifest) -> None:
         """Record a new manifest. All its files but the last incremental file must be synced."""
         files = self._files
         self.close()

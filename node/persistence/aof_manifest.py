@@ -70,7 +70,7 @@ class AofFile:
         return f"AofFile({self.name!r}, {self.sequence}, {self.kind!r})"
 
 
-class Manifest:
+class AofManifest:
     """The files of a log. Change a copy, which replaces the original once it is on disk."""
 
     __slots__ = ("name", "base", "incremental", "history", "base_sequence", "incremental_sequence")
@@ -95,9 +95,9 @@ class Manifest:
         """The files to load, in order."""
         return [*([self.base] if self.base is not None else ()), *self.incremental]
 
-    def copy(self) -> Manifest:
+    def copy(self) -> AofManifest:
         """Return a manifest with the same files."""
-        other = Manifest(self.name)
+        other = AofManifest(self.name)
         other.base = self.base
         other.incremental = list(self.incremental)
         other.history = list(self.history)
@@ -156,7 +156,7 @@ def temporary_incremental_name(name: str) -> str:
     return f"{TEMPORARY_PREFIX}{name}.incr"
 
 
-def format_manifest(manifest: Manifest) -> bytes:
+def format_manifest(manifest: AofManifest) -> bytes:
     """Return the content of the manifest file."""
     lines = [
         b"file %b seq %d type %b\n" % (_quote(file.name), file.sequence, file.kind.encode())
@@ -169,14 +169,14 @@ def format_manifest(manifest: Manifest) -> bytes:
     return b"".join(lines)
 
 
-def parse_manifest(content: bytes, name: str) -> Manifest:
+def parse_manifest(content: bytes, name: str) -> AofManifest:
     r"""Parse a manifest; ``name`` is the directive `appendfilename`. Raises ManifestError.
 
     >>> manifest = parse_manifest(b"file log.1.incr.aof seq 1 type i\n", "log")
     >>> manifest.add_incremental()
     AofFile('log.2.incr.aof', 2, 'i')
     """
-    manifest = Manifest(name)
+    manifest = AofManifest(name)
     lines = content.split(b"\n")
     unfinished = lines.pop()
     if not lines and not unfinished:
@@ -197,7 +197,7 @@ def parse_manifest(content: bytes, name: str) -> Manifest:
     return manifest
 
 
-def _add_line(manifest: Manifest, line: bytes) -> None:
+def _add_line(manifest: AofManifest, line: bytes) -> None:
     words = split_words(line) if line else None
     if words is None or len(words) < 6 or len(words) % 2:
         raise ManifestError("Invalid AOF manifest file format")

@@ -13,7 +13,7 @@ from sentrio.node.rdb.format import (
     DEFAULT_VERSION,
     VALKEY_VERSION,
 )
-from sentrio.node.rdb.reader import Record
+from sentrio.node.rdb.reader import RdbRecord
 from sentrio.node.rdb.writer import RdbWriter
 from sentrio.node.system.version import REDIS_VERSION
 
@@ -172,7 +172,7 @@ class RecordInserter:
     def bulk_load(self, db: int, data: bytes, at: int) -> int:
         """Let the key table insert keys straight from ``data[at:]``. Return the offset after them.
 
-        This fast path builds no Record objects. It stops at a value that is large or not packable.
+        This fast path builds no RdbRecord. It stops at a value that is large or not packable.
         Use it only after the file's header has been processed.
         """
         databases = self._keyspace.databases
@@ -199,7 +199,7 @@ class RecordInserter:
         if self._sizes and db in self._sizes:
             self._keyspace.databases[db].table.reserve(self._sizes.pop(db))
 
-    def insert(self, records: Sequence[Record]) -> None:
+    def insert(self, records: Sequence[RdbRecord]) -> None:
         """Insert records. Raises DatasetError; records before the faulty one stay inserted."""
         keyspace = self._keyspace
         databases = keyspace.databases

@@ -30,7 +30,7 @@ from sentrio.node.persistence.dataset import DatasetError, RecordInserter
 from sentrio.node.persistence.snapshots import Snapshots
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError
 from sentrio.node.rdb.format import RdbError
-from sentrio.node.rdb.reader import RdbReader, Record
+from sentrio.node.rdb.reader import RdbReader, RdbRecord
 from sentrio.node.server.server import LoadFailed
 from sentrio.node.system.set_aside import set_aside
 
@@ -304,7 +304,7 @@ class Loading(Component):
         inserter: RecordInserter,
         data: bytes,
         on_header: Sequence[Callable[[dict[bytes, bytes]], None]] = (),
-    ) -> list[Record]:
+    ) -> list[RdbRecord]:
         """Parse the next bytes of a file. Return the records that the caller must insert.
 
         Once the header has been read, its auxiliary fields are logged and passed to ``on_header``.
@@ -416,9 +416,9 @@ class Loading(Component):
         self._log.warning("DB reloaded by DEBUG RELOAD")
         return OK
 
-    def _read_all(self, path: str, reader: RdbReader) -> list[Record]:
+    def _read_all(self, path: str, reader: RdbReader) -> list[RdbRecord]:
         """Return all records of the file. Raises RdbError and OSError."""
-        records: list[Record] = []
+        records: list[RdbRecord] = []
         descriptor = self._files.open(path)
         try:
             while data := self._files.read(descriptor, READ_CHUNK_BYTES):
@@ -428,7 +428,7 @@ class Loading(Component):
         check_end(reader)
         return records
 
-    def _check_unique(self, records: Sequence[Record], *, ignore_existing: bool) -> None:
+    def _check_unique(self, records: Sequence[RdbRecord], *, ignore_existing: bool) -> None:
         """Raise DatasetError if a key is duplicated in the file, or exists already.
 
         ``ignore_existing``: skip the check for existing keys, which will be flushed first.

@@ -203,13 +203,13 @@ def compile(pattern: bytes, nocase: bool = False) -> Matcher:  # noqa: A001
     return _build_cached(pattern, nocase)
 
 
-class Selector:
+class GlobFilter:
     """Filters a list of strings by a glob pattern.
 
     Most strings are rejected by cheap tests for the pattern's literal prefix, its literal suffix,
     and its longest literal part in between.
 
-    >>> Selector(b"user:*[0-9]:name").select([b"user:1:name", b"user:x:name", b"user:1", b"other"])
+    >>> GlobFilter(b"user:*[0-9]:name").select([b"user:1:name", b"user:x:name", b"user:1", b"job"])
     [b'user:1:name']
     """
 
@@ -262,12 +262,12 @@ def _select_containing(texts: list[bytes], part: bytes) -> list[bytes]:
     return found
 
 
-_make_selector = lru_cache(maxsize=64)(Selector)
+_make_selector = lru_cache(maxsize=64)(GlobFilter)
 
 
-def compile_selector(pattern: bytes) -> Selector:
-    """Return a :class:`Selector` for a pattern, from a cache unless the pattern is long."""
-    return Selector(pattern) if len(pattern) > MAX_COMPILED else _make_selector(pattern)
+def compile_selector(pattern: bytes) -> GlobFilter:
+    """Return a :class:`GlobFilter` for a pattern, from a cache unless the pattern is long."""
+    return GlobFilter(pattern) if len(pattern) > MAX_COMPILED else _make_selector(pattern)
 
 
 def matches(pattern: bytes, text: bytes, nocase: bool = False) -> bool:

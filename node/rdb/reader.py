@@ -62,7 +62,7 @@ NO_DEADLINE: Final = -1
 
 
 @mypyc_attr(acyclic=True)
-class Record:
+class RdbRecord:
     """A key from the file.
 
     `deadline` is the Unix time in milliseconds at which the key expires, `idle` the number of
@@ -157,7 +157,7 @@ class RdbReader:
         self._value_reader: ValueReader | None = None  # set while elements are being read
         self._key = b""
         self._in_value = False  # true while the value of `_key` is read
-        self._records: list[Record] = []
+        self._records: list[RdbRecord] = []
 
     @property
     def offset(self) -> int:
@@ -169,7 +169,7 @@ class RdbReader:
         """The number of bytes that have arrived but cannot be parsed until more data arrives."""
         return len(self._input.data) - self._input.at + self._chunk_bytes
 
-    def feed(self, data: bytes) -> list[Record]:
+    def feed(self, data: bytes) -> list[RdbRecord]:
         """Process the next bytes of the file and return the keys that they complete."""
         source = self._input
         if self.finished:
@@ -267,7 +267,9 @@ class RdbReader:
         self.version = number
 
     def _add(self, key: bytes, value: Value) -> None:
-        self._records.append(Record(self._db, key, value, self._deadline, self._idle, self._freq))
+        self._records.append(
+            RdbRecord(self._db, key, value, self._deadline, self._idle, self._freq)
+        )
         self._deadline = None
         self._idle = None
         self._freq = None
@@ -318,7 +320,7 @@ class RdbReader:
         else:
             raise ValueError(f"Unknown RDB encoding type {code}")
 
-    def _finish(self) -> list[Record]:
+    def _finish(self) -> list[RdbRecord]:
         source = self._input
         at = source.at
         if self._has_checksum():

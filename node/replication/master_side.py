@@ -542,7 +542,7 @@ class MasterSide(Component):
             replica.lagging_since = now
         lags = replica.lagging_since and now - replica.lagging_since > self._soft_ms
         if lags or kept >= self._feed.limit:
-            self.engine.statistics.output_limit_disconnections += 1
+            self.engine.output_limits.disconnections += 1
             self._log.warning(
                 f"Client id={session.id} addr={session.socket.address.decode(errors='replace')} "
                 f"omem={kept} scheduled to be closed ASAP for overcoming of output buffer limits."

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
-from sentrio.node.engine.proxies import HELLO_CHANNEL
+from sentrio.node.engine.proxies import HELLO_CHANNEL, may_be_sentinel
 from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ class Supervision(Component):
     @property
     def _is_subscribed(self) -> bool:
         subscribers = self._pubsub.channels.get(HELLO_CHANNEL, ())
-        return any(map(self.engine.users.may_be_sentinel, subscribers))
+        return any(map(may_be_sentinel, subscribers))
 
     def tick(self, now_ns: int) -> None:
         if self._is_subscribed:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from mypy_extensions import mypyc_attr
 
+from sentrio.node.engine.admission import check_rights
 from sentrio.node.engine.command import (
     DENYOOM,
     MAY_REPLICATE,
@@ -373,7 +374,7 @@ class Runner:
         if engine.guards.is_active and not flags & STALE and self._is_stale(argv):
             return self._reject(command, b"ERR Can not execute the command on a stale replica")
         if client.gate & GATE_RESTRICTED:
-            denial = engine.users.check(client, command, argv, b"lua")
+            denial = check_rights(client, command, argv, b"lua")
             if denial is not None:
                 text = denial.explain(client.user.name)
                 return self._reject(command, b"ERR ACL failure in script: " + text)

@@ -95,7 +95,7 @@ def parse_event_classes(letters: str) -> int:
     return flags if flags & (EVENT_KEYSPACE | EVENT_KEYEVENT) else 0
 
 
-class Pattern:
+class ChannelPattern:
     """A pattern that clients are subscribed to."""
 
     __slots__ = ("text", "matches", "subscribers")
@@ -132,7 +132,7 @@ class PubSub(Component):
         super().__init__(server.engine)
         # Only channels and patterns with subscribers are kept here.
         self.channels: dict[bytes, Subscribers] = {}
-        self.patterns: dict[bytes, Pattern] = {}
+        self.patterns: dict[bytes, ChannelPattern] = {}
         self.shard_channels: dict[bytes, Subscribers] = {}
         self._config = server.config
         # Callbacks that receive a shard channel, a message and the number of its recipients.
@@ -270,7 +270,7 @@ class PubSub(Component):
             session.subscriptions.patterns[text] = None
             pattern = self.patterns.get(text)
             if pattern is None:
-                pattern = self.patterns[text] = Pattern(text)
+                pattern = self.patterns[text] = ChannelPattern(text)
             pattern.subscribers[session] = None
             begin_subscription(session, text)
             for notify in self.on_change:

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.user import CHANNEL, COMMAND, KEY
+from sentrio.node.engine.admission import check_rights
 from sentrio.node.engine.command import SKIP_MONITOR, TOUCHES_ARBITRARY_KEYS, Group, key
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.meter import OVERSIZED, reply_size
@@ -190,7 +191,7 @@ class Transactions(Component):
     def _check(self, ctx: Session, queued: QueuedCommand) -> Error | None:
         """Return an error if the user has lost permission since the command was queued."""
         engine = self.engine
-        denial = engine.users.check(ctx, queued.command, queued.argv, b"multi")
+        denial = check_rights(ctx, queued.command, queued.argv, b"multi")
         if denial is None:
             return None
         queued.command.rejected += 1

@@ -69,7 +69,7 @@ class _Connection:
         self.idle = True
 
 
-class Service:
+class HttpService:
     """Serves listening sockets until it is cancelled.
 
     ``collect`` returns the samples of a scrape. It receives a pause function, which it must await

@@ -23,7 +23,7 @@ from sentrio.node.telemetry.samples import Sample, read_databases, read_fields, 
 if TYPE_CHECKING:
     from sentrio.node.engine.information import Fields
     from sentrio.node.server.server import Server
-    from sentrio.node.telemetry.service import Pause, Service
+    from sentrio.node.telemetry.service import HttpService, Pause
 
 
 class Telemetry(Component):
@@ -48,7 +48,7 @@ class Telemetry(Component):
             self.sources.append(self._sample_slow_log)
         if latency is not None:
             self.sources.append(self._sample_latency_spikes)
-        self._service: Service | None = None
+        self._service: HttpService | None = None
         self._listeners: list[socket.socket] = []
         self._nursery: trio.Nursery | None = None
         self._scope = trio.CancelScope()
@@ -86,14 +86,14 @@ class Telemetry(Component):
             return
         if self._service is None:
             # Import lazily, so that servers without a metrics port do not load the HTTP libraries.
-            from sentrio.node.telemetry.service import Service
+            from sentrio.node.telemetry.service import HttpService
 
-            self._service = Service(self.engine.log, self.collect, self.find_unready_reason)
+            self._service = HttpService(self.engine.log, self.collect, self.find_unready_reason)
         self._scope = trio.CancelScope()
         nursery.start_soon(self._serve, self._service, self._listeners, self._scope)
 
     async def _serve(
-        self, service: Service, listeners: list[socket.socket], scope: trio.CancelScope
+        self, service: HttpService, listeners: list[socket.socket], scope: trio.CancelScope
     ) -> None:
         with scope:
             await service.run(listeners)

@@ -40,7 +40,7 @@ REFUSALS: Final = ("Connection refused", "Connection reset")  # ECONNREFUSED and
 HELLO_CHANNEL: Final = b"__sentinel__:hello"
 
 
-class Links:
+class InstanceLinks:
     """Opens and closes the sentinel's connections to masters, replicas and other sentinels."""
 
     def __init__(self, machine: SentinelMachine) -> None:

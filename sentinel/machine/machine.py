@@ -59,7 +59,7 @@ from sentrio.sentinel.machine.handover import can_hand_over
 from sentrio.sentinel.machine.hello import Hellos
 from sentrio.sentinel.machine.identity import Identities
 from sentrio.sentinel.machine.in_sync import has_in_sync_set
-from sentrio.sentinel.machine.links import HELLO_CHANNEL, Links
+from sentrio.sentinel.machine.links import HELLO_CHANNEL, InstanceLinks
 from sentrio.sentinel.machine.master_switch import MasterSwitch
 from sentrio.sentinel.machine.monitoring import Monitoring
 from sentrio.sentinel.machine.records import RecordFollower
@@ -256,7 +256,7 @@ class SentinelMachine:
         self.crash_after_promotion = False
         self._ticked = 0  # when the last tick ran; 0 before the first
         self._scanned = 0  # when the last tick that checked all masters ran
-        self.links = Links(self)
+        self.links = InstanceLinks(self)
         self.monitoring = Monitoring(self)
         self.roles = Roles(self)
         self.identities = Identities(self)

@@ -16,7 +16,7 @@ from sentrio.node.protocol.slots import ALL_SLOTS, SLOTS
 from sentrio.testing.cluster_node import ClusterNode
 from sentrio.testing.errors import NotWhole
 from sentrio.testing.group import ServerGroup, list_available
-from sentrio.testing.in_sync import SyncStatus, check_in_sync
+from sentrio.testing.in_sync import SyncInfo, check_in_sync
 from sentrio.testing.outages import kill_all
 from sentrio.testing.process import RouterProcess
 from sentrio.testing.programs import (
@@ -271,7 +271,7 @@ class Cluster(ServerGroup[ClusterNode]):
         views = {node: parse_view(raise_if_error(found[0])) for node, found in replies.items()}
         self._last_view = next(iter(views.values()), None)
         masters = _check_views(views)
-        statuses = {node: SyncStatus(node, found[2]) for node, found in replies.items()}
+        statuses = {node: SyncInfo(node, found[2]) for node, found in replies.items()}
         for node, (_, state, _) in replies.items():
             if parse_info(raise_if_error(state))["cluster_state"] != "ok":
                 raise NotWhole(f"{node.name} reports that the cluster is down")

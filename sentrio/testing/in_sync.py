@@ -10,7 +10,7 @@ from sentrio.testing.errors import NotWhole
 from sentrio.testing.process import ServerProcess
 
 
-class SyncStatus:
+class SyncInfo:
     """A node's synchronous replication status, parsed from its reply to INFO replication."""
 
     def __init__(self, node: ServerProcess, info: Reply) -> None:
@@ -40,7 +40,7 @@ def make_directives(
 
 
 def check_in_sync(
-    master: SyncStatus, replicas: Sequence[SyncStatus], sentinels: Sequence[ServerProcess]
+    master: SyncInfo, replicas: Sequence[SyncInfo], sentinels: Sequence[ServerProcess]
 ) -> list[ServerProcess]:
     """Check that a master is serving and its in-sync set is complete. Raises NotWhole.
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Self
 from sentrio.node.client.codec import parse_pairs, raise_if_error
 from sentrio.testing.errors import NotWhole
 from sentrio.testing.group import ServerGroup, list_available
-from sentrio.testing.in_sync import SyncStatus, check_in_sync
+from sentrio.testing.in_sync import SyncInfo, check_in_sync
 from sentrio.testing.process import ServerProcess
 from sentrio.testing.programs import SENTINEL, Command, Directives
 from sentrio.testing.sentinel_process import SentinelProcess
@@ -100,7 +100,7 @@ class Sentinels(ServerGroup[ServerProcess]):
         self, nodes: Sequence[ServerProcess], sentinels: Sequence[SentinelProcess]
     ) -> None:
         replies = self._ask(nodes, ("INFO", "replication"))
-        statuses = {node: SyncStatus(node, info) for node, (info,) in replies.items()}
+        statuses = {node: SyncInfo(node, info) for node, (info,) in replies.items()}
         master = self._check_roles({node: status.fields for node, status in statuses.items()})
         in_sync = check_in_sync(statuses.pop(master), [*statuses.values()], self.sentinels)
         requests = (("SENTINEL", "MASTER", self.service), ("SENTINEL", "REPLICAS", self.service))

@@ -10,7 +10,7 @@ import pytest
 
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.payload import dump, load, serialized_size
-from sentrio.node.rdb.reader import RdbReader, Record
+from sentrio.node.rdb.reader import RdbReader, RdbRecord
 from sentrio.node.rdb.writer import RdbWriter
 from sentrio.node.structures.collection import Collection, Limits, Value
 from sentrio.node.structures.digest import dataset_digest
@@ -101,7 +101,7 @@ def write(data: Data, compress: bool) -> bytes:
     return b"".join(parts)
 
 
-def read(content: bytes, step: int) -> list[Record]:
+def read(content: bytes, step: int) -> list[RdbRecord]:
     reader = RdbReader(CODECS, Limits())
     records = [
         record

@@ -14,7 +14,8 @@ from typing import Final
 
 import pytest
 
-from sentrio.node.acl.categories import CATEGORIES, list_categories
+from sentrio.node.acl.categories import CATEGORIES
+from sentrio.node.acl.selector import list_categories
 from sentrio.node.engine.admission import NEVER_QUEUED
 from sentrio.node.engine.command import BLOCKING, MODULE, NO_MULTI, NOSCRIPT, Command
 from sentrio.testing import Cluster, RouterProcess, SentinelProcess, ServerProcess, wait_until

@@ -18,7 +18,7 @@ from redis.cluster import RedisCluster
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.replication.sync.introduction import Introduction
 from sentrio.node.replication.sync.machine.codec import encode
-from sentrio.node.replication.sync.machine.record import Member
+from sentrio.node.replication.sync.machine.record import InSyncMember
 from sentrio.testing import (
     NODE,
     SENTINEL,
@@ -225,7 +225,7 @@ def test_replaced_master_does_not_create_the_set_from_stale_files() -> None:
 
 
 def test_a_replica_in_its_handshake_does_not_stay_asynchronous() -> None:
-    introduction = encode(Introduction("sentrio", Member("node", "run", "name"), None, False))
+    introduction = encode(Introduction("sentrio", InSyncMember("node", "run", "name"), None, False))
     with (
         Sentinels.of([NODE], sync_replication=True) as shop,
         closing(shop.access.connect(*shop[0].address)) as replica,

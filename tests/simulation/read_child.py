@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from sentrio.node.server.hub import Hub
-from sentrio.node.services.slow_reads.execution import Report, Work
+from sentrio.node.services.slow_reads.execution import ChildReport, Work
 from sentrio.node.system.network import Network
 from sentrio.node.system.poller import READABLE
 from tests.simulation.timeline import Timeline
@@ -73,7 +73,7 @@ class SimulatedReadChild:
         self._plan()
         return chunk
 
-    def read_report(self) -> Report | None:
+    def read_report(self) -> ChildReport | None:
         return self._report
 
     def close(self) -> None:

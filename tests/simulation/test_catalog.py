@@ -248,16 +248,16 @@ def test_a_manual_failover_needs_no_link_to_other_shards(options: tuple[str, ...
     run_scenario(scenario, SPARSE)
 
 
-def test_hub_keeps_redialing_a_crashed_node_without_backoff() -> None:
+def test_a_fully_linked_node_keeps_redialing_a_crashed_node_without_backoff() -> None:
     async def scenario(cluster: TwoShards) -> None:
-        hub, publisher = cluster.second[1], cluster.first[1]
+        listener, publisher = cluster.second[1], cluster.first[1]
         await await_catalog(cluster)
-        address = Address(hub.host, cluster.platform.port)
+        address = Address(listener.host, cluster.platform.port)
         with closing(
             AsyncConnection(cluster.platform.connector, address, Credentials(), 1)
         ) as subscriber:
             await subscriber.call("SUBSCRIBE", "news")
-            seen = find(hub, publisher)
+            seen = find(listener, publisher)
             assert seen is not None
             publisher.crash(power=False)
             await trio.sleep(10)

@@ -9,7 +9,7 @@ import pytest
 from docs.pages.commands import installed_commands
 from docs.pages.evidence import find_calls, find_evidence
 from sentrio.node.engine.command import Command
-from sentrio.node.engine.syntax import Argument, parse
+from sentrio.node.engine.syntax import ArgumentSyntax, parse
 from tests.inprocess import LocalServer
 from tests.installation import ROOT
 from tests.wire import Map, Reply, Set, Simple
@@ -17,7 +17,7 @@ from tests.wire import Map, Reply, Set, Simple
 COMMANDS = {command.spec.name: command for command in installed_commands()}
 
 
-def leaves(arguments: list[Argument]) -> Iterator[Argument]:
+def leaves(arguments: list[ArgumentSyntax]) -> Iterator[ArgumentSyntax]:
     """Yield all arguments that contain no others."""
     for argument in arguments:
         if argument.arguments:

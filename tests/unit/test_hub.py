@@ -294,7 +294,7 @@ async def test_an_unauthenticated_client_piles_up_no_replies(tmp_path: Path) -> 
                 while True:
                     await stream.send_all(b"PING\r\n" * 1000)
             assert not server.engine.sessions
-            assert server.engine.statistics.output_limit_disconnections == 1
+            assert server.engine.output_limits.disconnections == 1
 
 
 async def test_a_client_with_too_many_requests_waiting_is_cut_off_once(tmp_path: Path) -> None:

@@ -52,7 +52,7 @@ def refuse_a_client(server: LocalServer) -> None:
 
 def cut_clients(server: LocalServer) -> None:
     server.server.hub.statistics.query_limit_disconnections += 1
-    server.server.engine.statistics.output_limit_disconnections += 1
+    server.server.engine.output_limits.disconnections += 1
     find_component(server.engine.components, ClientLimits).evicted += 1
 
 

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.node.engine.syntax import Argument, parse, render
+from sentrio.node.engine.syntax import ArgumentSyntax, parse, render
 
 
-def outline(arguments: list[Argument]) -> list[object]:
+def outline(arguments: list[ArgumentSyntax]) -> list[object]:
     """Return name, type, token and flags of each argument, and the arguments that it contains."""
     found: list[object] = []
     for argument in arguments:

@@ -22,7 +22,7 @@ from sentrio.cluster.operator.tool.backup.verification import TYPES
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import SLOTS
-from sentrio.node.rdb.reader import Record
+from sentrio.node.rdb.reader import RdbRecord
 from sentrio.node.structures.collection import Limits
 from sentrio.node.types.list.value import List
 from tests.workload.deployment import TAGS
@@ -67,7 +67,7 @@ class RestoreClient(ShopClient):
         for element in ELEMENTS:
             items.push_right(element)
         strings, lists, large = (
-            [Record(0, key, value, None, None, None) for key in self._name_keys(number, kind)]
+            [RdbRecord(0, key, value, None, None, None) for key in self._name_keys(number, kind)]
             for kind, value in (("string", TEXT), ("list", items), ("large", items))
         )
         builder = BatchBuilder(TYPES, ALL_SLOTS, 0)

@@ -9,7 +9,7 @@ more than `cluster-mesh-limit` nodes, a node opens a link only
 - to random nodes until one has linked back, which tells the node its own address;
 - to all nodes, while its clients are subscribed to anything, while it publishes the routers'
   addresses, for a change of users that all nodes must confirm, and while it is cut off from the
-  sentinels. Such a node is called a *hub*.
+  sentinels. Such a node is *fully linked*.
 
 A node thus has a link to every node that may want its published messages.
 """
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from sentrio.cluster.machine.state import ClusterNode
 
 # How long a node keeps its links to all other nodes after it last needed them.
-HUB_TIMEOUT_MS: Final = 60_000
+FULLY_LINKED_TIMEOUT_MS: Final = 60_000
 # How long a node that has just linked to all others waits for them to link back.
 LINK_TIMEOUT_MS: Final = 2_000
 # How long the sentinels may be silent before a node with an outdated catalog links to all nodes.
@@ -42,8 +42,8 @@ class LinkPolicy:
         self.is_sparse = False
         self._machine = machine
         self._state = machine.state
-        self._hub_since = 0
-        self._hub_until = 0
+        self._fully_linked_since = 0
+        self._fully_linked_until = 0
         self._shards: set[str] = set()  # the shards to whose nodes this node needs links
 
     @property
@@ -52,9 +52,9 @@ class LinkPolicy:
         return len(self._state.nodes) > self._machine.settings.mesh_limit
 
     @property
-    def is_hub(self) -> bool:
+    def is_fully_linked(self) -> bool:
         """Whether this node links to all others, although they do not link to each other."""
-        return self.is_sparse and self._machine.now < self._hub_until
+        return self.is_sparse and self._machine.now < self._fully_linked_until
 
     def update(self) -> None:
         """Recompute whether the mesh is sparse, and to which shards this node needs links."""
@@ -70,7 +70,7 @@ class LinkPolicy:
         if not self.is_sparse:
             return
         if machine.announcer.has_subscribers or self._depends_on_gossip():
-            self._hub_until = machine.now + HUB_TIMEOUT_MS
+            self._fully_linked_until = machine.now + FULLY_LINKED_TIMEOUT_MS
         names = [
             name for move in machine.slot_moves.active() for name in (move.source, move.target)
         ]
@@ -89,23 +89,23 @@ class LinkPolicy:
     def is_unneeded(self, node: ClusterNode) -> bool:
         """Return whether this node can do without a link to ``node``."""
         is_needed = node.inbound is not None or node.in_handshake or node.shard in self._shards
-        return self.is_sparse and not is_needed and not self.is_hub
+        return self.is_sparse and not is_needed and not self.is_fully_linked
 
-    def become_hub(self, now: int) -> None:
-        """Link to all nodes now, and keep the links for ``HUB_TIMEOUT_MS``."""
+    def link_to_all(self, now: int) -> None:
+        """Link to all nodes now, and keep the links for ``FULLY_LINKED_TIMEOUT_MS``."""
         self._machine.now = now
-        was_hub = now < self._hub_until
-        self._hub_until = now + HUB_TIMEOUT_MS
-        if self.is_sparse and not was_hub:
-            self._hub_since = now
+        was_fully_linked = now < self._fully_linked_until
+        self._fully_linked_until = now + FULLY_LINKED_TIMEOUT_MS
+        if self.is_sparse and not was_fully_linked:
+            self._fully_linked_since = now
             self._machine.gossip.connect_all(is_urgent=True)
 
     def find_deadline(self, now: int) -> int:
-        """Return the deadline for other nodes to link back after :meth:`become_hub`.
+        """Return the deadline for other nodes to link back after :meth:`link_to_all`.
 
         Return 0 if there is nothing to wait for.
         """
-        deadline = self._hub_since + LINK_TIMEOUT_MS
+        deadline = self._fully_linked_since + LINK_TIMEOUT_MS
         if not self.is_sparse or now >= deadline:
             return 0
         others = self._state.others()

@@ -60,9 +60,8 @@ class RouterRegistry(ClusterFamily):
         """
         action = argv[2].lower() if len(argv) > 2 else b""
         if action == b"forget" and len(argv) <= 4:
-            if self.engine.users.is_application(
-                ctx
-            ):  # A forgotten router would be skipped when the cluster secret is changed.
+            # A forgotten router would be skipped when the cluster secret is changed.
+            if ctx.is_application:
                 raise ReplyError(NEEDS_CLUSTER_SECRET % b"CLUSTER ROUTERS FORGET")
             for address in argv[3:] or list(self._routers):
                 self._routers.pop(address, None)

@@ -8,8 +8,8 @@ commands like those of a master, and the first error fails the move.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
@@ -21,6 +21,7 @@ from sentrio.cluster.machine.slot_moves import (
     SlotMoves,
 )
 from sentrio.cluster.machine.state import ClusterNode
+from sentrio.cluster.mode.context import ClusterContext
 from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.mode.migration.grant_guard import GrantGuard
 from sentrio.cluster.mode.migration.import_requests import ImportRequests
@@ -32,6 +33,8 @@ from sentrio.cluster.mode.migration.subscribers import (
     AwaitedSubscribers,
     count_subscriptions,
 )
+from sentrio.cluster.mode.saving import Saver
+from sentrio.cluster.mode.slot_keys import HiddenSlots
 from sentrio.cluster.mode.tasks import TaskComponent
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import (
@@ -56,7 +59,6 @@ from sentrio.node.server.waiting import wait_for_script
 from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import ClusterMode
     from sentrio.node.composition import NodeComponents
     from sentrio.node.server.server import Server
 
@@ -71,6 +73,16 @@ UNREADABLE_VALUE: Final = (
     "The target cannot read a value, whose type its log names. Load the same release of each "
     "module on all nodes, and move the slots again."
 )
+
+
+class MigrationContext(ClusterContext, Protocol):
+    """The cluster context, with what an import of slots needs in addition."""
+
+    hidden_slots: HiddenSlots
+    saver: Saver
+
+    def delete_keys(self, slots: int) -> None:
+        """Delete the keys of lost slots in the background. ``slots`` is a bit mask."""
 
 
 class Export:
@@ -95,7 +107,7 @@ class Export:
 class SlotMigration(TaskComponent, MigrationDriver):
     """Drives the slot moves of the state machine: connections, snapshots and pauses."""
 
-    def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
+    def __init__(self, server: Server, cluster: MigrationContext, node: NodeComponents) -> None:
         super().__init__(server.engine)
         self._server = server
         self._hub = server.hub
@@ -109,7 +121,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         self._pause = SlotPause(self.engine, cluster.redirector, holds_subscriptions=True)
         self.subscribers = AwaitedSubscribers(self.engine, cluster.redirector)
         self._grants = GrantGuard(self.engine, cluster.redirector)
-        self._dialer = MigrationDialer(server, cluster)
+        self._dialer = MigrationDialer(server, cluster.state)
         self.requests = ImportRequests(self, self._dialer)
         self._exports: dict[SlotMove, Export] = {}
         self._waiting: list[SlotMove] = []  # exports that wait for their snapshot to start
@@ -119,6 +131,8 @@ class SlotMigration(TaskComponent, MigrationDriver):
         self._indexes: dict[SlotMove, list[KeyIndex | None]] = {}
         self._was_loading = True
         self.exported_bytes = 0
+        # Each callback gets a bit mask of slots, and returns whether a transaction is using any.
+        self.slot_users: list[Callable[[int], bool]] = []
         cluster.redirector.is_granted = self._is_granted
         self.engine.observers.import_errors.append(self._fail_import)
 
@@ -364,7 +378,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
 
         A write pause stops only requests that have not started yet.
         """
-        if self._cluster.transactions.participant.is_using(slots):
+        if any(is_using(slots) for is_using in self.slot_users):
             return True
         return any(slots >> slot & 1 for slot in self.list_shrinking_slots())
 
@@ -436,7 +450,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         session.killed = True
 
     def is_empty(self, move: SlotMove) -> bool:
-        left = self._cluster.find_nonempty_slots(move.slots)
+        left = self._cluster.contents.used(move.slots)
         if left:
             self._cluster.delete_keys(left)
         return not left

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.cluster.machine.slot_moves import LOST
-from sentrio.cluster.machine.state import ClusterNode
+from sentrio.cluster.machine.state import ClusterNode, State
+from sentrio.cluster.mode.endpoints import find_replication_port
 from sentrio.node.client.codec import Reply, ReplyReader, encode_requests, raise_if_error
 from sentrio.node.client.connection import read_reply
 from sentrio.node.client.errors import ErrorReply, InvalidReply
@@ -15,7 +16,6 @@ from sentrio.node.client.login import IDENTIFY
 from sentrio.node.config.logins import find_login
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import ClusterMode
     from sentrio.node.server.server import Server
 
 CONNECT_SECONDS: Final = 5.0
@@ -29,15 +29,15 @@ class Rejected(Exception):
 class MigrationDialer:
     """Opens connections with replication's source address, port, credentials and TLS."""
 
-    def __init__(self, server: Server, cluster: ClusterMode) -> None:
+    def __init__(self, server: Server, state: State) -> None:
         self._tls = server.tls
         self._config = server.config
-        self._cluster = cluster
+        self._state = state
 
     @property
     def name(self) -> str:
         """The ID of this node."""
-        return self._cluster.state.myself.name
+        return self._state.myself.name
 
     async def ask(self, node: ClusterNode, request: bytes, role: str) -> trio.abc.Stream:
         """Connect, log in and send a request. Return the connection after a positive reply.
@@ -62,7 +62,7 @@ class MigrationDialer:
             with trio.fail_after(CONNECT_SECONDS):
                 stream = await self._tls.to_masters.connect(
                     node.ip,
-                    self._cluster.replication_port(node),
+                    find_replication_port(self._config, node),
                     self._config.text("bind-source-addr"),
                 )
                 try:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.machine.open_slots import Obstacle, Step, choose_step, find_target
+from sentrio.cluster.machine.open_slots import MoveStep, Obstacle, choose_step, find_target
 from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks
 from sentrio.cluster.mode.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.mode.migration.other_databases import make_migrate
@@ -28,7 +28,7 @@ from sentrio.node.server.waiting import wait_for_script
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.state import ClusterNode
-    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.cluster.mode.context import ClusterContext
     from sentrio.node.keyspace.database import Database
     from sentrio.node.migration.migration import Migration
     from sentrio.node.server.server import Server
@@ -39,12 +39,12 @@ RETRY_SECONDS: Final = 0.5
 class OpenSlots(TaskComponent):
     """Tracks the migrating slots that transactions wait for, and finishes their migrations."""
 
-    def __init__(self, server: Server, cluster: ClusterMode, migration: Migration) -> None:
+    def __init__(self, server: Server, cluster: ClusterContext, migration: Migration) -> None:
         super().__init__(server.engine)
         self._server = server
         self._cluster = cluster
         self._migration = migration
-        self._dialer = MigrationDialer(server, cluster)
+        self._dialer = MigrationDialer(server, cluster.state)
         self._wanted_at_ns: dict[int, int] = {}  # when a transaction first asked for each slot
         self._busy_shards: set[str] = set()  # the target shards for which a task is running
         self._warnings: dict[int, str] = {}  # the last warning logged for each slot
@@ -123,12 +123,12 @@ class OpenSlots(TaskComponent):
             target = self._follow_target(slot)
             view = parse_view(await self._call(target, "NODES"))
             await self._check_move(slot, target)
-            step = choose_step(cluster.state.myself, slot, cluster.count_keys(slot) > 0, view)
+            step = choose_step(cluster.state.myself, slot, cluster.contents.count([slot]) > 0, view)
             if step is None:
                 return
-            if step is Step.IMPORT:
+            if step is MoveStep.IMPORT:
                 await self._call(target, "SETSLOT", slot, "IMPORTING", cluster.state.myself.name)
-            elif step is Step.SEND_KEYS:
+            elif step is MoveStep.SEND_KEYS:
                 await self._send_keys(slot, target)
             else:
                 await self._assign(slot, target)
@@ -173,7 +173,7 @@ class OpenSlots(TaskComponent):
 
     async def _send_keys(self, slot: int, target: ClusterNode) -> None:
         """Send the slot's keys in all databases. Raises Obstacle unless their number drops."""
-        count = self._cluster.count_keys(slot)
+        count = self._cluster.contents.count([slot])
         for db, keys in self._cluster.contents.batches([slot]):
             # Skip keys that are already in flight, sent by a tool or by the retry of an interrupted
             # MIGRATE.
@@ -181,7 +181,7 @@ class OpenSlots(TaskComponent):
                 db, [key for key in keys if not self._migration.is_key_migrating(key)], target
             )
             await self._check_move(slot, target)
-        if self._cluster.count_keys(slot) >= count:
+        if self._cluster.contents.count([slot]) >= count:
             raise Obstacle("Another MIGRATE of its keys has not ended")
 
     async def _migrate(self, db: Database, keys: list[bytes], target: ClusterNode) -> None:
@@ -211,7 +211,7 @@ class OpenSlots(TaskComponent):
         if cluster.machine.shard.is_serving and not await await_commit(cluster.sync):
             raise Obstacle("This node is no longer the master of its shard")
         await self._check_move(slot, target)
-        if cluster.count_keys(slot):
+        if cluster.contents.count([slot]):
             # This happens if an operator has ended the migration and started it again.
             raise Obstacle("The slot has got new keys")
         cluster.redirector.finished_slots.add(slot)

@@ -16,7 +16,7 @@ from sentrio.node.protocol.resp import Error, Reply, ReplyError
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.state import ClusterNode
-    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.cluster.mode.context import ClusterContext
     from sentrio.node.config import Config
     from sentrio.node.engine.session import Session
     from sentrio.node.migration.migration import Migration
@@ -36,7 +36,7 @@ def make_migrate(config: Config, target: ClusterNode, db: int, timeout_ms: int) 
 class OtherDatabases:
     """Moves the keys of migrating slots that are not in database 0."""
 
-    def __init__(self, server: Server, cluster: ClusterMode, migration: Migration) -> None:
+    def __init__(self, server: Server, cluster: ClusterContext, migration: Migration) -> None:
         self._config = server.config
         self._cluster = cluster
         self._migration = migration

@@ -27,7 +27,8 @@ from sentrio.node.protocol.resp import Error, Reply, ReplyError
 from sentrio.node.protocol.slots import key_slot
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.cluster.mode.context import ClusterContext
+    from sentrio.node.engine.engine import Engine
     from sentrio.node.engine.session import Session
     from sentrio.node.migration.key_transfer import KeyTransfer
     from sentrio.node.migration.migration import Migration
@@ -47,8 +48,8 @@ class SentKeys(Component):
     Implements :class:`sentrio.node.migration.migration.TransferLog`.
     """
 
-    def __init__(self, cluster: ClusterMode, migration: Migration) -> None:
-        super().__init__(cluster.engine)
+    def __init__(self, engine: Engine, cluster: ClusterContext, migration: Migration) -> None:
+        super().__init__(engine)
         self._cluster = cluster
         self._shard = cluster.machine.shard
         self._migration = migration

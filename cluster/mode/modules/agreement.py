@@ -13,8 +13,8 @@ from sentrio.cluster.machine.state import ClusterNode, State
 from sentrio.cluster.mode.modules.catalog import CatalogedMetadata
 from sentrio.cluster.mode.modules.links import Links
 from sentrio.cluster.mode.modules.messages import ADOPT, METADATA, PROPOSE, READING, WRITING
-from sentrio.cluster.mode.modules.retries import Retries, Unavailable
-from sentrio.node.module_api.execution import Execution, Restart
+from sentrio.cluster.mode.modules.retries import Retries, ShardUnavailable
+from sentrio.node.module_api.execution import AsyncExecution, StartOver
 from sentrio.node.module_api.metadata import INITIAL, Changes, Metadata, Revision, parse_revision
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError
@@ -36,18 +36,21 @@ class Agreement:
         self._metadata = metadata
 
     def list_masters(self) -> list[ClusterNode]:
-        """Return the owners of slots, in the same order on all nodes. Raises Unavailable.
+        """Return the owners of slots, in the same order on all nodes. Raises ShardUnavailable.
 
         If this node is a master without slots, it is added at the end.
         """
         state = self._state
         if state.assigned < SLOTS:
-            raise Unavailable("some slots have no owner")
+            raise ShardUnavailable("some slots have no owner")
         masters = [node for node in state.masters() if node.slot_count or node is state.myself]
         return sorted(masters, key=lambda node: (not node.slot_count, node.name))
 
     async def reconcile(self, nodes: Sequence[ClusterNode]) -> Revision:
-        """Give these masters the newest revision among them, and return it. Raises Unavailable."""
+        """Give these masters the newest revision among them, and return it.
+
+        Raises ShardUnavailable.
+        """
         revisions = await self._ask(nodes, [*READING, METADATA])
         while True:
             newest = max(
@@ -63,15 +66,15 @@ class Agreement:
     ) -> dict[ClusterNode, Revision]:
         revisions = {}
         for node, outcome in (await self._links.call_all(dict.fromkeys(nodes, request))).items():
-            if isinstance(outcome, Unavailable):
+            if isinstance(outcome, ShardUnavailable):
                 raise outcome
             revisions[node] = parse_revision(outcome)
         return revisions
 
-    async def update(self, execution: Execution, changes: Changes) -> None:
+    async def update(self, execution: AsyncExecution, changes: Changes) -> None:
         """Apply changes to the metadata, and return once all shards have them.
 
-        Raises Restart if the metadata has changed since the command read it, so that the command
+        Raises StartOver if the metadata has changed since the command read it, so that the command
         must start over.
         """
         retries = Retries(execution)
@@ -95,7 +98,7 @@ class Agreement:
                 # proposal.
                 if proposal is None or proposal.lineage[1] != newest.version:
                     if can_restart and _has_missed_change(execution, newest, changes):
-                        raise Restart
+                        raise StartOver
                     proposal = self._metadata.derive(newest, changes)
                     self._catalog.check_room(proposal)
                 execution.note_write()
@@ -103,10 +106,10 @@ class Agreement:
                     await self._catalog.propose(proposal)
                 else:
                     await self._links.call(masters[0], [*WRITING, PROPOSE, proposal.encode()])
-            except Unavailable as failure:
+            except ShardUnavailable as failure:
                 await retries.wait(failure)
 
-    async def _await_quorum(self, execution: Execution) -> None:
+    async def _await_quorum(self, execution: AsyncExecution) -> None:
         """Wait until the catalog can be changed.
 
         If the command has already written, the error says that it was interrupted, not that it had
@@ -134,5 +137,5 @@ class Agreement:
             raise ReplyError(refusals.INTERRUPTED % error.text) from None
 
 
-def _has_missed_change(execution: Execution, newest: Revision, changes: Changes) -> bool:
+def _has_missed_change(execution: AsyncExecution, newest: Revision, changes: Changes) -> bool:
     return any(newest.entries.get(module) != execution.seen.get(module) for module in changes)

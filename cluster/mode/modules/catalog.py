@@ -16,7 +16,7 @@ from sentrio.cluster.mode.catalog_changes import (
     CONFIRMATION_TIMEOUT_MS,
     MAX_PREPARATION_MS,
 )
-from sentrio.cluster.mode.modules.retries import Unavailable
+from sentrio.cluster.mode.modules.retries import ShardUnavailable
 from sentrio.cluster.mode.sharing.scope import NOTHING
 from sentrio.node.module_api.metadata import INITIAL, Metadata, Revision, parse_revision
 from sentrio.node.protocol import refusals
@@ -101,7 +101,7 @@ class CatalogedMetadata:
     async def propose(self, revision: Revision) -> None:
         """Propose a revision, and wait until the catalog has accepted it or a competing one.
 
-        Raises Unavailable.
+        Raises ShardUnavailable.
         """
         proposal = Proposal(KEY, revision.version, revision.encode(), revision.lineage[1])
         definitions = self._sharing.definitions
@@ -110,5 +110,5 @@ class CatalogedMetadata:
         deadline = self._cluster.now() + CONFIRMATION_TIMEOUT_MS
         while proposal in definitions.proposals:
             if self._cluster.now() > deadline:
-                raise Unavailable("no majority of sync-sentinels answers")
+                raise ShardUnavailable("no majority of sync-sentinels answers")
             await trio.sleep(POLL_SECONDS)

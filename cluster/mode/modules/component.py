@@ -20,14 +20,14 @@ from sentrio.cluster.mode.modules.messages import (
     ShardRequest,
     parse_request,
 )
-from sentrio.cluster.mode.modules.retries import Retries, Unavailable
+from sentrio.cluster.mode.modules.retries import Retries, ShardUnavailable
 from sentrio.cluster.mode.tasks import TaskComponent
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import WRITE
 from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.engine.session import Session
 from sentrio.node.module_api.component import Modules
-from sentrio.node.module_api.execution import Execution
+from sentrio.node.module_api.execution import AsyncExecution
 from sentrio.node.module_api.metadata import Changes, parse_revision
 from sentrio.node.module_api.module import ShardFunction
 from sentrio.node.protocol.resp import Reply, ReplyError
@@ -71,7 +71,7 @@ class ClusterShards(TaskComponent):
         return has_all and not (state.migrating or self._cluster.migration.leaving)
 
     async def gather(
-        self, execution: Execution, module: str, function: ShardFunction, request: bytes
+        self, execution: AsyncExecution, module: str, function: ShardFunction, request: bytes
     ) -> list[bytes]:
         client = execution.session
         call = ShardRequest(
@@ -89,7 +89,7 @@ class ClusterShards(TaskComponent):
         gathering = Gathering(self._state, self._links, self._agreement, call, function.is_write)
         return await gathering.run(Retries(execution))
 
-    async def update_metadata(self, execution: Execution, changes: Changes) -> None:
+    async def update_metadata(self, execution: AsyncExecution, changes: Changes) -> None:
         await self._agreement.update(execution, changes)
 
     # The shard's side: answering a coordinator.
@@ -159,7 +159,7 @@ class ClusterShards(TaskComponent):
         try:
             await self._agreement.reconcile([self._state.myself, node])
             self._compared[node] = description
-        except Unavailable:
+        except ShardUnavailable:
             await trio.sleep(RETRY_SECONDS)
         except (ReplyError, ValueError):
             await trio.sleep(REFUSED_RETRY_SECONDS)

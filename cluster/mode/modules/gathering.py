@@ -22,7 +22,7 @@ from sentrio.cluster.mode.modules.messages import (
     ShardRequest,
     parse_answer,
 )
-from sentrio.cluster.mode.modules.retries import Retries, Unavailable
+from sentrio.cluster.mode.modules.retries import Retries, ShardUnavailable
 from sentrio.node.module_api.metadata import INITIAL
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.protocol.slots import ALL_SLOTS, iterate_slots
@@ -59,16 +59,16 @@ class Gathering:
         while self._pending:
             try:
                 await self._run_round()
-            except Unavailable as failure:
+            except ShardUnavailable as failure:
                 await retries.wait(failure)
         return [result for _, result in sorted(self._results)]
 
     async def _run_round(self) -> None:
-        """Call the masters of all pending slots. Raises Unavailable if any slots remain pending."""
+        """Call the masters of all pending slots. Raises ShardUnavailable if any slots remain."""
         outcomes = await self._links.call_all(self._make_requests())
-        failures: dict[ClusterNode, Unavailable] = {}
+        failures: dict[ClusterNode, ShardUnavailable] = {}
         for node, outcome in outcomes.items():
-            if isinstance(outcome, Unavailable):
+            if isinstance(outcome, ShardUnavailable):
                 failures[node] = outcome
             else:
                 self._take(node, parse_answer(outcome))
@@ -77,7 +77,7 @@ class Gathering:
         for failure in failures.values():
             raise failure
         if self._pending:
-            raise Unavailable(f"slot {next(iterate_slots(self._pending))} is not served")
+            raise ShardUnavailable(f"slot {next(iterate_slots(self._pending))} is not served")
 
     async def _update(self, outdated: list[ClusterNode]) -> None:
         """Bring the metadata of the ``outdated`` nodes up to date.

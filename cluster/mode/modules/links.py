@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.cluster.machine.state import ClusterNode
-from sentrio.cluster.mode.modules.retries import Unavailable
+from sentrio.cluster.mode.endpoints import find_replication_port
+from sentrio.cluster.mode.modules.retries import ShardUnavailable
 from sentrio.node.client.address import LOOPBACK, NodeAddress
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
@@ -52,18 +53,18 @@ class Links:
 
     async def call_all(
         self, requests: Mapping[ClusterNode, Sequence[bytes]]
-    ) -> dict[ClusterNode, bytes | Unavailable]:
+    ) -> dict[ClusterNode, bytes | ShardUnavailable]:
         """Send each node its request, and return the outcomes in the same order.
 
         Raises ReplyError as soon as a node replies with a permanent error.
         """
-        outcomes: dict[ClusterNode, bytes | Unavailable] = {}
+        outcomes: dict[ClusterNode, bytes | ShardUnavailable] = {}
         errors: list[ReplyError] = []
 
         async def call(node: ClusterNode) -> None:
             try:
                 outcomes[node] = await self.call(node, requests[node])
-            except Unavailable as failure:
+            except ShardUnavailable as failure:
                 outcomes[node] = failure
             except ReplyError as error:
                 errors.append(error)
@@ -77,8 +78,9 @@ class Links:
         return {node: outcomes[node] for node in requests}
 
     async def call(self, node: ClusterNode, request: Sequence[bytes]) -> bytes:
-        """Return a master's reply. Raises Unavailable and ReplyError."""
-        address = NodeAddress(node.ip or LOOPBACK, self._cluster.replication_port(node), node.name)
+        """Return a master's reply. Raises ShardUnavailable and ReplyError."""
+        port = find_replication_port(self._cluster.engine.config, node)
+        address = NodeAddress(node.ip or LOOPBACK, port, node.name)
         if self._is_live_master(node):
             with trio.CancelScope() as scope:
                 self._calls[scope] = node
@@ -89,10 +91,10 @@ class Links:
                     raise ReplyError(refusals.SHARD_DENIES_LOGIN % str(address).encode()) from None
                 except Unreachable as error:
                     self._close_idle(node)
-                    raise Unavailable(f"a master does not answer: {error}") from None
+                    raise ShardUnavailable(f"a master does not answer: {error}") from None
                 finally:
                     del self._calls[scope]
-        raise Unavailable(f"the master {address} has failed")
+        raise ShardUnavailable(f"the master {address} has failed")
 
     async def _exchange(
         self, node: ClusterNode, address: NodeAddress, request: Sequence[bytes]
@@ -112,7 +114,7 @@ class Links:
         if not isinstance(reply, ErrorReply) or reply.text.startswith(UNKNOWN_COMMAND):
             raise ReplyError(refusals.SHARD_IS_FOREIGN % str(address).encode())
         if reply.code in TRANSIENT_CODES:
-            raise Unavailable(f"{address} replies: {reply.text}")
+            raise ShardUnavailable(f"{address} replies: {reply.text}")
         raise ReplyError(reply.text)
 
     async def _open(self, address: NodeAddress) -> AsyncConnection:

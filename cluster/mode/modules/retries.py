@@ -6,7 +6,7 @@ from typing import Final
 
 import trio
 
-from sentrio.node.module_api.execution import Execution
+from sentrio.node.module_api.execution import AsyncExecution
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError
 
@@ -21,18 +21,18 @@ MAX_DELAY_SECONDS: Final = 0.2
 NEEDS_ALL_SHARDS: Final = b"CLUSTERDOWN The command needs all shards, but %b"
 
 
-class Unavailable(Exception):
+class ShardUnavailable(Exception):
     """A shard cannot answer at the moment. The text says why."""
 
 
 class Retries:
     """The backoff between a command's attempts. The timeout counts from the first failure."""
 
-    def __init__(self, execution: Execution) -> None:
+    def __init__(self, execution: AsyncExecution) -> None:
         self._execution = execution
         self._failed_at: float | None = None
 
-    async def wait(self, failure: Unavailable) -> None:
+    async def wait(self, failure: ShardUnavailable) -> None:
         """Sleep until the next attempt is due. Raises ReplyError once the timeout has passed."""
         now = trio.current_time()
         if self._failed_at is None:

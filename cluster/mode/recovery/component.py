@@ -13,7 +13,12 @@ from sentrio.cluster.machine.transactions.locks import RECOVERY_PREFIX
 from sentrio.cluster.machine.transactions.messages import COMMIT
 from sentrio.cluster.mode.migration.dialer import MigrationDialer
 from sentrio.cluster.mode.recovery.coordinator import NOTHING_TO_DO, RecoveryAttempt
-from sentrio.cluster.mode.recovery.peers import Peer, Unavailable, gather, list_masters
+from sentrio.cluster.mode.recovery.peers import (
+    MasterUnavailable,
+    RecoveryLink,
+    gather,
+    list_masters,
+)
 from sentrio.cluster.mode.recovery.steps import RecoverySteps
 from sentrio.cluster.mode.tasks import TaskComponent
 from sentrio.node.engine.component import MAX_IDLE_SECONDS
@@ -44,7 +49,7 @@ class CutRecovery(TaskComponent):
         self._cluster = cluster
         self._participant = cluster.transactions.participant
         self._dependencies = self._participant.dependencies
-        self._dialer = MigrationDialer(server, cluster)
+        self._dialer = MigrationDialer(server, cluster.state)
         self._is_recovering = False
         self._loading_at = 0  # when another master was last seen loading, in Unix milliseconds
         self._retry_at = 0.0  # the earliest time of the next attempt
@@ -84,8 +89,8 @@ class CutRecovery(TaskComponent):
         return 0.0 if self._participant.locks.is_closed else MAX_IDLE_SECONDS
 
     @contextlib.asynccontextmanager
-    async def _connect(self) -> AsyncIterator[list[Peer]]:
-        peers = [Peer(node, self._dialer) for node in list_masters(self._cluster.state)]
+    async def _connect(self) -> AsyncIterator[list[RecoveryLink]]:
+        peers = [RecoveryLink(node, self._dialer) for node in list_masters(self._cluster.state)]
         try:
             yield peers
         finally:
@@ -100,7 +105,7 @@ class CutRecovery(TaskComponent):
             try:
                 async with self._connect() as peers:
                     await self._attempt(peers)
-            except Unavailable as error:
+            except MasterUnavailable as error:
                 if str(error) != self._obstacle:
                     self._server.log.notice(f"The recovery of transactions waits for {error}")
                 self._obstacle = str(error)
@@ -111,8 +116,8 @@ class CutRecovery(TaskComponent):
             delay = min(delay * 1.5, MAX_RETRY_SECONDS)
         self._is_recovering = False
 
-    async def _attempt(self, peers: list[Peer]) -> None:
-        """Make one attempt to close the log gaps of all shards. Raises Unavailable.
+    async def _attempt(self, peers: list[RecoveryLink]) -> None:
+        """Make one attempt to close the log gaps of all shards. Raises MasterUnavailable.
 
         Do nothing if a master that comes earlier in ``peers`` also has gaps, since that master
         coordinates the recovery.
@@ -129,7 +134,7 @@ class CutRecovery(TaskComponent):
             status = await peer.fetch_status()
             if status is not None and status.gaps:
                 return
-        statuses = await gather(peers, Peer.fetch_status)
+        statuses = await gather(peers, RecoveryLink.fetch_status)
         peers = [peer for peer, status in zip(peers, statuses, strict=True) if status is not None]
         any_slots = {node: slot for slot, node in enumerate(state.owners)}
         if any(peer.node not in any_slots for peer in peers):
@@ -141,7 +146,7 @@ class CutRecovery(TaskComponent):
         began = trio.current_time()
         try:
             await attempt.run(partial(self._decide, txid))
-        except Unavailable:
+        except MasterUnavailable:
             # An attempt locks the other shards, so back off in proportion to its duration. Repeated
             # failures then leave those shards available most of the time.
             self._retry_at = began + RETRY_FACTOR * (trio.current_time() - began)
@@ -154,7 +159,7 @@ class CutRecovery(TaskComponent):
         try:
             self.steps.end(txid, COMMIT, slots if lsns else [], lsns, rolls_back, report)
         except ReplyError as error:
-            raise Unavailable(self._cluster.state.myself, error.text.decode()) from None
+            raise MasterUnavailable(self._cluster.state.myself, error.text.decode()) from None
 
     # Rewrites of the append-only file.
 
@@ -179,9 +184,9 @@ class CutRecovery(TaskComponent):
         commits = self._dependencies.commits
         wanted: dict[str, int] = {}
         while True:
-            with contextlib.suppress(Unavailable):
+            with contextlib.suppress(MasterUnavailable):
                 async with self._connect() as peers:
-                    statuses = await gather(peers, Peer.fetch_status)
+                    statuses = await gather(peers, RecoveryLink.fetch_status)
                 is_durable = True
                 for peer, status in zip(peers, statuses, strict=True):
                     if status is not None:

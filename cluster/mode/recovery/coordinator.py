@@ -13,7 +13,7 @@ from sentrio.cluster.machine.transactions.dependencies import Gap
 from sentrio.cluster.machine.transactions.participant import COORDINATOR_TIMEOUT_MS
 from sentrio.cluster.machine.transactions.rollback import CannotRollBack, Commit
 from sentrio.cluster.mode.recovery import messages
-from sentrio.cluster.mode.recovery.peers import Peer, Unavailable, gather
+from sentrio.cluster.mode.recovery.peers import MasterUnavailable, RecoveryLink, gather
 from sentrio.node.client.codec import Reply
 
 POLL_SECONDS: Final = 0.005
@@ -36,7 +36,12 @@ class RecoveryAttempt:
     """
 
     def __init__(
-        self, txid: bytes, peers: Sequence[Peer], own: Peer, slots: dict[Peer, int], window_ms: int
+        self,
+        txid: bytes,
+        peers: Sequence[RecoveryLink],
+        own: RecoveryLink,
+        slots: dict[RecoveryLink, int],
+        window_ms: int,
     ) -> None:
         self._txid = txid
         self._peers = peers
@@ -46,11 +51,11 @@ class RecoveryAttempt:
         self._void: dict[bytes, Commit] = {}
 
     async def run(self, decide: Decide) -> None:
-        """Lock all shards, roll back if possible, and call ``decide``. Raises Unavailable.
+        """Lock all shards, roll back if possible, and call ``decide``. Raises MasterUnavailable.
 
         The prepared shards ask for the decision when their connections have been closed.
         """
-        failure: Unavailable | None = None
+        failure: MasterUnavailable | None = None
         async with trio.open_nursery() as nursery:
             try:
                 gaps: list[Gap] = []
@@ -59,20 +64,20 @@ class RecoveryAttempt:
                     gaps += await self._lock(peer, deadline)
                     nursery.start_soon(self._keep_alive, peer)
                 await self._recover(gaps, decide)
-            except Unavailable as error:
+            except MasterUnavailable as error:
                 failure = error
             nursery.cancel_scope.cancel()
         if failure is not None:
             raise failure
 
-    async def _lock(self, peer: Peer, deadline: float) -> list[Gap]:
+    async def _lock(self, peer: RecoveryLink, deadline: float) -> list[Gap]:
         numbers = (b"%d" % self._slots[peer], b"%d" % peer.node.slot_count)
         with trio.move_on_at(deadline):
             return messages.decode_gaps(await _wait(peer, messages.LOCK, self._txid, *numbers))
-        raise Unavailable(peer.node, "a transaction keeps its slots locked")
+        raise MasterUnavailable(peer.node, "a transaction keeps its slots locked")
 
-    async def _keep_alive(self, peer: Peer) -> None:
-        with contextlib.suppress(Unavailable):  # the next step will notice the failure too
+    async def _keep_alive(self, peer: RecoveryLink) -> None:
+        with contextlib.suppress(MasterUnavailable):  # the next step will notice the failure too
             while True:
                 await trio.sleep(KEEP_ALIVE_SECONDS)
                 await peer.call(messages.POLL, self._txid)
@@ -130,7 +135,7 @@ class RecoveryAttempt:
     async def _work(self, step: bytes, *words: bytes) -> list[bytes]:
         """Run a step on all shards, and return their results. Raises CannotRollBack."""
 
-        async def work(peer: Peer) -> Reply:
+        async def work(peer: RecoveryLink) -> Reply:
             await peer.call(step, self._txid, *words)
             return await _wait(peer, messages.POLL, self._txid)
 
@@ -144,7 +149,7 @@ class RecoveryAttempt:
         return sum(map(int, await self._work(messages.SET_ASIDE, name.encode())))
 
 
-async def _wait(peer: Peer, *words: bytes) -> Reply:
+async def _wait(peer: RecoveryLink, *words: bytes) -> Reply:
     """Repeat a request until its reply is not null."""
     delay = POLL_SECONDS
     while (reply := await peer.call(*words)) is None:

@@ -15,7 +15,7 @@ from sentrio.node.persistence.aof import ON
 from sentrio.node.persistence.aof_checksums import AofFormatError
 from sentrio.node.persistence.loading import check_end
 from sentrio.node.rdb.format import MAGIC, RdbError
-from sentrio.node.rdb.reader import RdbReader, Record
+from sentrio.node.rdb.reader import RdbReader, RdbRecord
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
@@ -46,7 +46,7 @@ class LogFiles:
     async def read(
         self,
         on_unit: Callable[[LogUnit], None],
-        on_records: Callable[[list[Record]], None] | None = None,
+        on_records: Callable[[list[RdbRecord]], None] | None = None,
         first: LogUnit | None = None,
     ) -> None:
         """Read the log, and call ``on_unit`` for each unit (a request or a MULTI).
@@ -81,7 +81,7 @@ class LogFiles:
         start: LogUnit,
         chunks: Iterator[bytes],
         on_unit: Callable[[LogUnit], None],
-        on_records: Callable[[list[Record]], None] | None,
+        on_records: Callable[[list[RdbRecord]], None] | None,
     ) -> None:
         data, offset = next(chunks, b""), start.start
         if not offset and data.startswith(MAGIC):

@@ -21,7 +21,7 @@ REPLY_TIMEOUT_SECONDS: Final = 10.0
 Result = TypeVar("Result")
 
 
-class Unavailable(Exception):
+class MasterUnavailable(Exception):
     """A master cannot take part now. The text says which one, and why."""
 
     def __init__(self, node: ClusterNode, reason: str) -> None:
@@ -29,7 +29,7 @@ class Unavailable(Exception):
         self.is_loading = "LOADING" in reason
 
 
-class Status(NamedTuple):
+class RecoveryStatus(NamedTuple):
     """The reply to STATUS."""
 
     gaps: int
@@ -43,8 +43,8 @@ def list_masters(state: State) -> list[ClusterNode]:
     return sorted(nodes, key=lambda node: node.name)
 
 
-class Peer:
-    """The connection to a master, opened by the first request. Methods raise Unavailable."""
+class RecoveryLink:
+    """The connection to a master, opened by the first request. Methods raise MasterUnavailable."""
 
     def __init__(self, node: ClusterNode, dialer: MigrationDialer) -> None:
         self.node = node
@@ -56,11 +56,11 @@ class Peer:
         self._is_broken = False
         self._turn = trio.StrictFIFOLock()
 
-    async def fetch_status(self) -> Status | None:
+    async def fetch_status(self) -> RecoveryStatus | None:
         """Return the master's status, or None if it lacks the command, as Redis does."""
         try:
-            return Status(*await self.call(STATUS))
-        except Unavailable as error:
+            return RecoveryStatus(*await self.call(STATUS))
+        except MasterUnavailable as error:
             if "unknown subcommand" in str(error):
                 return None
             raise
@@ -81,11 +81,11 @@ class Peer:
                     reply = await read_reply(self._stream, self._reader)
                     self._is_broken = False
         except (Rejected, InvalidReply, OSError) as error:
-            raise Unavailable(self.node, str(error)) from None
+            raise MasterUnavailable(self.node, str(error)) from None
         except (trio.TooSlowError, trio.BrokenResourceError, trio.ClosedResourceError):
-            raise Unavailable(self.node, "it does not answer") from None
+            raise MasterUnavailable(self.node, "it does not answer") from None
         if isinstance(reply, ErrorReply):
-            raise Unavailable(self.node, reply.text)
+            raise MasterUnavailable(self.node, reply.text)
         return reply
 
     async def aclose(self) -> None:
@@ -94,15 +94,17 @@ class Peer:
             await trio.aclose_forcefully(self._stream)
 
 
-async def gather(peers: Sequence[Peer], ask: Callable[[Peer], Awaitable[Result]]) -> list[Result]:
-    """Ask all masters at once, and return the results in order. Raises Unavailable."""
-    results: dict[Peer, Result] = {}
-    errors: list[Unavailable] = []
+async def gather(
+    peers: Sequence[RecoveryLink], ask: Callable[[RecoveryLink], Awaitable[Result]]
+) -> list[Result]:
+    """Ask all masters at once, and return the results in order. Raises MasterUnavailable."""
+    results: dict[RecoveryLink, Result] = {}
+    errors: list[MasterUnavailable] = []
 
-    async def run(peer: Peer) -> None:
+    async def run(peer: RecoveryLink) -> None:
         try:
             results[peer] = await ask(peer)
-        except Unavailable as error:
+        except MasterUnavailable as error:
             errors.append(error)
 
     async with trio.open_nursery() as nursery:

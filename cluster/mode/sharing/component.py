@@ -20,7 +20,9 @@ from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.replication.sync.confirmation import await_commit
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.cluster.mode.catalog_changes import CatalogChanges
+    from sentrio.cluster.mode.context import ClusterContext
+    from sentrio.cluster.mode.transactions.component import ShardTransactions
     from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
 
@@ -33,11 +35,19 @@ class Sharing(TaskComponent):
     It returns whether it has work left, and if so is called again at the next tick.
     """
 
-    def __init__(self, server: Server, cluster: ClusterMode) -> None:
+    def __init__(
+        self,
+        server: Server,
+        cluster: ClusterContext,
+        changes: CatalogChanges,
+        transactions: ShardTransactions,
+    ) -> None:
         super().__init__(server.engine)
         self.followers: list[Callable[[], bool]] = []
         self._server = server
         self._cluster = cluster
+        self._changes = changes
+        self._transactions = transactions
         self._proposer = int(server.run_id, 16) % (1 << PROPOSER_BITS)
         self._last_ms = 0  # the time in this node's latest stamp
         self._is_behind = False  # whether a follower has work left
@@ -79,7 +89,7 @@ class Sharing(TaskComponent):
     def may_log(self) -> bool:
         """Whether this node is a master that may change its shard's data now."""
         is_master = self._cluster.state.myself.is_master and not self._server.loading
-        return is_master and self._cluster.transactions.may_log()
+        return is_master and self._transactions.may_log()
 
     # Applying the catalog's definitions.
 
@@ -116,7 +126,7 @@ class Sharing(TaskComponent):
         ``growth`` is how many bytes the change adds to the catalog. Raises ReplyError.
         """
         self.check_room(growth)
-        if self._cluster.changes.prepare(session):
+        if self._changes.prepare(session):
             return True
         assert session.running is not None
         self.engine.blocking.postpone(session, session.running, argv)

@@ -28,7 +28,8 @@ from sentrio.node.rdb.payload import DumpError, load_libraries
 from sentrio.node.scripting.libraries import parse_library_shebang
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.cluster.machine.state import State
+    from sentrio.cluster.mode.sharing.component import Sharing
     from sentrio.node.engine.session import Session
     from sentrio.node.scripting.functions import Functions
 
@@ -48,10 +49,10 @@ class SharedLibraries(Component):
     The libraries' stamps and states are a :class:`LoggedState`.
     """
 
-    def __init__(self, cluster: ClusterMode, functions: Functions) -> None:
-        super().__init__(cluster.engine)
-        self._cluster = cluster
-        self._sharing = cluster.sharing
+    def __init__(self, state: State, sharing: Sharing, functions: Functions) -> None:
+        super().__init__(sharing.engine)
+        self._state = state
+        self._sharing = sharing
         self._functions = functions
         self._session = make_session(self.engine)
         # The code has already been accepted by one node, so no limits apply to it.
@@ -88,7 +89,7 @@ class SharedLibraries(Component):
     ) -> Reply:
         """Run a FUNCTION command's original handler, and log the changes for the catalog."""
         sharing = self._sharing
-        if ctx.is_replaying or not self._cluster.state.myself.slot_count:
+        if ctx.is_replaying or not self._state.myself.slot_count:
             return handler(ctx, argv)
         is_shared = ctx.is_proxy and not ctx.in_exec and sharing.scope != NOTHING
         if is_shared and not sharing.prepare(ctx, argv, _measure_growth(command, argv)):

@@ -37,7 +37,9 @@ from sentrio.node.engine.guards import STAGE_ACL
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 
 if TYPE_CHECKING:
-    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.cluster.machine.state import State
+    from sentrio.cluster.mode.catalog_changes import CatalogChanges
+    from sentrio.cluster.mode.sharing.component import Sharing
     from sentrio.node.engine.session import Session
     from sentrio.node.scrub.component import Scrub
     from sentrio.node.server.server import Server
@@ -45,7 +47,7 @@ if TYPE_CHECKING:
 
 # A function that returns the new contents of the catalog entries that a successful request has
 # changed. A content of None removes the entry.
-Recorder = Callable[[list[bytes]], dict[Key, bytes | None]]
+ChangeRecorder = Callable[[list[bytes]], dict[Key, bytes | None]]
 
 CATCHING_UP: Final = Error(b"LOADING Redis is loading the dataset: the cluster's users come first")
 OVERTAKEN: Final = Error(b"TRYAGAIN Another node has changed the user at the same time")
@@ -56,12 +58,19 @@ class SharedSettings(Component):
     """Proposes directives and users set through routers to the catalog, and applies its entries."""
 
     def __init__(
-        self, server: Server, cluster: ClusterMode, access: AccessControl, scrub: Scrub
+        self,
+        server: Server,
+        state: State,
+        sharing: Sharing,
+        changes: CatalogChanges,
+        access: AccessControl,
+        scrub: Scrub,
     ) -> None:
         super().__init__(server.engine)
         self._server = server
-        self._cluster = cluster
-        self._sharing = cluster.sharing
+        self._state = state
+        self._changes = changes
+        self._sharing = sharing
         self._access = access
         self._scrub = scrub
         # The stamps of the catalog entries that need not be applied again.
@@ -72,7 +81,7 @@ class SharedSettings(Component):
         server.shutdown_hooks.append(lambda _: self._baseline.save())
 
     def installed(self) -> None:
-        recorders: dict[bytes, Recorder] = {
+        recorders: dict[bytes, ChangeRecorder] = {
             b"config|set": self._record_directives,
             b"config|rewrite": self._record_rewrite,
             b"acl|setuser": lambda argv: self._record_users(argv[2:3]),
@@ -85,7 +94,7 @@ class SharedSettings(Component):
                 command.handler = partial(
                     self._execute, command, command.handler, recorders[command.name]
                 )
-        self._baseline = Baseline(self._server, self._cluster.state.myself.name)
+        self._baseline = Baseline(self._server, self._state.myself.name)
         self._stamps = self._baseline.load()
         self._baseline.add_to(self._scrub)
         # If the default password was edited locally, remove it from the catalog. A node that joins
@@ -117,7 +126,7 @@ class SharedSettings(Component):
         self,
         command: Command,
         handler: Callable[[Session, list[bytes]], Reply],
-        record: Recorder,
+        record: ChangeRecorder,
         ctx: Session,
         argv: list[bytes],
     ) -> Reply:
@@ -146,7 +155,7 @@ class SharedSettings(Component):
         if not is_awaited:
             return reply
         outcome = partial(self._find_outcome, proposals, is_relative, reply)
-        return self._cluster.changes.await_outcome(ctx, argv, outcome, reply)
+        return self._changes.await_outcome(ctx, argv, outcome, reply)
 
     def _measure_growth(self, command: Command, argv: list[bytes]) -> int:
         """Return roughly how many bytes a request adds to the catalog."""

@@ -43,7 +43,8 @@ from sentrio.node.server.waiting import wait_for_script
 
 if TYPE_CHECKING:
     from sentrio.cluster.machine.state import ClusterNode
-    from sentrio.cluster.mode.component import ClusterMode
+    from sentrio.cluster.mode.context import ClusterContext
+    from sentrio.cluster.mode.migration.component import SlotMigration
     from sentrio.node.engine.command import Command
     from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
@@ -62,12 +63,19 @@ class ShardTransactions(TaskComponent):
     It also logs the participant's state, as a :class:`LoggedState`.
     """
 
-    def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
+    def __init__(
+        self,
+        server: Server,
+        cluster: ClusterContext,
+        migration: SlotMigration,
+        node: NodeComponents,
+    ) -> None:
         super().__init__(server.engine)
         engine = self.engine
         self.participant = Participant(self, int(server.run_id[:15], 16))
         self._server = server
         self._cluster = cluster
+        self._migration = migration
         self._node = node
         self._workspace = Workspace(engine, DATA_GROUPS, self._check_script)
         self._expirations = Expirations(engine.keyspace)
@@ -81,14 +89,14 @@ class ShardTransactions(TaskComponent):
         # The time of the last tick, or of the guard's installation, in milliseconds.
         self._ticked_at = 0
         self._stalled_at = 0  # the time of the last tick that came late
-        self._dialer = MigrationDialer(server, cluster)
+        self._dialer = MigrationDialer(server, cluster.state)
         self._asked: set[ClusterNode] = set()  # nodes with a status query in flight
         self._last_warning = ""
         engine.keyspace.logged_states[LOG_NAME] = self
         node.loading.expired_key_checks.append(self._needs_expired_keys)
         engine.keyspace.hide_uncommitted = self._workspace.in_place.undo_all
         cluster.redirector.has_locks = self.participant.locks.has_holders
-        cluster.on_slots_moved.append(self._note_new_slots)
+        migration.slot_users.append(self.participant.is_using)
         node.replication.role.on_change.append(self._follow_role)
         server.loaded_hooks.append(self._begin)
         server.config.on_change(("cluster-transaction-chunk-size", "maxmemory"), self._configure)
@@ -99,7 +107,8 @@ class ShardTransactions(TaskComponent):
         self._workspace.transfers.chunk_bytes = config.integer("cluster-transaction-chunk-size")
         self._workspace.max_script_bytes = self._node.scripts.runner.growth_limit
 
-    def _note_new_slots(self, slots: int) -> None:
+    def note_new_slots(self, slots: int) -> None:
+        """Take note that the slots in a bit mask have changed their owner."""
         self.participant.note_new_slots()
         self._expirations.restart()
 
@@ -242,8 +251,8 @@ class ShardTransactions(TaskComponent):
         moves = cluster.machine.slot_moves
         leaving = moves.leaving if moves.all else 0
         # A step may publish, so slots that still wait for their subscribers are unavailable, too.
-        leaving |= cluster.migration.subscribers.slots
-        shrinking = cluster.migration.list_shrinking_slots()
+        leaving |= self._migration.subscribers.slots
+        shrinking = self._migration.list_shrinking_slots()
         for slot in locks:
             if slot == WHOLE_SHARD:
                 # Coordinators find masters by their slots, so they would miss keys that have

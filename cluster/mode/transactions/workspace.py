@@ -51,6 +51,7 @@ from sentrio.cluster.mode.transactions.transfers import Transfers
 from sentrio.node.acl.user import User, digest_password
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine import command as commands
+from sentrio.node.engine.admission import check_rights
 from sentrio.node.engine.command import Command, Group, wrong_arity
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_MEMORY, STAGE_REPLICA, STAGE_SYNC
@@ -283,7 +284,7 @@ class Workspace:
         """Return why the user may not send a request, or b"". With a ``context``, log it."""
         session = self._session
         if context:
-            denial = self._engine.users.check(session, command, argv, context)
+            denial = check_rights(session, command, argv, context)
             command.rejected += denial is not None
         else:
             denial = session.user.check(command, argv, session.db.index)

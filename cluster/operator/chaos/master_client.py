@@ -30,7 +30,7 @@ class NotExecuted(Exception):
     """The operation was certainly not executed."""
 
 
-class OutcomeUnknown(Exception):
+class IndeterminateOperation(Exception):
     """The operation may have been executed, or may still be."""
 
 
@@ -67,8 +67,8 @@ class MasterClient(abc.ABC):
         """Send a pipeline for the keys of one shard. Return the node's address and its replies.
 
         The first reply determines the outcome. Raises NotExecuted if it is one of the `REFUSALS` or
-        no node could be reached, and OutcomeUnknown if it is another error or does not arrive.
-        ``extra_timeout`` is added to the pool's timeout, in seconds.
+        no node could be reached, and IndeterminateOperation if it is another error or does not
+        arrive. ``extra_timeout`` is added to the pool's timeout, in seconds.
         """
         address = self._owners[shard]
         asking: list[Request] = []
@@ -79,7 +79,9 @@ class MasterClient(abc.ABC):
                 return address, replies[len(asking) :]
             if reply.code not in ("MOVED", "ASK"):
                 self._refresh_requested.set()
-                raise (NotExecuted if reply.code in REFUSALS else OutcomeUnknown)(reply.text)
+                raise (NotExecuted if reply.code in REFUSALS else IndeterminateOperation)(
+                    reply.text
+                )
             host, _, port = reply.text.split(" ")[2].rpartition(":")
             address = Address(host or address.host, int(port))
             asking = [["ASKING"]] if reply.code == "ASK" else []
@@ -104,7 +106,7 @@ class MasterClient(abc.ABC):
                 replies = await connection.pipeline(requests, extra_timeout)
             except Unreachable as error:
                 self._refresh_requested.set()
-                raise OutcomeUnknown(str(error)) from None
+                raise IndeterminateOperation(str(error)) from None
             if isinstance(replies[0], ErrorReply) and replies[0].code == "READONLY":
                 # The server may have closed the connection, which would fail the next request.
                 connection.close()

@@ -15,7 +15,7 @@ from sentrio.cluster.operator.chaos.deployment import ChaosDeployment, ClusterDe
 from sentrio.cluster.operator.chaos.health import SURVEY_TIMEOUT_SECONDS
 from sentrio.cluster.operator.chaos.history import find_outages
 from sentrio.cluster.operator.chaos.linearizability import analyse
-from sentrio.cluster.operator.chaos.master_client import NotExecuted, OutcomeUnknown
+from sentrio.cluster.operator.chaos.master_client import IndeterminateOperation, NotExecuted
 from sentrio.cluster.operator.chaos.report import (
     ChaosReport,
     FaultRecord,
@@ -151,7 +151,7 @@ class Chaos:
                     await workload.collect()
                     if not settings.keep:
                         await workload.remove()
-                except (NotExecuted, OutcomeUnknown) as error:
+                except (NotExecuted, IndeterminateOperation) as error:
                     raise Failed(f"The final data cannot be read: {error}") from None
                 outer.cancel_scope.cancel()
         return ChaosReport(

@@ -18,7 +18,11 @@ from sentrio.cluster.operator.chaos.linearizability import (
     ListHistory,
     ListRead,
 )
-from sentrio.cluster.operator.chaos.master_client import MasterClient, NotExecuted, OutcomeUnknown
+from sentrio.cluster.operator.chaos.master_client import (
+    IndeterminateOperation,
+    MasterClient,
+    NotExecuted,
+)
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request
 
@@ -129,7 +133,7 @@ class Workload:
             address, (length, *waited) = await route.call(shard, requests, extra)
         except NotExecuted:
             outcome = REFUSED
-        except OutcomeUnknown:
+        except IndeterminateOperation:
             pass
         else:
             if all(isinstance(count, int) and count >= self._replicas for count in waited):
@@ -144,7 +148,7 @@ class Workload:
         begin = self.now()
         try:
             address, (values,) = await route.call(shard, [["LRANGE", key, 0, -1]], extra)
-        except (NotExecuted, OutcomeUnknown):
+        except (NotExecuted, IndeterminateOperation):
             return False
         history.reads.append(self._record_read(client, begin, address, values))
         return True
@@ -166,7 +170,7 @@ class Workload:
                 with trio.fail_after(PROBE_TIMEOUT_SECONDS):
                     await self._routes[0].call(shard, [["SET", key, "1"]])
                 good = True
-            except (NotExecuted, OutcomeUnknown, trio.TooSlowError):
+            except (NotExecuted, IndeterminateOperation, trio.TooSlowError):
                 good = False
             self.probes[shard].append((self.now(), good))
             await trio.sleep_until(began + self._probe_interval)
@@ -174,7 +178,7 @@ class Workload:
     async def collect(self) -> None:
         """Read the final value of every list, after :meth:`work` has ended.
 
-        Raises NotExecuted or OutcomeUnknown if a key cannot be read.
+        Raises NotExecuted or IndeterminateOperation if a key cannot be read.
         """
         for shard, lists in enumerate(self._lists):
             for key, history in lists.items():
@@ -187,7 +191,7 @@ class Workload:
         while True:
             try:
                 address, (reply,) = await self._routes[0].call(shard, [words])
-            except (NotExecuted, OutcomeUnknown):
+            except (NotExecuted, IndeterminateOperation):
                 if trio.current_time() > deadline:
                     raise
             else:

@@ -18,10 +18,10 @@ import trio
 
 from sentrio.cluster.operator.console.analysis import KeyAnalysis
 from sentrio.cluster.operator.console.jobs import JobSlot
-from sentrio.cluster.operator.console.keyspace import Keyspace
+from sentrio.cluster.operator.console.keyspace import KeyBrowser
 from sentrio.cluster.operator.console.prompt import Prompts
 from sentrio.cluster.operator.console.reports import Reports
-from sentrio.cluster.operator.console.settings import Settings
+from sentrio.cluster.operator.console.settings import ConsoleSettings
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
@@ -49,7 +49,7 @@ class Account:
 
     def __init__(
         self,
-        settings: Settings,
+        settings: ConsoleSettings,
         observer: DeploymentObserver,
         nursery: trio.Nursery,
         on_change: Callable[[], None],
@@ -67,7 +67,7 @@ class Account:
             PAGE_REPLY_TIMEOUT_SECONDS,
             MAX_REPLY_BYTES,
         )
-        self.keyspace = Keyspace(self.pool, observer)
+        self.keyspace = KeyBrowser(self.pool, observer)
         self.analysis = KeyAnalysis(self.keyspace, JobSlot(nursery, on_change))
         # `sentrio up` puts all nodes on one host on purpose.
         ignored = () if settings.up_folder is None else ("placement",)
@@ -135,7 +135,7 @@ class Accounts:
 
     def __init__(
         self,
-        settings: Settings,
+        settings: ConsoleSettings,
         observer: DeploymentObserver,
         nursery: trio.Nursery,
         on_change: Callable[[], None],
@@ -236,7 +236,11 @@ class Accounts:
 
 
 async def _try_password(
-    settings: Settings, node: Address, name: str, password: str, requests: Sequence[Request] = ()
+    settings: ConsoleSettings,
+    node: Address,
+    name: str,
+    password: str,
+    requests: Sequence[Request] = (),
 ) -> list[Reply]:
     """Return a node's replies to AUTH and to further requests. Raises Unreachable."""
     connection = AsyncConnection(settings.network, node, Credentials(), PAGE_REPLY_TIMEOUT_SECONDS)

@@ -15,8 +15,13 @@ from typing import Final, NamedTuple
 
 import trio
 
-from sentrio.cluster.operator.console.jobs import Job, JobSlot
-from sentrio.cluster.operator.console.keyspace import KeyRef, Keyspace, Position, check_replies
+from sentrio.cluster.operator.console.jobs import BackgroundJob, JobSlot
+from sentrio.cluster.operator.console.keyspace import (
+    KeyBrowser,
+    KeyRef,
+    ScanPosition,
+    check_replies,
+)
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.observer.survey import NodeStatus
 from sentrio.node.client.codec import Reply, parse_pairs
@@ -36,7 +41,7 @@ class RankedKey(NamedTuple):
     key: KeyRef
 
 
-class Prefix(NamedTuple):
+class PrefixUsage(NamedTuple):
     """The count and total memory of the keys with one prefix.
 
     An empty ``name`` stands for all other keys.
@@ -55,7 +60,7 @@ class KeyAnalysis:
     has been started.
     """
 
-    def __init__(self, keyspace: Keyspace, slot: JobSlot) -> None:
+    def __init__(self, keyspace: KeyBrowser, slot: JobSlot) -> None:
         self.slot = slot
         self.biggest: list[RankedKey] | None = None
         self.hottest: list[RankedKey] | None = None
@@ -67,14 +72,16 @@ class KeyAnalysis:
         self._memory: Counter[bytes] = Counter()
 
     @property
-    def totals(self) -> Prefix:
+    def totals(self) -> PrefixUsage:
         """The number and total memory of the keys measured so far."""
-        return Prefix(b"", self._keys.total(), self._memory.total())
+        return PrefixUsage(b"", self._keys.total(), self._memory.total())
 
     @property
-    def prefixes(self) -> list[Prefix]:
+    def prefixes(self) -> list[PrefixUsage]:
         """The prefixes that take the most memory. A prefix ends with the first colon."""
-        return [Prefix(name, self._keys[name], n) for name, n in self._memory.most_common(TOP_KEYS)]
+        return [
+            PrefixUsage(name, self._keys[name], n) for name, n in self._memory.most_common(TOP_KEYS)
+        ]
 
     def measure_memory(self, database: int) -> None:
         """Begin to measure every key of a database. Raises Refused."""
@@ -84,7 +91,7 @@ class KeyAnalysis:
         """Begin to look for the keys that are used most. Raises Refused."""
         self.slot.start("Finding hot keys", partial(self._find_hot_keys, database))
 
-    async def _measure_memory(self, database: int, job: Job) -> None:
+    async def _measure_memory(self, database: int, job: BackgroundJob) -> None:
         self.biggest, self.database, self.is_complete = [], database, False
         self._keys, self._memory = Counter(), Counter()
         async for batch in self._measure_all(database, job, "MEMORY", "USAGE"):
@@ -98,14 +105,14 @@ class KeyAnalysis:
         self.is_complete = True
 
     async def _measure_all(
-        self, database: int, job: Job, *command: str
+        self, database: int, job: BackgroundJob, *command: str
     ) -> AsyncIterator[list[RankedKey]]:
         """Send a command for each key, and yield the replies in batches."""
         masters, seen = self._keyspace.masters, 0
         total = max(1, sum(master.keys for master in masters))
         job.measure_fraction = lambda: min(1.0, seen / total)
         for master in masters:
-            at = Position(master.address, 0)
+            at = ScanPosition(master.address, 0)
             while True:
                 began = trio.current_time()
                 cursor, keys = await self._keyspace.scan(at, database, BATCH_KEYS)
@@ -117,7 +124,7 @@ class KeyAnalysis:
                     break
                 at = at._replace(cursor=cursor)
 
-    async def _find_hot_keys(self, database: int, job: Job) -> None:
+    async def _find_hot_keys(self, database: int, job: BackgroundJob) -> None:
         masters = self._keyspace.masters
         known = [await self._ask(master, "COMMAND", "INFO", "HOTKEYS") for master in masters]
         self.hottest, self.is_timed = None, all(info != [None] for info in known)
@@ -136,7 +143,7 @@ class KeyAnalysis:
             ) from None
 
     async def _track(
-        self, masters: Sequence[NodeStatus], database: int, job: Job
+        self, masters: Sequence[NodeStatus], database: int, job: BackgroundJob
     ) -> list[RankedKey]:
         """Run HOTKEYS on the masters, and return the keys that used the most CPU time.
 

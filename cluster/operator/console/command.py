@@ -14,7 +14,7 @@ import trio
 
 from sentrio.cluster.operator.cli.options import ADDRESS, common_options
 from sentrio.cluster.operator.cli.run import CommandRunner
-from sentrio.cluster.operator.console.settings import Settings
+from sentrio.cluster.operator.console.settings import ConsoleSettings
 from sentrio.cluster.operator.deployment.errors import EXIT_DONE, run_reporting_errors
 from sentrio.cluster.operator.deployment.local.certificates import open_local_network
 from sentrio.cluster.operator.deployment.local.control import ask
@@ -132,7 +132,7 @@ def console(entry: Address | None, playground: bool, wait: float, **options: Any
     click.get_current_context().exit(run_reporting_errors(partial(trio.run, serve), report))
 
 
-def _read_settings(options: dict[str, Any]) -> Settings:
+def _read_settings(options: dict[str, Any]) -> ConsoleSettings:
     """Take the console's own options out of ``options``. Raises UsageError."""
     host, cert, key = options.pop("bind"), options.pop("https_cert"), options.pop("https_key")
     try:
@@ -141,7 +141,7 @@ def _read_settings(options: dict[str, Any]) -> Settings:
         raise click.UsageError(f"--bind: '{host}' is not an IP address.") from None
     if bool(cert) != bool(key):
         raise click.UsageError("--https-cert and --https-key are only useful together.")
-    return Settings(
+    return ConsoleSettings(
         SystemNetwork(),
         Credentials(),
         options["timeout"],
@@ -154,8 +154,8 @@ def _read_settings(options: dict[str, Any]) -> Settings:
 
 
 async def _enter(
-    settings: Settings, run: CommandRunner, wait: float
-) -> tuple[Settings, DeploymentObserver]:
+    settings: ConsoleSettings, run: CommandRunner, wait: float
+) -> tuple[ConsoleSettings, DeploymentObserver]:
     """Connect to the entry server, retrying for up to ``wait`` seconds.
 
     Return the settings with the network and login that worked, and an observer. Raises Refused,
@@ -175,8 +175,8 @@ async def _enter(
 
 
 async def _enter_local(
-    settings: Settings, folder: Path, processes: SupervisedProcesses
-) -> tuple[Settings, DeploymentObserver]:
+    settings: ConsoleSettings, folder: Path, processes: SupervisedProcesses
+) -> tuple[ConsoleSettings, DeploymentObserver]:
     """Return the settings and an observer for the `sentrio up` cluster in ``folder``.
 
     Raises Refused.
@@ -197,7 +197,7 @@ async def _enter_local(
     )
 
 
-def _announce(settings: Settings, *, is_json: bool) -> None:
+def _announce(settings: ConsoleSettings, *, is_json: bool) -> None:
     if settings.needs_login and not settings.certificate:
         if not ipaddress.ip_address(settings.address.host).is_loopback:
             click.echo(

@@ -35,7 +35,7 @@ RESPONSE_HEADERS: Final = {
 }
 
 
-class Guard:
+class CrossSiteProtection:
     """ASGI middleware that rejects cross-site requests and adds security headers.
 
     ``host_names`` are the console's host names besides `localhost`, in lower case.

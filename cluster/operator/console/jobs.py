@@ -31,7 +31,7 @@ def describe_failure(raised: Exception) -> str:
     return f"Unexpected {type(error).__name__}. The console's log has the details."
 
 
-class Job(EventDisplay):
+class BackgroundJob(EventDisplay):
     """A background job. It is also the display to which its work reports progress.
 
     ``measure_fraction`` returns the fraction that is done, or None if unknown. ``error`` says why
@@ -58,7 +58,7 @@ class JobSlot:
     """Runs one job at a time. ``job`` is the running job, or else the most recent one."""
 
     def __init__(self, nursery: trio.Nursery, on_change: Callable[[], None]) -> None:
-        self.job: Job | None = None
+        self.job: BackgroundJob | None = None
         self._nursery = nursery
         self._on_change = on_change
 
@@ -72,10 +72,10 @@ class JobSlot:
         if self.job is not None and self.is_busy:
             raise Refused(f"“{self.job.title}” is still running. Wait until it has finished.")
 
-    def start(self, title: str, work: Callable[[Job], Awaitable[object]]) -> None:
+    def start(self, title: str, work: Callable[[BackgroundJob], Awaitable[object]]) -> None:
         """Begin a job. Raises Refused if another is running."""
         self.require_idle()
-        self.job = Job(title)
+        self.job = BackgroundJob(title)
         self._nursery.start_soon(self._run, self.job, work)
         self._on_change()
 
@@ -84,7 +84,9 @@ class JobSlot:
         if self.job is not None:
             self.job.scope.cancel()
 
-    async def _run(self, job: Job, work: Callable[[Job], Awaitable[object]]) -> None:
+    async def _run(
+        self, job: BackgroundJob, work: Callable[[BackgroundJob], Awaitable[object]]
+    ) -> None:
         try:
             with job.scope:
                 await work(job)

@@ -57,7 +57,7 @@ class KeyFacts(NamedTuple):
     memory: int | None
 
 
-class Position(NamedTuple):
+class ScanPosition(NamedTuple):
     """Where a search continues: a master, and a SCAN cursor that is valid only on that master."""
 
     master: Address
@@ -69,7 +69,7 @@ class SearchResult:
     """One page of a search. ``skipped`` says which masters could not be searched, and why."""
 
     keys: list[KeyFacts] = field(default_factory=list)
-    next: Position | None = None
+    next: ScanPosition | None = None
     skipped: list[str] = field(default_factory=list)
 
 
@@ -82,7 +82,7 @@ def check_replies(address: Address, replies: Sequence[Reply]) -> Sequence[Reply]
     return replies
 
 
-class Keyspace:
+class KeyBrowser:
     """The keys as one user sees them. Methods raise ErrorReply, ToolError and Unreachable."""
 
     def __init__(self, pool: NodePool, observer: DeploymentObserver) -> None:
@@ -165,7 +165,7 @@ class Keyspace:
         return answers
 
     async def scan(
-        self, at: Position, database: int, count: int, *options: Word
+        self, at: ScanPosition, database: int, count: int, *options: Word
     ) -> tuple[int, list[KeyRef]]:
         """Send one SCAN. Return the next cursor and the keys."""
         request = ("SCAN", at.cursor, "COUNT", count, *options)
@@ -174,7 +174,7 @@ class Keyspace:
         return int(cursor), [KeyRef(name, database, at.master) for name in names]
 
     async def search(
-        self, pattern: bytes, kind: str, database: int, start: Position | None
+        self, pattern: bytes, kind: str, database: int, start: ScanPosition | None
     ) -> SearchResult:
         """Return about PAGE_KEYS keys that match a glob pattern, and the type ``kind`` if given."""
         if self._observer.survey.is_cluster and not re.search(rb"[*?\[\\]", pattern):
@@ -190,7 +190,11 @@ class Keyspace:
         options: list[Word] = ["MATCH", pattern, *(["TYPE", kind] if kind else [])]
         deadline = trio.current_time() + SEARCH_SECONDS
         for master in masters:
-            at = start if start and start.master == master.address else Position(master.address, 0)
+            at = (
+                start
+                if start and start.master == master.address
+                else ScanPosition(master.address, 0)
+            )
             if not master.is_reachable:
                 result.skipped.append(f"{master.address} does not answer")
                 continue
@@ -203,8 +207,13 @@ class Keyspace:
         return result
 
     async def _search_master(
-        self, at: Position, database: int, options: list[Word], deadline: float, into: SearchResult
-    ) -> Position | None:
+        self,
+        at: ScanPosition,
+        database: int,
+        options: list[Word],
+        deadline: float,
+        into: SearchResult,
+    ) -> ScanPosition | None:
         """Scan one master, and add the matching keys to ``into``.
 
         Return the position at which to continue, or None if the scan of this master is complete.

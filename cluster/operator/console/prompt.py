@@ -10,7 +10,7 @@ from sentrio.cluster.operator.cli.replies import format_reply
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
-from sentrio.cluster.operator.prompt.precautions import Confirmation, find_confirmation
+from sentrio.cluster.operator.prompt.precautions import PendingConfirmation, find_confirmation
 from sentrio.cluster.operator.prompt.session import STREAMING, PromptSession, list_names, parse_line
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
@@ -89,7 +89,7 @@ class Prompt(PromptSession):
         """Follow redirects only to the nodes of the observed deployment."""
         return self._observer.find_node(address)
 
-    async def run(self, line: str, is_confirmed: bool) -> Outcome | Confirmation:
+    async def run(self, line: str, is_confirmed: bool) -> Outcome | PendingConfirmation:
         """Execute a line, or return the question to confirm first. Errors become the output."""
         async with self._lock:
             try:

@@ -49,7 +49,7 @@ class KeyPattern(NamedTuple):
     hash_tag: str
 
 
-class Report(Generic[T]):
+class CachedReport(Generic[T]):
     """The cached result of ``fetch``, which is stale after ``max_age`` seconds.
 
     ``value`` is None until a fetch succeeds, and after a fetch fails. ``error`` says why the last
@@ -67,7 +67,7 @@ class Report(Generic[T]):
         self._fetched_at = -math.inf  # infinity while a fetch is in progress
         self._situation: Hashable = None
 
-    def request(self, situation: Hashable = None) -> Report[T]:
+    def request(self, situation: Hashable = None) -> CachedReport[T]:
         """Return this report at once, and refresh it in the background if it is stale.
 
         The report becomes stale sooner if the last fetch failed, or if ``situation`` differs from
@@ -110,11 +110,11 @@ class Reports:
         self.open_pool = open_pool
         self.nursery = nursery
         self.on_change = on_change
-        self.findings = Report(partial(_check, ignored), 60.0, self)
-        self.loads = Report(_measure_slots, 10.0, self)
-        self.commands = Report(_read_commands, 600.0, self)
+        self.findings = CachedReport(partial(_check, ignored), 60.0, self)
+        self.loads = CachedReport(_measure_slots, 10.0, self)
+        self.commands = CachedReport(_read_commands, 600.0, self)
         self.routers: list[Address] = []
-        self.key_patterns = Report(self._read_key_patterns, MIN_AGE_SECONDS, self)
+        self.key_patterns = CachedReport(self._read_key_patterns, MIN_AGE_SECONDS, self)
 
     async def _read_key_patterns(self, pool: NodePool) -> list[KeyPattern]:
         counts: Counter[tuple[str, str]] = Counter()

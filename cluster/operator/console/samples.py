@@ -14,7 +14,7 @@ MIN_INTERVAL_SECONDS: Final = 0.9
 """
 
 
-class Sample(NamedTuple):
+class DeploymentSample(NamedTuple):
     """The deployment's metrics at the Unix time ``at``. A metric is None if it is unavailable.
 
     ``requests`` (per second) and ``memory`` (bytes) are the sums over all masters. ``latency`` is
@@ -34,7 +34,7 @@ class Samples:
     """The samples of the last WINDOW_SECONDS."""
 
     def __init__(self) -> None:
-        self._samples: list[Sample] = []
+        self._samples: list[DeploymentSample] = []
         self._previous: dict[Address, NodeStatus] = {}
         self._added_at = -MIN_INTERVAL_SECONDS
 
@@ -45,7 +45,7 @@ class Samples:
         self._added_at, now = time.monotonic(), round(time.time(), 1)
         nodes = {node.address: node for node in survey.nodes if node.is_reachable}
         masters = [node for node in survey.masters if node.is_reachable]
-        sample = Sample(
+        sample = DeploymentSample(
             now,
             requests=sum(node.ops for node in masters) if masters else None,
             latency=max((node.round_trip_ms for node in masters), default=None),
@@ -61,7 +61,8 @@ class Samples:
     def as_json(self) -> dict[str, list[float | None]]:
         """Return a list of values for each field of a sample."""
         return {
-            name: [each[at] for each in self._samples] for at, name in enumerate(Sample._fields)
+            name: [each[at] for each in self._samples]
+            for at, name in enumerate(DeploymentSample._fields)
         }
 
     def _measure_hit_rate(self, nodes: dict[Address, NodeStatus]) -> float | None:

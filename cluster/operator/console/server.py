@@ -23,10 +23,10 @@ from starlette.middleware import Middleware
 from starlette.routing import Mount
 from starlette.staticfiles import StaticFiles
 
-from sentrio.cluster.operator.console.guard import Guard
+from sentrio.cluster.operator.console.guard import CrossSiteProtection
 from sentrio.cluster.operator.console.pages import ROUTES
 from sentrio.cluster.operator.console.pages.handling import show_http_error
-from sentrio.cluster.operator.console.settings import Settings
+from sentrio.cluster.operator.console.settings import ConsoleSettings
 from sentrio.cluster.operator.console.state import Console
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
@@ -43,7 +43,7 @@ def make_application(console: Console) -> Starlette:
     """Return the ASGI application."""
     application = Starlette(
         routes=[*ROUTES, Mount("/static", StaticFiles(directory=STATIC_FOLDER))],
-        middleware=[Middleware(Guard, host_names=console.settings.host_names)],
+        middleware=[Middleware(CrossSiteProtection, host_names=console.settings.host_names)],
         exception_handlers={404: show_http_error, 405: show_http_error},
     )
     application.state.console = console
@@ -51,10 +51,10 @@ def make_application(console: Console) -> Starlette:
 
 
 async def serve(
-    settings: Settings,
+    settings: ConsoleSettings,
     observer: DeploymentObserver,
     processes: SupervisedProcesses | None,
-    on_listening: Callable[[Settings], None],
+    on_listening: Callable[[ConsoleSettings], None],
 ) -> None:
     """Run a console until SIGINT or SIGTERM. Raises Refused if it cannot listen."""
     config, tls = _configure(settings)
@@ -101,7 +101,7 @@ async def _serve_client(
         logging.getLogger("console").warning("Closed a connection: %r", errors.exceptions[0])
 
 
-def _configure(settings: Settings) -> tuple[Config, ssl.SSLContext | None]:
+def _configure(settings: ConsoleSettings) -> tuple[Config, ssl.SSLContext | None]:
     config = Config()
     config.include_server_header = False
     config.keep_alive_timeout = REQUEST_TIMEOUT_SECONDS

@@ -12,7 +12,7 @@ from sentrio.node.system.network import Connector
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
+class ConsoleSettings:
     """The options of `sentrio console`.
 
     The observer logs in with ``credentials``. All users share them, unless ``needs_login`` is set.

@@ -10,7 +10,7 @@ from sentrio.cluster.operator.console.accounts import Accounts
 from sentrio.cluster.operator.console.jobs import JobSlot
 from sentrio.cluster.operator.console.playground import Playground
 from sentrio.cluster.operator.console.samples import Samples
-from sentrio.cluster.operator.console.settings import Settings
+from sentrio.cluster.operator.console.settings import ConsoleSettings
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
 from sentrio.cluster.operator.observer.survey import Survey
@@ -27,7 +27,7 @@ class Console:
 
     def __init__(
         self,
-        settings: Settings,
+        settings: ConsoleSettings,
         observer: DeploymentObserver,
         processes: SupervisedProcesses | None,
         nursery: trio.Nursery,

@@ -14,8 +14,8 @@ import msgspec
 
 from sentrio.cluster.operator.console.keyspace import (
     DOCUMENT_KIND,
+    KeyBrowser,
     KeyFacts,
-    Keyspace,
     check_replies,
 )
 from sentrio.cluster.operator.deployment.errors import Refused
@@ -42,10 +42,10 @@ class ValuePage:
     next: str = ""
 
 
-class ValueReader:
+class KeyReader:
     """Reads one key. Methods raise ErrorReply, Refused and Unreachable."""
 
-    def __init__(self, keyspace: Keyspace, facts: KeyFacts) -> None:
+    def __init__(self, keyspace: KeyBrowser, facts: KeyFacts) -> None:
         self._keyspace = keyspace
         self._facts = facts
         self._name = facts.key.name

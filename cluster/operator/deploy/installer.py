@@ -37,7 +37,7 @@ VISIBLE_MEMORY: Final = 0.9
 """MemTotal shows at least this fraction of the memory. The kernel reserves the rest."""
 
 
-class Script(Template):
+class ShellTemplate(Template):
     """A template whose placeholders begin with `@`, because the shell itself uses `$`."""
 
     delimiter = "@"
@@ -402,7 +402,7 @@ def format_installer(plan: DeploymentPlan, host: Host, services: Sequence[Servic
         START_ADDRESS if plan.address else "",
         ENDING,
     ]
-    return Script("".join(parts)).substitute(
+    return ShellTemplate("".join(parts)).substitute(
         name=host.name,
         ip=host.ip,
         memory=host.memory // MIB,

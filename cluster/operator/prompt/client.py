@@ -21,7 +21,7 @@ from sentrio.node.client.topology import parse_slot_map
 SCRIPTS: Final = frozenset(["eval", "evalsha", "eval_ro", "evalsha_ro", "fcall", "fcall_ro"])
 
 
-class Client(PromptSession):
+class PromptClient(PromptSession):
     """Runs commands and prints their replies, waiting for each without a time limit.
 
     If ``is_raw`` is true, replies are printed unformatted, for scripts. The connection may be used

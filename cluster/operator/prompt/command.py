@@ -22,7 +22,7 @@ from sentrio.cluster.operator.deployment.errors import (
 )
 from sentrio.cluster.operator.deployment.local.plan import ROUTER_PORT
 from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.prompt.client import Client
+from sentrio.cluster.operator.prompt.client import PromptClient
 from sentrio.cluster.operator.prompt.session import parse_line
 from sentrio.help import CliCommand
 from sentrio.node.client.address import LOOPBACK, Address
@@ -89,7 +89,7 @@ def cli(
         database = entries[0].database if isinstance(entries[0], ServerUrl) else 0
     is_raw = not sys.stdout.isatty() if raw is None else raw
     pools = [NodePool(network, entry, credentials, options["timeout"]) for entry in entries]
-    clients = [Client(pool, database, is_raw) for pool in pools]
+    clients = [PromptClient(pool, database, is_raw) for pool in pools]
     try:
         code = run_reporting_errors(partial(_work, clients, words), partial(click.echo, err=True))
     except KeyboardInterrupt:
@@ -97,7 +97,7 @@ def cli(
     click.get_current_context().exit(code)
 
 
-def _work(clients: Sequence[Client], words: Sequence[str]) -> int:
+def _work(clients: Sequence[PromptClient], words: Sequence[str]) -> int:
     client = trio.run(_connect, clients)
     try:
         if words:
@@ -113,7 +113,7 @@ def _work(clients: Sequence[Client], words: Sequence[str]) -> int:
         trio.run(client.disconnect)
 
 
-async def _connect(clients: Sequence[Client]) -> Client:
+async def _connect(clients: Sequence[PromptClient]) -> PromptClient:
     """Return the first client that can connect to its server. Raises Unreachable."""
     errors = []
     for client in clients:
@@ -134,7 +134,7 @@ def _read_requests() -> Iterator[list[bytes]]:
             yield parse_line(line.decode(errors="surrogateescape"))
 
 
-async def _run_all(client: Client, requests: Iterable[list[bytes]]) -> int:
+async def _run_all(client: PromptClient, requests: Iterable[list[bytes]]) -> int:
     """Run all requests, also after an error reply, and return the exit code."""
     code = EXIT_DONE
     for words in requests:

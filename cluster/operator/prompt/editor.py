@@ -13,7 +13,7 @@ from prompt_toolkit.history import InMemoryHistory
 from prompt_toolkit.shortcuts import CompleteStyle
 
 from sentrio.cluster.operator.deployment.errors import EXPECTED_ERRORS
-from sentrio.cluster.operator.prompt.client import Client
+from sentrio.cluster.operator.prompt.client import PromptClient
 from sentrio.cluster.operator.prompt.command_docs import CommandHelp
 from sentrio.cluster.operator.prompt.hints import find_hint
 from sentrio.cluster.operator.prompt.precautions import find_confirmation, may_have_secret
@@ -36,7 +36,7 @@ class _Completer(Completer):
             yield Completion(candidate, -len(hint.word))
 
 
-def interact(client: Client) -> None:
+def interact(client: PromptClient) -> None:
     """Read and execute lines until QUIT, EXIT or Ctrl-D. Ctrl-C abandons a line or a command."""
     completer = _Completer()
 
@@ -76,7 +76,7 @@ def interact(client: Client) -> None:
             click.echo(f"(error) {error}")
 
 
-def _run(client: Client, words: list[bytes]) -> None:
+def _run(client: PromptClient, words: list[bytes]) -> None:
     confirmation = find_confirmation(words)
     if confirmation and not click.confirm(f"{confirmation.warning} {confirmation.question}"):
         return

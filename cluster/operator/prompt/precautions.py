@@ -36,14 +36,14 @@ _SECRET: Final = re.compile(
 _SECRET_COMMANDS: Final = ("auth", "hello", "acl", "config", "migrate", "sentinel")
 
 
-class Confirmation(NamedTuple):
+class PendingConfirmation(NamedTuple):
     """A question for the user, and what happens if the answer is yes."""
 
     question: str
     warning: str
 
 
-def find_confirmation(words: list[bytes]) -> Confirmation | None:
+def find_confirmation(words: list[bytes]) -> PendingConfirmation | None:
     """Return the confirmation question for a destructive command, or None for other commands.
 
     >>> find_confirmation([b"flushall", b"async"]).question
@@ -51,7 +51,7 @@ def find_confirmation(words: list[bytes]) -> Confirmation | None:
     """
     for name in list_names(words):
         if name in WARNINGS:
-            return Confirmation(f"Run {name.replace('|', ' ').upper()}?", WARNINGS[name])
+            return PendingConfirmation(f"Run {name.replace('|', ' ').upper()}?", WARNINGS[name])
     return None
 
 

@@ -64,7 +64,7 @@ class PasswordRequest:
 
 
 @dataclass(slots=True)
-class _Server:
+class _PasswordHolder:
     """A server, its last change, and the hashes of all values that it has or had.
 
     Only nodes tell ``hashes`` and the change's new ``value``. For another server, ``value`` is the
@@ -114,7 +114,7 @@ class _Rotation:
         self._command = (
             "`sentrio cluster password {}" + " --secret" * (request.kind == SECRET) + "`"
         )
-        self._servers: list[_Server] = []
+        self._servers: list[_PasswordHolder] = []
         self._settings: dict[str, str] = {}  # the first node's replies to CONFIG GET
 
     async def run(self) -> dict[str, Any]:
@@ -187,7 +187,7 @@ class _Rotation:
                 ) from None
             raise Refused(f"The {role} {address} refuses: {error.text}") from None
         hashes = {digest.decode() for digest in fields["hashes"]}
-        server = _Server(role, connection, fields["stage"], fields["value"], hashes)
+        server = _PasswordHolder(role, connection, fields["stage"], fields["value"], hashes)
         if server.stage and not server.value:
             for value in self._list_values():
                 if await connection.call("CREDENTIALS", self._request.kind, "CHECK", value):
@@ -410,7 +410,7 @@ class _Rotation:
         )
 
 
-def _count(servers: Sequence[_Server]) -> str:
+def _count(servers: Sequence[_PasswordHolder]) -> str:
     """Return a phrase such as `6 nodes, 3 sentinels, 1 router`."""
     counts = Counter(server.role for server in servers)
     return ", ".join(f"{count} {role}{'s' * (count > 1)}" for role, count in counts.items())

@@ -35,7 +35,7 @@ UNITS: Final = ("", "K", "M", "G", "T", "P")
 
 
 @dataclass(frozen=True, slots=True)
-class Column:
+class TableColumn:
     """A column of the table. ``draw`` returns the cell of a node, in at most ``width`` columns."""
 
     name: str
@@ -58,7 +58,7 @@ class Column:
         return text
 
 
-def choose_columns(survey: Survey, width: int) -> list[Column]:
+def choose_columns(survey: Survey, width: int) -> list[TableColumn]:
     """Return the columns that fit into a width.
 
     The bar of slots gets the remaining room, and is the first to be left out.
@@ -67,14 +67,14 @@ def choose_columns(survey: Survey, width: int) -> list[Column]:
     is_limited = is_wide and any(node.memory_limit for node in survey.nodes)
     max_length = max([len(_name(node)) for node in survey.all()], default=0)
     columns = {
-        "node": Column("node", max(max_length, 15), lambda node, _: Text(_name(node))),
-        "role": Column("role", 8, _draw_role),
-        "keys": Column("keys", 9 if is_wide else 7, _draw_keys, is_number=True),
-        "memory": Column("memory", 13 if is_limited else 6, _draw_memory, is_number=True),
-        "ops/s": Column("ops/s", 7 if is_wide else 6, _draw_ops, is_number=True),
-        "clients": Column("clients", 7, _draw_clients, is_number=True),
-        "lag": Column("lag", 6 if is_wide else 5, _draw_lag, is_number=True),
-        "state": Column("state", 16 if is_wide else 14, lambda node, _: draw_state(node)),
+        "node": TableColumn("node", max(max_length, 15), lambda node, _: Text(_name(node))),
+        "role": TableColumn("role", 8, _draw_role),
+        "keys": TableColumn("keys", 9 if is_wide else 7, _draw_keys, is_number=True),
+        "memory": TableColumn("memory", 13 if is_limited else 6, _draw_memory, is_number=True),
+        "ops/s": TableColumn("ops/s", 7 if is_wide else 6, _draw_ops, is_number=True),
+        "clients": TableColumn("clients", 7, _draw_clients, is_number=True),
+        "lag": TableColumn("lag", 6 if is_wide else 5, _draw_lag, is_number=True),
+        "state": TableColumn("state", 16 if is_wide else 14, lambda node, _: draw_state(node)),
     }
     if not is_wide:
         del columns["clients"]
@@ -87,7 +87,9 @@ def choose_columns(survey: Survey, width: int) -> list[Column]:
     rest = width - sum(column.width + GAP for column in chosen)
     if survey.is_cluster and rest >= MIN_BAR_WIDTH:
         draw = _draw_slots if "role" in columns else _draw_slots_or_role
-        chosen.insert(2 if "role" in columns else 1, Column("slots", min(rest, BAR_WIDTH), draw))
+        chosen.insert(
+            2 if "role" in columns else 1, TableColumn("slots", min(rest, BAR_WIDTH), draw)
+        )
     return chosen
 
 
@@ -240,12 +242,12 @@ def draw_failover(failover: FailoverEvent, unmeasured: str = "before this view")
     return text
 
 
-def draw_header(columns: Sequence[Column]) -> Text:
+def draw_header(columns: Sequence[TableColumn]) -> Text:
     """Return the names of the columns."""
     return Text(" " * GAP, "dim").join(column.title for column in columns)
 
 
-def draw_row(columns: Sequence[Column], node: NodeStatus) -> Text:
+def draw_row(columns: Sequence[TableColumn], node: NodeStatus) -> Text:
     """Return the line of a node."""
     return Text(" " * GAP).join(column.cell(node) for column in columns)
 

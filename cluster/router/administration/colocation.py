@@ -47,14 +47,14 @@ MAX_CANDIDATES: Final = 8  # the number of slot groups that one attempt consider
 
 
 @dataclass(frozen=True, slots=True)
-class _Report:
+class _MasterReport:
     """A master's own line of CLUSTER NODES, its INFO, and its CLUSTER GETSLOTMIGRATIONS."""
 
     line: NodeLine
     info: dict[str, str]
     moves: list[dict[str, Reply]]
 
-    def is_settled(self, earlier: _Report | None) -> bool:
+    def is_settled(self, earlier: _MasterReport | None) -> bool:
         """Return whether the master is healthy, and no slot has been moving since ``earlier``."""
         line = self.line
         return (
@@ -65,7 +65,7 @@ class _Report:
             and self.info.get("sync_state") == "serving"
         )
 
-    def summarize(self, earlier: _Report) -> MasterState:
+    def summarize(self, earlier: _MasterReport) -> MasterState:
         """Return the master's state, with its load since ``earlier``."""
         now = self._read_clock()
         used_memory = int(self.info["used_memory"])
@@ -100,7 +100,7 @@ class _Schedule:
     """
 
     def __init__(self) -> None:
-        self.earlier: dict[UpstreamNode, _Report] = {}
+        self.earlier: dict[UpstreamNode, _MasterReport] = {}
         self._pause = self._elapsed = 0  # both in sampling windows since the last attempt
 
     def is_due(self, has_groups: bool) -> bool:
@@ -195,21 +195,21 @@ class Colocation:
     async def _call(self, node: UpstreamNode, *words: str) -> Reply:
         return raise_if_error(await self._discovery.find_probe(node).call(words))
 
-    async def _survey(self) -> dict[UpstreamNode, _Report]:
+    async def _survey(self) -> dict[UpstreamNode, _MasterReport]:
         """Return a report from each master. Raises Unreachable and ErrorReply."""
-        reports: dict[UpstreamNode, _Report] = {}
+        reports: dict[UpstreamNode, _MasterReport] = {}
         for _, node in self._dispatcher.masters():
             view, _, _ = await self._discovery.find_probe(node).refresh()
             info = await self._call(node, "INFO", "server", "memory", "cpu", "replication")
             moves = await self._call(node, "CLUSTER", "GETSLOTMIGRATIONS")
-            reports[node] = _Report(view.own, parse_info(info), [*map(parse_pairs, moves)])
+            reports[node] = _MasterReport(view.own, parse_info(info), [*map(parse_pairs, moves)])
         return reports
 
     async def _move_any(
         self,
         groups: list[SlotGroup],
-        earlier: dict[UpstreamNode, _Report],
-        reports: dict[UpstreamNode, _Report],
+        earlier: dict[UpstreamNode, _MasterReport],
+        reports: dict[UpstreamNode, _MasterReport],
     ) -> bool:
         """Start moving the first group that may be moved, and return whether there was one."""
         if not all(report.is_settled(earlier.get(node)) for node, report in reports.items()):

@@ -50,7 +50,7 @@ COMMAND: Final = re.compile(rb'\S+ \[\d+ \S+\] "([^"]*)"')  # finds the command 
 HANDSHAKE: Final = (b"auth", b"hello", b"reset")
 
 
-class Monitoring:
+class MonitorRouting:
     """Routes MONITOR, and reports this router's requests. ``start`` spawns a task."""
 
     def __init__(
@@ -138,7 +138,7 @@ class Monitoring:
 class MonitorFeed:
     """The connections of one client that has sent MONITOR. Cancelling ``scope`` ends them."""
 
-    def __init__(self, monitoring: Monitoring, client: Client, wait: Wait) -> None:
+    def __init__(self, monitoring: MonitorRouting, client: Client, wait: Wait) -> None:
         self.scope = trio.CancelScope()
         self._monitoring = monitoring
         self._peers = monitoring.peers

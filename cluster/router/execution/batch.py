@@ -97,12 +97,12 @@ class BatchDriver:
         """Note that interleaving these jobs' plans broke their serial order."""
         raise NotImplementedError
 
-    def end(self, batch: Batch, unexecuted: list[Job]) -> None:
+    def end(self, batch: TransactionBatch, unexecuted: list[Job]) -> None:
         """Note that a batch has ended. ``unexecuted`` lists its jobs that have no reply."""
         raise NotImplementedError
 
 
-class Batch:
+class TransactionBatch:
     """One transaction of a router, with its attempts. :meth:`advance` starts it."""
 
     def __init__(self, driver: BatchDriver, jobs: list[Job]) -> None:
@@ -411,7 +411,7 @@ class Batch:
 class _Delivery(Receiver):
     """Receives the reply to one message, and advances the batch after a round's last reply."""
 
-    def __init__(self, batch: Batch, message: Message) -> None:
+    def __init__(self, batch: TransactionBatch, message: Message) -> None:
         self.batch = batch
         self.message = message
 

@@ -15,7 +15,7 @@ from typing import Final
 
 from sentrio.cluster.machine.transactions.steps import Execution, Plan
 from sentrio.cluster.router.client import Client
-from sentrio.cluster.router.execution.batch import Batch, BatchDriver
+from sentrio.cluster.router.execution.batch import BatchDriver, TransactionBatch
 from sentrio.cluster.router.execution.job import Job
 from sentrio.cluster.router.execution.linger import Linger
 from sentrio.cluster.router.execution.masters import Masters
@@ -56,7 +56,7 @@ class Coordination(BatchDriver):
     ) -> None:
         super().__init__(Masters(dispatcher), start)
         self.dispatcher = dispatcher
-        self.batches: dict[Batch, None] = {}
+        self.batches: dict[TransactionBatch, None] = {}
         self.executed = self.committed = 0
         self._planner = planner
         # The jobs for the next batches. None of them has to wait for an earlier request of its
@@ -65,7 +65,9 @@ class Coordination(BatchDriver):
         # A countdown of runs for each script (`identify_script`) that has broken the serial order.
         # While it is above CAUTIOUS_RUNS, the script waits for conflicting requests.
         self._cautious: dict[int, int] = {}
-        self._current: Batch | None = None  # the running batch that delays the queued jobs
+        self._current: TransactionBatch | None = (
+            None  # the running batch that delays the queued jobs
+        )
         self._linger = Linger(dispatcher.hub)
         dispatcher.distribute = self._distribute
 
@@ -138,11 +140,11 @@ class Coordination(BatchDriver):
             self._queue.append(job)
             self.dispatcher.before_flush = self._start_next
         else:
-            self._start(Batch(self, [job]))
+            self._start(TransactionBatch(self, [job]))
 
     # Forming and starting batches.
 
-    def _start(self, batch: Batch) -> None:
+    def _start(self, batch: TransactionBatch) -> None:
         self.batches[batch] = None
         batch.advance()
 
@@ -165,7 +167,7 @@ class Coordination(BatchDriver):
                 jobs[0].request.may_share = False
                 jobs[0].client.proceed(jobs[0].request)
             elif jobs:
-                self._current = Batch(self, jobs)
+                self._current = TransactionBatch(self, jobs)
                 self._start(self._current)
         self.dispatcher.before_flush = None
 
@@ -207,7 +209,7 @@ class Coordination(BatchDriver):
         queue.extendleft(reversed(skipped))
         return jobs
 
-    def _may_hold_back(self, batch: Batch) -> bool:
+    def _may_hold_back(self, batch: TransactionBatch) -> bool:
         age_ns = self.dispatcher.engine.ended_ns - batch.created_ns
         return batch.attempt is not None and age_ns < MAX_HOLD_NS
 
@@ -221,14 +223,14 @@ class Coordination(BatchDriver):
                     return True
         return False
 
-    def _release(self, batch: Batch) -> None:
+    def _release(self, batch: TransactionBatch) -> None:
         """Return the jobs that a batch has held back to the head of the queue."""
         if batch.held_back:
             self._queue.extendleft(reversed(batch.held_back))
             batch.held_back = []
             self.dispatcher.before_flush = self._start_next
 
-    def end(self, batch: Batch, unexecuted: list[Job]) -> None:
+    def end(self, batch: TransactionBatch, unexecuted: list[Job]) -> None:
         del self.batches[batch]
         if self._current is batch:
             self._current = None

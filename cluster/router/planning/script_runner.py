@@ -43,7 +43,7 @@ EXECUTE: Final = 0
 CHECK_RIGHTS: Final = 1
 QUERY_RIGHTS: Final = 2  # only ask whether the ACL allows it, for `redis.acl_check_cmd`
 
-Call = tuple[Command, list[bytes], int]
+ScriptCall = tuple[Command, list[bytes], int]
 """A script's call: the command, its arguments, and the action (EXECUTE, CHECK_RIGHTS or
 QUERY_RIGHTS).
 """
@@ -119,7 +119,7 @@ class ScriptRunner(Runner):
         self._busy_ns = 0
         self._worker = greenlet.greenlet(work)
 
-    def resume(self, reply: bytes) -> Call | None:
+    def resume(self, reply: bytes) -> ScriptCall | None:
         """Continue with the reply to the last call. Return the next call, or None after a pause.
 
         The script has ended when ``run`` is None.
@@ -131,7 +131,7 @@ class ScriptRunner(Runner):
         if not run.stop:
             run.script.machine.pause_at = began_ns + TIME_SLICE_NS
         self._worker.parent = greenlet.getcurrent()
-        call: Call | None = self._worker.switch(reply)
+        call: ScriptCall | None = self._worker.switch(reply)
         self._busy_ns += clock.monotonic_ns() - began_ns
         return call
 

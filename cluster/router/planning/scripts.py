@@ -34,7 +34,7 @@ from sentrio.cluster.router.planning.script_runner import (
     CHECK_RIGHTS,
     DENIED,
     EXECUTE,
-    Call,
+    ScriptCall,
     ScriptRunner,
     make_digest,
 )
@@ -323,7 +323,7 @@ class ScriptPlans:
             call = runner.resume(reply)
 
     def _begin_call(
-        self, execution: Execution, runner: ScriptRunner, call: Call, slots: set[int]
+        self, execution: Execution, runner: ScriptRunner, call: ScriptCall, slots: set[int]
     ) -> list[int]:
         """Prepare a call, add its slots to ``slots``, and return the positions of its keys."""
         command, argv, action = call
@@ -341,7 +341,7 @@ class ScriptPlans:
         return positions
 
     def _call_ahead(
-        self, execution: Execution, call: Call, positions: list[int], speculation: Speculation
+        self, execution: Execution, call: ScriptCall, positions: list[int], speculation: Speculation
     ) -> Generator[Round, None, bytes]:
         """Return a call's predicted reply, or else its real one. Raises Mispredicted."""
         command, argv, action = call
@@ -374,7 +374,7 @@ class ScriptPlans:
         return reply
 
     def _call(
-        self, execution: Execution, call: Call, positions: list[int]
+        self, execution: Execution, call: ScriptCall, positions: list[int]
     ) -> Generator[Round, None, bytes]:
         """Execute a script's call, and return the real reply.
 
@@ -473,7 +473,7 @@ def _check_call(
     return check.reply
 
 
-def _may_run_ahead(call: Call | None) -> bool:
+def _may_run_ahead(call: ScriptCall | None) -> bool:
     """Return whether a call may be made while earlier predictions are still unverified.
 
     This holds for commands with keys and for PUBLISH, which affect only their keys or their
@@ -497,10 +497,10 @@ def _verify(
     execution: Execution,
     runner: ScriptRunner,
     run: ScriptRun,
-    call: Call | None,
+    call: ScriptCall | None,
     speculation: Speculation,
     protocol: int,
-) -> Generator[Round, None, Call | None]:
+) -> Generator[Round, None, ScriptCall | None]:
     """Get the real replies, and replay the script if any differs. Raises Mispredicted.
 
     ``call`` is the call that the script is waiting on, or None. Return the call that it is waiting

@@ -27,7 +27,8 @@ from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.node.acl.selector import RuleError, Selector
 from sentrio.node.acl.user import Denial, User
-from sentrio.node.acl.users import DEFAULT, find_context, find_database
+from sentrio.node.acl.users import DEFAULT
+from sentrio.node.engine.admission import find_context, find_database
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import parse_integer

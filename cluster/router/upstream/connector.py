@@ -31,7 +31,7 @@ OPEN_STREAM: Final = [b"CLUSTER", b"COMPLETIONS", b"OPEN"]
 URGENT: Final = frozenset((b"script|kill", b"function|kill", b"function|stats"))
 
 
-class Connector:
+class PoolConnector:
     """Opens the connections of pools."""
 
     def __init__(

@@ -29,7 +29,7 @@ class Claims:
     """The slow reads whose replies are being fetched."""
 
     def __init__(self, dispatcher: Dispatcher) -> None:
-        self.running: dict[Claim, None] = {}
+        self.running: dict[TicketClaim, None] = {}
         self.dispatcher = dispatcher
 
     def begin(
@@ -46,7 +46,7 @@ class Claims:
         is_overtaken = bool(find_overtaken(self.dispatcher.engine.table, [request], later))
         if request.sender is not None:
             request.sender.fence()  # so that no further request overtakes the read
-        self.running[Claim(self, upstream, request, ticket, is_overtaken)] = None
+        self.running[TicketClaim(self, upstream, request, ticket, is_overtaken)] = None
 
     def tick(self) -> None:
         """Cancel the reads of clients that have disconnected."""
@@ -54,7 +54,7 @@ class Claims:
             claim.check_client()
 
 
-class Claim:
+class TicketClaim:
     """Fetches one slow read's reply. Closing the connection ends the node's child process."""
 
     def __init__(

@@ -10,7 +10,7 @@ from sentrio.node.module_api import OK, Arguments, Context, Reply, ReplyError
 from sentrio.node.modules.search import declaration
 from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.catalog import (
-    Catalog,
+    IndexCatalog,
     check_rights,
     decode_statements,
     find_index,
@@ -84,7 +84,7 @@ def delete_documents(ctx: Context, name: bytes) -> bytes:
     """Delete a batch of an index's keys on this shard. Return _UNFINISHED if keys may remain."""
     indexer = find_indexer(ctx, name)
     indexer.advance(keeps_pace=True)
-    ctx.server.state(Catalog).follow_up(indexer)
+    ctx.server.state(IndexCatalog).follow_up(indexer)
     if not indexer.is_current():
         return _UNFINISHED
     index = indexer.index

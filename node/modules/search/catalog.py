@@ -35,7 +35,7 @@ def decode_statements(definition: bytes) -> list[list[bytes]]:
     return msgpack.decode(definition, type=list[list[bytes]])
 
 
-class Catalog(Observer):
+class IndexCatalog(Observer):
     """The indexes of a server. It passes key changes to their indexers, and runs the indexers."""
 
     def __init__(self, server: Server) -> None:
@@ -146,7 +146,7 @@ def find_indexer(ctx: Context, name: bytes) -> Indexer:
     Raises ReplyError if there is no such index, or if the user may not read all of its keys.
     """
     server = ctx.server
-    indexers = server.state(Catalog).indexers
+    indexers = server.state(IndexCatalog).indexers
     indexer = indexers.get(name) or indexers.get(server.metadata.get(ALIAS_PREFIX + name, name))
     if indexer is None:
         # Redis has used both "Unknown index name" and "no such index", and clients look for either.
@@ -204,7 +204,7 @@ async def catch_up(
     # Look up the indexer each time, because the index may be dropped or replaced during an await.
     while not (indexer := find_indexer(ctx, name)).is_current(fields):
         indexer.advance(keeps_pace)
-        server.state(Catalog).follow_up(indexer)
+        server.state(IndexCatalog).follow_up(indexer)
         is_late = timeout_ms and not indexer.is_scanned(fields) and server.monotonic() > deadline
         if is_late or indexer.is_current(fields):
             break

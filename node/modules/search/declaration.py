@@ -75,7 +75,7 @@ def apply_definitions(server: Server) -> None:
     usage = server.state(_Usage)
     if server.metadata or usage.has_catalog:
         try:
-            server.state(catalog.Catalog).apply_definitions()
+            server.state(catalog.IndexCatalog).apply_definitions()
             usage.has_catalog = True
         except ReplyError as error:
             server.log(f"The indexes are kept, but cannot be built: {error.text.decode()}")
@@ -83,7 +83,7 @@ def apply_definitions(server: Server) -> None:
 
 @module.info("indexes")
 def report_indexes(server: Server) -> dict[str, object]:
-    memory = server.state(catalog.Catalog).memory if server.state(_Usage).has_catalog else 0
+    memory = server.state(catalog.IndexCatalog).memory if server.state(_Usage).has_catalog else 0
     return {"number_of_indexes": len(_list_names(server)), "used_memory_indexes": memory}
 
 

@@ -81,18 +81,18 @@ typedef struct {
        Python objects, or leave Lua's registry half updated and so lose functions. */
     char limit_suspended;
     char may_have_stopped; /* whether the script may have stopped the garbage collector */
-} Machine;
+} LuaMachine;
 
 #define MACHINE_INTERNAL_ERROR "ERR internal error, see the server's log"
 
-static Machine *machine_current; /* the Machine whose script is running */
+static LuaMachine *machine_current; /* the LuaMachine whose script is running */
 /* The Lua state that most recently loaded the libraries in this thread. */
 static _Thread_local lua_State *machine_last_opened;
 
 static void *
 machine_allocate(void *context, void *block, size_t old, size_t new)
 {
-    Machine *self = context;
+    LuaMachine *self = context;
     intern_note_allocation(&self->strings, block, old, new);
     Py_ssize_t grown = (Py_ssize_t)new - (Py_ssize_t)old;
     if (grown > 0 && self->running && !self->limit_suspended
@@ -132,7 +132,7 @@ machine_push_string(lua_State *L, const char *text, size_t length)
 {
     void *self;
     if (length >= INTERN_MIN_BYTES && lua_getallocf(L, &self) == machine_allocate)
-        intern_push(&((Machine *)self)->strings, L, text, length);
+        intern_push(&((LuaMachine *)self)->strings, L, text, length);
     else
         lua_pushlstring(L, text, length);
 }
@@ -230,7 +230,7 @@ static void machine_hook(lua_State *L, lua_Debug *event);
 /* Abort the script. The script can catch the error with pcall, but the error is raised again at the
    next line, and whenever the script calls a Python function. */
 static void
-machine_abort(lua_State *L, Machine *self)
+machine_abort(lua_State *L, LuaMachine *self)
 {
     lua_sethook(L, machine_hook, LUA_MASKLINE | LUA_MASKCOUNT, MACHINE_HOOK_INSTRUCTIONS);
     /* Raise a memory error. For any other error, Lua would run the handler of the script's xpcall
@@ -241,7 +241,7 @@ machine_abort(lua_State *L, Machine *self)
 
 /* Return whether it is time to call `pause`. Also return true if reading the clock fails. */
 static int
-machine_is_pause_due(Machine *self)
+machine_is_pause_due(LuaMachine *self)
 {
     PyObject *now = PyObject_CallNoArgs(self->clock);
     long long now_ns = now == NULL ? -1 : PyLong_AsLongLong(now);
@@ -259,14 +259,14 @@ machine_is_pause_due(Machine *self)
 static void
 machine_hook(lua_State *L, lua_Debug *event)
 {
-    Machine *self = machine_current;
+    LuaMachine *self = machine_current;
     assert(self != NULL && self->running);
     self->fail_allocations = 0;
     if (self->stop == NULL) {
         if (!machine_is_pause_due(self))
             return;
         PyObject *answer = PyObject_CallNoArgs(self->pause);
-        machine_current = self; /* another Machine may have run meanwhile */
+        machine_current = self; /* another LuaMachine may have run meanwhile */
         if (answer == NULL) {
             PyErr_WriteUnraisable(self->pause);
             answer = PyBytes_FromString(MACHINE_INTERNAL_ERROR);
@@ -303,7 +303,7 @@ machine_abort_caller(lua_State *L)
 /* Raise an error if copying the arguments to Python would exceed the memory limit. Lua stores a
    string only once however often it is passed, but each argument becomes a separate copy. */
 static void
-machine_check_arguments(lua_State *L, Machine *self, int count)
+machine_check_arguments(lua_State *L, LuaMachine *self, int count)
 {
     size_t size = 0;
     for (int i = 1; i <= count; i++)
@@ -312,12 +312,12 @@ machine_check_arguments(lua_State *L, Machine *self, int count)
         luaL_error(L, MACHINE_NO_MEMORY);
 }
 
-/* Call a Python function with a list of the Lua arguments. The upvalues are the Machine, the Python
-   function and its flags. */
+/* Call a Python function with a list of the Lua arguments. The upvalues are the LuaMachine, the
+   Python function and its flags. */
 static int
 machine_call_python(lua_State *L)
 {
-    Machine *self = lua_touserdata(L, lua_upvalueindex(1));
+    LuaMachine *self = lua_touserdata(L, lua_upvalueindex(1));
     PyObject *function = lua_touserdata(L, lua_upvalueindex(2));
     int kind = (int)lua_tonumber(L, lua_upvalueindex(3));
     int count = lua_gettop(L);
@@ -334,7 +334,8 @@ machine_call_python(lua_State *L)
     if (arguments != NULL) {
         reply = PyObject_CallOneArg(function, arguments);
         Py_DECREF(arguments);
-        machine_current = self; /* the function may have paused, and another Machine may have run */
+        machine_current =
+            self; /* the function may have paused, and another LuaMachine may have run */
     }
     if (reply == NULL) {
         PyErr_WriteUnraisable(function);
@@ -378,7 +379,7 @@ machine_has_field(lua_State *L, const char *name, int type)
 /* Add the size of the value on top of the stack to `copied`. Return whether the script's result is
    still within the memory limit. */
 static int
-machine_count_copy(Machine *self, lua_State *L)
+machine_count_copy(LuaMachine *self, lua_State *L)
 {
     int type = lua_type(L, -1);
     self->copied += MACHINE_VALUE_BYTES + (type == LUA_TTABLE ? MACHINE_TABLE_BYTES : 0);
@@ -387,12 +388,12 @@ machine_count_copy(Machine *self, lua_State *L)
     return self->limit == 0 || self->copied <= self->limit;
 }
 
-static PyObject *machine_pop_reply(Machine *self, lua_State *L, int depth);
+static PyObject *machine_pop_reply(LuaMachine *self, lua_State *L, int depth);
 
 /* Pop the table on top of the stack, and return a list of its keys. If `values` is 1, each key is
    followed by its value. */
 static PyObject *
-machine_pop_fields(Machine *self, lua_State *L, int depth, int values)
+machine_pop_fields(LuaMachine *self, lua_State *L, int depth, int values)
 {
     PyObject *items = PyList_New(0);
     lua_pushnil(L);
@@ -414,7 +415,7 @@ machine_pop_fields(Machine *self, lua_State *L, int depth, int values)
 }
 
 static PyObject *
-machine_make_reply(Machine *self, const char *kind, PyObject *content)
+machine_make_reply(LuaMachine *self, const char *kind, PyObject *content)
 {
     if (content == NULL)
         return NULL;
@@ -425,7 +426,7 @@ machine_make_reply(Machine *self, const char *kind, PyObject *content)
 
 /* Pop the string on top of the stack, and the table below it. */
 static PyObject *
-machine_pop_string(Machine *self, lua_State *L)
+machine_pop_string(LuaMachine *self, lua_State *L)
 {
     size_t length;
     const char *text = lua_tolstring(L, -1, &length);
@@ -438,7 +439,7 @@ machine_pop_string(Machine *self, lua_State *L)
 
 /* Pop the table on top of the stack, and convert it to a reply. */
 static PyObject *
-machine_pop_table(Machine *self, lua_State *L, int depth)
+machine_pop_table(LuaMachine *self, lua_State *L, int depth)
 {
     assert(lua_type(L, -1) == LUA_TTABLE && depth > 0);
     if (machine_has_field(L, "err", LUA_TSTRING)) {
@@ -487,7 +488,7 @@ machine_pop_table(Machine *self, lua_State *L, int depth)
 /* Pop the value on top of the stack, and convert it to a reply. Return NULL without an exception if
    the result is too large. */
 static PyObject *
-machine_pop_reply(Machine *self, lua_State *L, int depth)
+machine_pop_reply(LuaMachine *self, lua_State *L, int depth)
 {
     PyObject *result;
     size_t length;
@@ -567,7 +568,7 @@ machine_pop_failure(lua_State *L)
 static int
 machine_run_protected(lua_State *L)
 {
-    Machine *self = lua_touserdata(L, 1);
+    LuaMachine *self = lua_touserdata(L, 1);
     assert(self == machine_current && self->running && self->result == NULL);
     lua_pushvalue(L, lua_upvalueindex(1));
     int handler = lua_gettop(L);
@@ -593,7 +594,7 @@ machine_run_protected(lua_State *L)
 }
 
 static PyObject *
-machine_run(Machine *self, PyObject *const *args, Py_ssize_t nargs)
+machine_run(LuaMachine *self, PyObject *const *args, Py_ssize_t nargs)
 {
     if (nargs != 4 || !PyList_CheckExact(args[1]) || !PyList_CheckExact(args[2]))
         return PyErr_Format(PyExc_TypeError, "run(number, keys, arguments, passing)");
@@ -635,7 +636,7 @@ machine_run(Machine *self, PyObject *const *args, Py_ssize_t nargs)
 }
 
 static PyObject *
-machine_define(Machine *self, PyObject *args)
+machine_define(LuaMachine *self, PyObject *args)
 {
     const char *name;
     PyObject *function;
@@ -710,7 +711,7 @@ machine_open(lua_State *L)
 }
 
 static int
-machine_init(Machine *self, PyObject *args, PyObject *Py_UNUSED(kwargs))
+machine_init(LuaMachine *self, PyObject *args, PyObject *Py_UNUSED(kwargs))
 {
     PyObject *runtime, *make, *pause, *clock;
     if (!PyArg_ParseTuple(args, "OOOO", &runtime, &make, &pause, &clock))
@@ -737,7 +738,7 @@ machine_init(Machine *self, PyObject *args, PyObject *Py_UNUSED(kwargs))
 }
 
 static void
-machine_dealloc(Machine *self)
+machine_dealloc(LuaMachine *self)
 {
     if (machine_current == self)
         machine_current = NULL;
@@ -759,7 +760,7 @@ machine_dealloc(Machine *self)
 }
 
 static PyObject *
-machine_forget(Machine *self, PyObject *number)
+machine_forget(LuaMachine *self, PyObject *number)
 {
     luaL_unref(self->L, LUA_REGISTRYINDEX, (int)PyLong_AsLong(number));
     Py_RETURN_NONE;
@@ -773,18 +774,18 @@ static PyMethodDef machine_methods[] = {
 };
 
 static PyMemberDef machine_members[] = {
-    {"limit", T_PYSSIZET, offsetof(Machine, limit), 0, NULL},
-    {"pause_at", T_LONGLONG, offsetof(Machine, pause_at), 0, NULL},
-    {"resp3", T_BOOL, offsetof(Machine, resp3), 0, NULL},
-    {"stack_limit", T_PYSSIZET, offsetof(Machine, stack_limit), 0, NULL},
-    {"used", T_PYSSIZET, offsetof(Machine, used), READONLY, NULL},
+    {"limit", T_PYSSIZET, offsetof(LuaMachine, limit), 0, NULL},
+    {"pause_at", T_LONGLONG, offsetof(LuaMachine, pause_at), 0, NULL},
+    {"resp3", T_BOOL, offsetof(LuaMachine, resp3), 0, NULL},
+    {"stack_limit", T_PYSSIZET, offsetof(LuaMachine, stack_limit), 0, NULL},
+    {"used", T_PYSSIZET, offsetof(LuaMachine, used), READONLY, NULL},
     {0},
 };
 
 PyTypeObject machine_type = {
     PyVarObject_HEAD_INIT(NULL, 0)
-    .tp_name = "sentrio.node.native.lua_libraries.Machine",
-    .tp_basicsize = sizeof(Machine),
+    .tp_name = "sentrio.node.native.lua_libraries.LuaMachine",
+    .tp_basicsize = sizeof(LuaMachine),
     .tp_new = PyType_GenericNew,
     .tp_init = (initproc)machine_init,
     .tp_dealloc = (destructor)machine_dealloc,

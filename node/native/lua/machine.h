@@ -1,12 +1,12 @@
-/* Machine: runs scripts, and lets them call Python functions. lua_libraries.pyi documents the
+/* LuaMachine: runs scripts, and lets them call Python functions. lua_libraries.pyi documents the
    methods, and lua/portable.py has the fallback.
 
-   A Machine belongs to one Lua state. It holds the GIL while a script runs, so Lua's hook and the
-   functions that scripts call can use Python objects directly. The callback `pause` may switch to
-   another greenlet and back, with all frames of the script on the C stack.
+   A LuaMachine belongs to one Lua state. It holds the GIL while a script runs, so Lua's hook and
+   the functions that scripts call can use Python objects directly. The callback `pause` may switch
+   to another greenlet and back, with all frames of the script on the C stack.
 
    A Lua error unwinds C functions with longjmp(). So any resource that an error would leak is
-   either stored in the Machine, or used only while the memory limit is suspended. */
+   either stored in the LuaMachine, or used only while the memory limit is suspended. */
 
 #ifndef SENTRIO_LUA_MACHINE_H
 #define SENTRIO_LUA_MACHINE_H
@@ -17,8 +17,8 @@
 
 extern PyTypeObject machine_type;
 
-/* Push the table that interpreter.lua needs. The next Machine that this thread creates will use the
-   state `L`. */
+/* Push the table that interpreter.lua needs. The next LuaMachine that this thread creates will use
+   the state `L`. */
 void machine_open(lua_State *L);
 
 /* Return whether the running script may use `more` bytes of the C stack beyond the caller's frame.

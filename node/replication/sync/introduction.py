@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from sentrio.node.replication.sync.machine.record import Member, Record
+from sentrio.node.replication.sync.machine.record import InSyncMember, Record
 
 OPTION: Final = b"in-sync"
 ASYNC: Final = b"ASYNC"
@@ -29,7 +29,7 @@ class Introduction:
     """
 
     shard: str
-    member: Member
+    member: InSyncMember
     record: Record | None
     is_member: bool
     is_handover: bool = False

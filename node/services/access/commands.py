@@ -12,8 +12,8 @@ import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.acl.categories import list_categories
 from sentrio.node.acl.control import is_reserved
+from sentrio.node.acl.selector import list_categories
 from sentrio.node.acl.user import COMMAND, Denial, User
 from sentrio.node.acl.users import (
     BAD_NAME,
@@ -101,7 +101,7 @@ class AccessControl(Component):
         self._config = server.config
         self._connections = connections
         connections.on_wrong_password.append(self.log.note_wrong_password)
-        self.users.on_denial.append(self.log.note_denial)
+        self.engine.observers.denials.append(self.log.note_denial)
         server.tls.on_name.append(self._trust_certificate)
         server.config.on_change("acl-pubsub-default", self._configure)
         self._configure()

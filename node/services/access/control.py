@@ -34,7 +34,7 @@ class ControlProtection(Component):
         ctx: Session,
         argv: list[bytes],
     ) -> Reply:
-        if self.engine.users.is_application(ctx):
+        if ctx.is_application:
             if name == b"migrate":
                 # Redact the password here, because the handler that would do so does not run.
                 argv[6:] = [REDACTED] * len(argv[6:])

@@ -87,7 +87,7 @@ class Configuration(Component):
         if self._cached_snapshot is not config.snapshot or len(self._replies) >= MAX_CACHED_REPLIES:
             self._cached_snapshot = config.snapshot
             self._replies = {}
-        is_application = self.engine.users.is_application(ctx)
+        is_application = ctx.is_application
         cache_key = (ctx.protocol, is_application, tuple(argv[2:]))
         reply = self._replies.get(cache_key)
         if reply is None:
@@ -129,7 +129,7 @@ class Configuration(Component):
             directive = config.find(name)
             if directive is not None and directive.sensitive:
                 args.redact()
-        if self.engine.users.is_application(ctx):
+        if ctx.is_application:
             for directive in (config.find(name) for name, _ in pairs):
                 if directive is not None and directive.name not in APPLICATION_DIRECTIVES:
                     subject = b"The directive '%b'" % directive.name.encode()

@@ -23,7 +23,7 @@ from sentrio.node.engine.command import (
 )
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
-from sentrio.node.engine.syntax import Argument, parse
+from sentrio.node.engine.syntax import ArgumentSyntax, parse
 from sentrio.node.protocol.pattern import compile as compile_pattern
 from sentrio.node.protocol.resp import Encoded, Map, Reply, ReplyError, SetReply, Status, encode
 
@@ -68,7 +68,7 @@ class Introspection(Component):
         self.engine.on_modules_changed.append(self._reset_caches)
 
     def _reset_caches(self) -> None:
-        self._arguments: dict[Command, list[Argument]] = {}
+        self._arguments: dict[Command, list[ArgumentSyntax]] = {}
         # The encoded replies for all commands, by protocol.
         self._descriptions: dict[int, Encoded] = {}
         self._documents: dict[int, Encoded] = {}
@@ -321,7 +321,7 @@ class Introspection(Component):
             items += (b"subcommands", self._document_all(list(command.subcommands.values())))
         return Map(items)
 
-    def arguments_of(self, command: Command) -> Sequence[Argument]:
+    def arguments_of(self, command: Command) -> Sequence[ArgumentSyntax]:
         """Return the declared arguments of ``command``."""
         cached = self._arguments.get(command)
         if cached is None:
@@ -329,7 +329,7 @@ class Introspection(Component):
         return cached
 
 
-def _document_argument(argument: Argument) -> Map:
+def _document_argument(argument: ArgumentSyntax) -> Map:
     items: list[Reply] = [
         *(b"name", argument.name.encode()),
         *(b"type", argument.kind.encode()),

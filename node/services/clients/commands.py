@@ -346,11 +346,7 @@ class Clients(Component):
 
         Raises an error if no client has the address.
         """
-        sessions = [
-            each
-            for each in self.engine.sessions.values()
-            if self.engine.users.may_disturb(ctx, each)
-        ]
+        sessions = [each for each in self.engine.sessions.values() if ctx.may_disturb(each)]
         if len(argv) == 3:
             found = [session for session in sessions if has_address(argv[2], session)]
             if not found:
@@ -397,7 +393,7 @@ class Clients(Component):
             elif reason != b"TIMEOUT":
                 raise ReplyError(b"ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
         session = self.engine.sessions.get(integer(argv[2]))
-        if session is None or not self.engine.users.may_disturb(ctx, session):
+        if session is None or not ctx.may_disturb(session):
             return 0
         return int(self.engine.blocking.unblock(session, error))
 

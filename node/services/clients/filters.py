@@ -17,7 +17,7 @@ from sentrio.node.engine.session import CLASS_NORMAL, CLASS_PUBSUB, CLASS_REPLIC
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.services.clients.description import client_class_of, describe_flags
 
-Filter = Callable[[Session], bool]
+Predicate = Callable[[Session], bool]
 
 FLAGS: Final = b"ABEIMNOPRSTUbcdeirtux"
 """The flags that Valkey's CLIENT LIST may show. Other ones are refused."""
@@ -82,7 +82,7 @@ class ClientFilter:
 
         With ``is_kill`` (CLIENT KILL), the calling client is skipped unless SKIPME is "no".
         """
-        self._filters: dict[bytes, Filter] = {}
+        self._filters: dict[bytes, Predicate] = {}
         self._session = session
         self._skip_me = is_kill
         self._knows_user = knows_user
@@ -100,7 +100,7 @@ class ClientFilter:
                 if not is_kill or plain != option:
                     found += ids.get(option, [])
                 ids[option] = found
-                matches: Filter = partial(_has_id, frozenset(found))
+                matches: Predicate = partial(_has_id, frozenset(found))
             elif option == b"SKIPME":
                 self._skip_me = args.take_choice({b"yes": True, b"no": False})
                 continue
@@ -110,7 +110,7 @@ class ClientFilter:
                 raise ReplyError(SYNTAX_ERROR)
             self._filters[option] = matches if plain == option else partial(_negate, matches)
 
-    def _read(self, option: bytes, shown: bytes, value: bytes) -> Filter:
+    def _read(self, option: bytes, shown: bytes, value: bytes) -> Predicate:
         """Return the filter of an option without NOT-. ``shown`` is how the request spells it."""
         if option == b"TYPE":
             return parse_kind(value)
@@ -169,7 +169,7 @@ def is_malformed(argv: list[bytes]) -> bool:
     return False
 
 
-def parse_kind(name: bytes) -> Filter:
+def parse_kind(name: bytes) -> Predicate:
     """Return a filter for the client type ``name``."""
     word = name.lower()
     if word in (b"master", b"primary"):
@@ -188,7 +188,7 @@ def _read_number(name: bytes, value: bytes) -> int:
     return integer(value, b"ERR %b is not an integer or out of range" % name)
 
 
-def _negate(matches: Filter, session: Session) -> bool:
+def _negate(matches: Predicate, session: Session) -> bool:
     return not matches(session)
 
 

@@ -279,7 +279,7 @@ class CoreStats:
             ("client_query_buffer_limit_disconnections", traffic.query_limit_disconnections),
             (
                 "client_output_buffer_limit_disconnections",
-                self._engine.statistics.output_limit_disconnections,
+                self._engine.output_limits.disconnections,
             ),
         ]
 

@@ -318,7 +318,7 @@ def list_keys(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def _find_matches(
-    db: Database, selector: pattern.Selector | None, count: int
+    db: Database, selector: pattern.GlobFilter | None, count: int
 ) -> Iterator[list[bytes]]:
     """Yield lists of matching, unexpired keys. About ``count`` keys are examined per list."""
     slot = 0

@@ -43,7 +43,7 @@ class Candidate:
         self.time = time
 
 
-class Sample:
+class EvictionSample:
     """The ``size`` sampled keys with the highest eviction scores.
 
     To avoid copying keys, each is identified by its database's index and its *position*. A position
@@ -155,7 +155,7 @@ class CandidatePool:
         databases = [db for db in self._keyspace.databases if self._count(db)]
         total = sum([self._count(db) for db in databases])
         wanted = min(self.samples * EVICTIONS_PER_SAMPLE, MAX_SAMPLES)
-        sample = Sample(max(min(total, wanted) // self.samples, 1))
+        sample = EvictionSample(max(min(total, wanted) // self.samples, 1))
         # On equal scores the key sampled first wins, so rotate the order of the databases.
         self._next_db = (self._next_db + 1) % max(len(databases), 1)
         for db in databases[self._next_db :] + databases[: self._next_db]:
@@ -175,7 +175,7 @@ class CandidatePool:
         """Return the number of a database's keys that the policy covers."""
         return db.volatile if self._is_volatile else db.count
 
-    def _sample_all(self, db: Database, count: int, sample: Sample) -> None:
+    def _sample_all(self, db: Database, count: int, sample: EvictionSample) -> None:
         """Add ``count`` keys to the sample, continuing where the previous sample ended."""
         positions = db.table.clocks(self._next_slots[db.index], count)
         position: i64 = 0
@@ -184,7 +184,7 @@ class CandidatePool:
             self._add(sample, db, position, position & CLOCK_MASK)
         self._next_slots[db.index] = (position >> 32) + 1
 
-    def _sample_volatile(self, db: Database, count: int, sample: Sample) -> None:
+    def _sample_volatile(self, db: Database, count: int, sample: EvictionSample) -> None:
         """Add ``count`` random keys that have an expiry time to the sample.
 
         These keys are stored in order of age, so a contiguous range would be biased.
@@ -195,7 +195,7 @@ class CandidatePool:
             self._add(sample, db, position, self._find(db, position).time)
 
     def _find(self, db: Database, position: i64) -> Candidate:
-        """Return the candidate at ``position``, which is encoded as :class:`Sample` describes."""
+        """Return the candidate at ``position``, encoded as :class:`EvictionSample` describes."""
         if not self._is_volatile:
             keys = db.table.keys(position >> 32, 1)[1]
             return Candidate(db, keys[position >> 24 & 255], position & CLOCK_MASK)
@@ -203,7 +203,7 @@ class CandidatePool:
         assert deadline is not None
         return Candidate(db, key, deadline if self._is_by_deadline else clock)
 
-    def _add(self, sample: Sample, db: Database, position: i64, time: int) -> None:
+    def _add(self, sample: EvictionSample, db: Database, position: i64, time: int) -> None:
         keyspace = self._keyspace
         if self._is_by_deadline:
             score = -time

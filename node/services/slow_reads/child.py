@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, NoReturn, Protocol
 import trio
 
 from sentrio.node.server.oom_score import MAX_SCORE
-from sentrio.node.services.slow_reads.execution import Report, Work
+from sentrio.node.services.slow_reads.execution import ChildReport, Work
 from sentrio.node.system.files import PIPE_SIZE, SYSTEM_FILES, find_descriptor_limit
 from sentrio.node.system.heap import copy_on_read
 from sentrio.node.system.parent import die_with_parent
@@ -46,7 +46,7 @@ class ReadChild(Protocol):
         Raises BlockingIOError if no data is available yet.
         """
 
-    def read_report(self) -> Report | None:
+    def read_report(self) -> ChildReport | None:
         """Return the report after the end of the reply, or None if the child has died."""
 
     def close(self) -> None:
@@ -89,9 +89,9 @@ class ForkedReadChild:
     def read(self) -> bytes:
         return os.read(self._reply, PIPE_SIZE)
 
-    def read_report(self) -> Report | None:
+    def read_report(self) -> ChildReport | None:
         try:
-            return Report(*marshal.loads(os.read(self._report, MAX_REPORT_BYTES)))
+            return ChildReport(*marshal.loads(os.read(self._report, MAX_REPORT_BYTES)))
         except (BlockingIOError, EOFError):
             return None
 

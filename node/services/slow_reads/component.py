@@ -132,7 +132,7 @@ class SlowReads(Component):
         """Fork a child for a read, or queue the read. Return None if the fork fails."""
         engine = self.engine
         if session.reply_mode:
-            engine.offloading.count_call(session, command, argv, 0, STREAMED)
+            engine.count_call(session, command, argv, 0, STREAMED)
             return STREAMED  # CLIENT REPLY has turned the reply off
         read = partial(command.handler, session, argv)
         if is_shared(session):

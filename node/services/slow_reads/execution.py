@@ -17,7 +17,7 @@ from sentrio.node.protocol.resp import CRLF, Map, Reply, ReplyError, SetReply, e
 MAX_TRACE_CHARACTERS: Final = 2000
 
 
-class Report(NamedTuple):
+class ChildReport(NamedTuple):
     """The outcome of a slow read, which the child reports to the parent.
 
     - ``duration_ns``: the execution time, excluding time spent waiting for the client.
@@ -36,12 +36,12 @@ class Report(NamedTuple):
 Write = Callable[[bytes], None]
 # The function that a child runs. It passes the reply to a `Write` callback, which blocks while the
 # client reads slowly.
-Work = Callable[[Write], Report]
+Work = Callable[[Write], ChildReport]
 
 
 def execute(
     session: Session, command: Command, read: Callable[[], Reply], seed: int, write: Write
-) -> Report:
+) -> ChildReport:
     """Run a read, and write its reply. ``seed`` is for random choices. Raises OSError.
 
     The parent has already deleted expired keys, recorded the access and sent the events. All state
@@ -78,7 +78,7 @@ def execute(
     hits, misses = keyspace.statistics.hits, keyspace.statistics.misses
     counted = offloading.counted or (hits, misses)
     duration_ns = clock.monotonic_ns() - began_ns - waited_ns
-    return Report(duration_ns, hits - counted[0], misses - counted[1], error, trace)
+    return ChildReport(duration_ns, hits - counted[0], misses - counted[1], error, trace)
 
 
 def _encode(reply: Reply, protocol: int, limit: int) -> Iterator[bytes]:

@@ -26,12 +26,12 @@ from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, encode
 from sentrio.node.server.connection import Connection
 from sentrio.node.services.slow_reads.child import ReadChild
-from sentrio.node.services.slow_reads.execution import Report
+from sentrio.node.services.slow_reads.execution import ChildReport
 
 CHILD_DIED: Final = Error(refusals.SLOW_READ_DIED)
 
 
-def take_report(engine: Engine, command: Command, child: ReadChild) -> Report | None:
+def take_report(engine: Engine, command: Command, child: ReadChild) -> ChildReport | None:
     """Read the child's report, update the statistics, and log any failure.
 
     Returns the report, or None if the child has died.
@@ -189,7 +189,8 @@ class Relay:
         # Do not count a failed call for an oversized reply, or for an error that replaced the
         # placeholder, which has already been counted.
         outcome = STREAMED if reply is OVERSIZED or self._is_replaced() else reply
-        engine.offloading.count_call(self.session, self.command, self.argv, duration_ns, outcome)
+        engine.count_failure(self.command, outcome)
+        engine.count_call(self.session, self.command, self.argv, duration_ns, outcome)
         wait = self._wait
         if wait is None:
             return

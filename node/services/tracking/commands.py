@@ -73,7 +73,7 @@ class TrackingOptions:
                     raise ReplyError(TWO_CLIENTS)
                 self.redirect = integer(args.take())
                 target = ctx.engine.sessions.get(self.redirect)
-                if target is None or not ctx.engine.users.may_disturb(ctx, target):
+                if target is None or not ctx.may_disturb(target):
                     raise ReplyError(NO_CLIENT)
             elif option == b"prefix":
                 self.prefixes.append(args.take())

@@ -15,7 +15,6 @@ from sentrio.node.types.stream import (
     producer_commands,
     read_commands,
 )
-from sentrio.node.types.stream.component import ProducerCleanup
 from sentrio.node.types.stream.consumer_group import (
     ClaimQueue,
     Consumer,
@@ -54,7 +53,6 @@ STREAM_TYPE: Final = DataType(
     rewrite=rewrite,
     digest=codec.mix_value,
     read_part=codec.read_part,
-    components=[ProducerCleanup],
     make_index=ProducerIndex,
     make_samples=_make_samples,
 )

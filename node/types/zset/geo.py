@@ -174,7 +174,7 @@ def geodist(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 @mypyc_attr(acyclic=True, free_list_len=1)
-class Matches:
+class GeoMatches:
     """The rank, the score and the distance in meters of each member that a search has found."""
 
     __slots__ = ("ranks", "scores", "distances")
@@ -238,7 +238,7 @@ class GeoSearch:
         ``shape`` remains None if the search is centered on a member and the key does not exist.
         """
         self.shape: Shape | None = None
-        self.matches = Matches()
+        self.matches = GeoMatches()
         self.unit = 1.0
         self.order = 0  # 0: unsorted, 1: nearest first, -1: farthest first
         self.count = 0

@@ -50,7 +50,7 @@ PREFETCHED_MEMBERS: Final = 64
 _get_member: Final = itemgetter(0)
 
 
-class Operand:
+class WeightedInput:
     """An input: a set, a sorted set or None (a missing key), with its weight.
 
     With ``ignores_scores``, every member counts as having the score 1.
@@ -175,7 +175,7 @@ class SetOperation:
         return scores
 
     def _intersect_with(
-        self, items: Iterable[tuple[bytes, float]], source: Operand
+        self, items: Iterable[tuple[bytes, float]], source: WeightedInput
     ) -> dict[bytes, float]:
         aggregate = self.aggregate
         weight = source.weight
@@ -262,10 +262,10 @@ def _prefetch_chunks(
         yield chunk
 
 
-def _find_operand(ctx: Session, name: bytes) -> Operand:
+def _find_operand(ctx: Session, name: bytes) -> WeightedInput:
     value = ctx.db.find(name)
     if value is None or isinstance(value, (Set, SortedSet)):
-        return Operand(value)
+        return WeightedInput(value)
     raise ReplyError(WRONG_TYPE)
 
 

@@ -17,7 +17,7 @@ from sentrio.node.replication.sync.machine.acceptor import Acceptor
 from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
 from sentrio.node.replication.sync.machine.machine import SyncMachine
 from sentrio.node.replication.sync.machine.messages import Report, Vote, VoteRequest, VoteResponse
-from sentrio.node.replication.sync.machine.record import Member, Record
+from sentrio.node.replication.sync.machine.record import InSyncMember, Record
 from sentrio.node.replication.sync.machine.state import SavedState
 from tests.simulation.in_sync.server import SimulatedServer
 from tests.simulation.in_sync.world import SyncWorld
@@ -142,7 +142,7 @@ def never_add_replicas(patch: pytest.MonkeyPatch) -> None:
     """The shard is safe, but does not recover."""
     list_wanted = InSyncSet.list_wanted
 
-    def list_staying(in_sync: InSyncSet) -> tuple[Member, ...]:
+    def list_staying(in_sync: InSyncSet) -> tuple[InSyncMember, ...]:
         return tuple(each for each in list_wanted(in_sync) if each in in_sync.record.members)
 
     patch.setattr(InSyncSet, "list_wanted", list_staying)

@@ -13,7 +13,7 @@ from functools import partial
 from itertools import count
 from typing import Final
 
-from sentrio.node.replication.sync.machine.record import Member, Record
+from sentrio.node.replication.sync.machine.record import InSyncMember, Record
 from tests.simulation.in_sync.checker import Request
 from tests.simulation.in_sync.server import SHARD, SimulatedServer
 from tests.simulation.in_sync.shard import Shard
@@ -519,7 +519,7 @@ class SyncWorld(MachineWorld):
             self._count("operator's help")
             helped.accept_loss()
 
-    def _is_gone(self, member: Member) -> bool:
+    def _is_gone(self, member: InSyncMember) -> bool:
         """Return whether the files that a member ran on have been lost, or do not say so."""
         server = self.shard.servers.get(member.name)
         return server is None or member.run not in server.disk.runs

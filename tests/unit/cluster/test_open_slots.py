@@ -6,7 +6,7 @@ from typing import Final
 
 import pytest
 
-from sentrio.cluster.machine.open_slots import Obstacle, Step, choose_step
+from sentrio.cluster.machine.open_slots import MoveStep, Obstacle, choose_step
 from sentrio.cluster.machine.state import MASTER, ClusterNode
 from sentrio.node.client.topology import parse_view
 
@@ -15,7 +15,7 @@ TARGET: Final = "b" * 40
 IMPORTING: Final = f"[7-<-{SOURCE}]"
 
 
-def choose(has_keys: bool, target: str, source: str = "5 connected 7") -> Step | None:
+def choose(has_keys: bool, target: str, source: str = "5 connected 7") -> MoveStep | None:
     """Choose for slot 7. The texts are the ends of the target's lines, from the epoch on."""
     myself = ClusterNode(SOURCE, MASTER, 0)
     myself.config_epoch = 5
@@ -27,9 +27,9 @@ def choose(has_keys: bool, target: str, source: str = "5 connected 7") -> Step |
 
 
 def test_the_steps_follow_the_order_of_a_tool() -> None:
-    assert choose(True, "3 connected") is Step.IMPORT
-    assert choose(True, f"3 connected {IMPORTING}") is Step.SEND_KEYS
-    assert choose(False, f"3 connected {IMPORTING}") is Step.ASSIGN
+    assert choose(True, "3 connected") is MoveStep.IMPORT
+    assert choose(True, f"3 connected {IMPORTING}") is MoveStep.SEND_KEYS
+    assert choose(False, f"3 connected {IMPORTING}") is MoveStep.ASSIGN
 
 
 def test_no_keys_are_sent_to_a_target_that_owns_the_slot() -> None:

@@ -13,7 +13,7 @@ from sentrio.node.persistence.aof_manifest import (
     HISTORY,
     INCREMENTAL,
     AofFile,
-    Manifest,
+    AofManifest,
     ManifestError,
     format_manifest,
     manifest_name,
@@ -56,7 +56,7 @@ def test_names() -> None:
 
 
 def test_a_log_from_its_first_file_to_its_second_rewrite() -> None:
-    manifest = Manifest(NAME)
+    manifest = AofManifest(NAME)
     assert manifest.is_empty
     assert manifest.add_base(snapshot=True).name == "appendonly.aof.1.base.rdb"
     assert manifest.last_incremental().name == "appendonly.aof.1.incr.aof"
@@ -139,7 +139,7 @@ file_names = st.text(
 
 @given(base=file_names, others=st.lists(file_names, max_size=5), old=st.lists(file_names))
 def test_any_file_names_round_trip(base: str, others: list[str], old: list[str]) -> None:
-    manifest = Manifest(NAME)
+    manifest = AofManifest(NAME)
     manifest.adopt_base(base)
     manifest.incremental = [AofFile(name, i, INCREMENTAL) for i, name in enumerate(others, 1)]
     manifest.history = [AofFile(name, i, HISTORY) for i, name in enumerate(old, 1)]

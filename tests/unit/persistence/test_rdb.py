@@ -20,7 +20,7 @@ from sentrio.node.rdb.format import (
 )
 from sentrio.node.rdb.output import encode_string
 from sentrio.node.rdb.packed import encode_listpack
-from sentrio.node.rdb.reader import RdbReader, Record
+from sentrio.node.rdb.reader import RdbReader, RdbRecord
 from sentrio.node.rdb.writer import BUFFER_BYTES, RdbWriter
 from sentrio.node.structures.collection import Collection, Limits, Value
 from sentrio.node.types.hash.value import MAX_DEADLINE_MS, Hash
@@ -33,7 +33,7 @@ from tests.rdb_files import EDGES, SELECT_0, entry, file, length, old_values, st
 from tests.unit.persistence.drawn import LIMITS, texts, values
 
 
-def read(data: bytes, step: int = 1 << 30, limits: Limits = LIMITS) -> list[Record]:
+def read(data: bytes, step: int = 1 << 30, limits: Limits = LIMITS) -> list[RdbRecord]:
     """Return all keys of a complete file that is read in chunks of ``step`` bytes."""
     reader = RdbReader(CODECS, limits)
     records = [

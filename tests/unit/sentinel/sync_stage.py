@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sentrio.node.replication.sync.machine.messages import Vote
-from sentrio.node.replication.sync.machine.record import Member, Record
+from sentrio.node.replication.sync.machine.record import InSyncMember, Record
 from tests.unit.sentinel.stage import IP, MASTER, Stage, master_info, replica_info
 
 SHARD = "mymaster"
@@ -30,7 +30,7 @@ def sync_info(
 
 def store_record(stage: Stage, shard: str, epoch: int, master_epoch: int, *ports: int) -> None:
     """Let a node tell the sentinel of a record with these members."""
-    members = tuple(Member(f"n{port}", f"r{port}", f"{IP}:{port}") for port in ports)
+    members = tuple(InSyncMember(f"n{port}", f"r{port}", f"{IP}:{port}") for port in ports)
     record = Record(shard, epoch, master_epoch, members, ("voter",))
     stage.machine.state.acceptor.votes[shard] = Vote(record)
     stage.machine.process_vote(shard, stage.now)

@@ -16,8 +16,8 @@ from sentrio.node.telemetry.samples import Sample
 from sentrio.node.telemetry.service import (
     MAX_CONNECTIONS,
     TIME_SLICE_SECONDS,
+    HttpService,
     Pause,
-    Service,
     TimeSlicer,
 )
 from sentrio.testing import scale_timeout
@@ -34,7 +34,7 @@ class House:
         self.scrapes = 0
         self.most_scrapes = 0
         log = Log(FakeClock(), path="/dev/null")
-        self.service = Service(log, self._collect, lambda: self.reason)
+        self.service = HttpService(log, self._collect, lambda: self.reason)
         self.address = ("", 0)
 
     async def _collect(self, pause: Pause) -> list[Sample]:

@@ -19,7 +19,7 @@ import trio
 from starlette.responses import RedirectResponse, Response
 
 from sentrio.cluster.operator.cli.display import EventDisplay
-from sentrio.cluster.operator.console.jobs import Job
+from sentrio.cluster.operator.console.jobs import BackgroundJob
 from sentrio.cluster.operator.console.pages.formats import format_count
 from sentrio.cluster.operator.console.pages.handling import Visit, page, read_form, within_timeout
 from sentrio.cluster.operator.console.pages.overview import group_shards
@@ -100,7 +100,7 @@ async def perform(visit: Visit) -> Response:
 
 
 def _as_job(
-    visit: Visit, title: str, work: Callable[[Job], Awaitable[object]]
+    visit: Visit, title: str, work: Callable[[BackgroundJob], Awaitable[object]]
 ) -> Callable[[], Awaitable[None]]:
     """Return a function that starts a job. Raises Refused if another is running."""
     visit.console.operation.require_idle()
@@ -127,7 +127,7 @@ async def _plan_failover(visit: Visit) -> PendingAction:
     old = str(node.master or node.address)
     action = plan_failover(observer, node, call)
 
-    async def work(job: Job) -> None:
+    async def work(job: BackgroundJob) -> None:
         known = set(observer.survey.failovers)
         await action.execute()
         job.say("The failover was requested")
@@ -171,7 +171,7 @@ async def _plan_backup(visit: Visit) -> PendingAction:
     if parent is None:
         raise Refused("Backups are off. Start the console with --backup-dir.")
 
-    async def work(job: Job) -> None:
+    async def work(job: BackgroundJob) -> None:
         folder = parent / f"{dt.datetime.now(dt.UTC):%Y-%m-%dT%H%M%SZ}"
         with closing(visit.account.open_pool()) as pool:
             if not visit.console.survey.is_cluster:
@@ -228,7 +228,7 @@ async def _plan_resize(change: int, visit: Visit) -> PendingAction:
     if not shards:
         raise Refused("The last shard cannot be removed.")
 
-    async def work(job: Job) -> None:
+    async def work(job: BackgroundJob) -> None:
         await playground.request("resize", str(shards), log=job.say)
 
     size = format_count(shards, "shard")

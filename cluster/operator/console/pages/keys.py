@@ -11,7 +11,7 @@ from sentrio.cluster.operator.console.keyspace import (
     DOCUMENT_KIND,
     LENGTH_COMMANDS,
     KeyRef,
-    Position,
+    ScanPosition,
 )
 from sentrio.cluster.operator.console.pages.handling import (
     Visit,
@@ -20,7 +20,7 @@ from sentrio.cluster.operator.console.pages.handling import (
     read_form,
     within_timeout,
 )
-from sentrio.cluster.operator.console.values import ValueReader
+from sentrio.cluster.operator.console.values import KeyReader
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.protocol.words import split_words
@@ -32,7 +32,7 @@ async def search(visit: Visit) -> Response:
     pattern, kind, database = visit.get_bytes("pattern"), visit.get("type"), visit.get_number("db")
     start = None
     if visit.get("on"):
-        start = Position(visit.find_server(visit.get("on")).address, visit.get_number("cursor"))
+        start = ScanPosition(visit.find_server(visit.get("on")).address, visit.get_number("cursor"))
     keyspace = visit.account.keyspace
     result, error = await attempt(keyspace.search(pattern or b"*", kind, database, start))
     following = ""
@@ -67,7 +67,7 @@ async def show_value(visit: Visit) -> Response:
     found = await within_timeout(keyspace.describe([key]))
     if not found:
         return visit.render("value.html", 404, facts=None, **context)
-    reader = ValueReader(keyspace, found[0])
+    reader = KeyReader(keyspace, found[0])
     value, error = await attempt(reader.read(visit.get("at")))
     groups = None
     if value is not None and found[0].kind == "stream":

@@ -15,22 +15,22 @@ from sentrio.cluster.operator.observer.survey import NodeStatus, Severity, Surve
 BUSIEST_SLOTS: Final = 5
 
 
-class Shard(NamedTuple):
+class ShardOverview(NamedTuple):
     """A master, and the nodes that follow it or that it has replaced."""
 
     master: NodeStatus
     others: list[NodeStatus]
 
 
-def group_shards(survey: Survey) -> list[Shard]:
+def group_shards(survey: Survey) -> list[ShardOverview]:
     """Return all nodes by shard. The survey lists each master before its replicas."""
-    shards: list[Shard] = []
+    shards: list[ShardOverview] = []
     for node in survey.nodes:
         members = [shards[-1].master, *shards[-1].others] if shards else []
         if any(node.master == member.address for member in members):
             shards[-1].others.append(node)
         else:
-            shards.append(Shard(node, []))
+            shards.append(ShardOverview(node, []))
     return shards
 
 

@@ -24,7 +24,7 @@ from sentrio.cluster.operator.deployment.errors import (
 )
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.archive.following import Follower
-from sentrio.cluster.operator.tool.archive.inventory import Inventory, is_expired
+from sentrio.cluster.operator.tool.archive.inventory import SegmentInventory, is_expired
 from sentrio.cluster.operator.tool.archive.marking import Marker, ShardPosition
 from sentrio.cluster.operator.tool.archive.segments import (
     LOG_FOLDER,
@@ -38,7 +38,7 @@ from sentrio.cluster.operator.tool.archive.spool import Spool, SpoolFull
 from sentrio.cluster.operator.tool.archive.store import Store, StoreError, open_store
 from sentrio.cluster.operator.tool.archive.times import format_time, read_clock
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather
-from sentrio.cluster.operator.tool.backup.servers import Master, Servers
+from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.protocol.slots import format_slots
@@ -106,7 +106,7 @@ class _Instant(NamedTuple):
 
     time: int
     positions: list[ShardPosition]
-    masters: list[Master]
+    masters: list[ShardMaster]
     newest: dict[tuple[Address, str], Follower]
 
 
@@ -148,7 +148,7 @@ class Archiver:
         self._store = store
         self._request = request
         self._display = display
-        self._masters: list[Master] = []
+        self._masters: list[ShardMaster] = []
         self._nodes: list[str] = []  # the node IDs of the cluster that ``_masters`` belong to
         self._followers: list[Follower] = []  # oldest first
         self._turn = trio.Lock()
@@ -239,9 +239,9 @@ class Archiver:
                 "still be restored. Give these servers another destination, or move it away."
             )
 
-    async def _list(self) -> tuple[Inventory, set[str]]:
+    async def _list(self) -> tuple[SegmentInventory, set[str]]:
         """Return the segments, and the names of the snapshots."""
-        inventory = await self._store.scan(LOG_FOLDER, Inventory)
+        inventory = await self._store.scan(LOG_FOLDER, SegmentInventory)
         return inventory, await self._store.scan(SNAPSHOT_FOLDER, set)
 
     async def _upload(self, spool: Spool, scope: trio.CancelScope) -> None:
@@ -309,7 +309,7 @@ class Archiver:
                     pruned = floor
             await trio.sleep(min(retention / 4, MAX_PRUNE_INTERVAL_SECONDS))
 
-    async def _audit(self, spool: Spool) -> Inventory:
+    async def _audit(self, spool: Spool) -> SegmentInventory:
         """List the store. Raises CannotContinue if it has lost part of a current track."""
         # Note what to expect before listing, since a listing may miss objects that are stored after
         # it has begun.
@@ -346,7 +346,7 @@ class Archiver:
             with trio.move_on_after(SURVEY_INTERVAL_SECONDS):
                 await self._needs_survey.wait()
 
-    def _adopt_masters(self, spool: Spool) -> list[Master]:
+    def _adopt_masters(self, spool: Spool) -> list[ShardMaster]:
         """Return the masters, and record their cluster's IDs. Raises CannotContinue."""
         self._check_identity(spool.nodes)
         spool.nodes = self._nodes
@@ -388,7 +388,7 @@ class Archiver:
         return is_long or seconds > min(MAX_TRACK_SECONDS, self._request.retention / 2)
 
     def _start_follower(
-        self, spool: Spool, nursery: trio.Nursery, master: Master, *, may_resume: bool
+        self, spool: Spool, nursery: trio.Nursery, master: ShardMaster, *, may_resume: bool
     ) -> None:
         """Start a follower for ``master``, unless it is in backoff after a failed snapshot."""
         holdoff = self._holdoffs[_identify(master), may_resume]
@@ -500,5 +500,5 @@ class Archiver:
             self._display.warn(f"{format_time(read_clock())} {text}")
 
 
-def _identify(master: Master) -> tuple[Address, str]:
+def _identify(master: ShardMaster) -> tuple[Address, str]:
     return master.address, master.node_id

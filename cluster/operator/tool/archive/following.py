@@ -17,7 +17,7 @@ from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.archive.segments import Track
 from sentrio.cluster.operator.tool.archive.spool import Spool, has_room
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable
-from sentrio.cluster.operator.tool.backup.servers import Master
+from sentrio.cluster.operator.tool.backup.servers import ShardMaster
 from sentrio.cluster.operator.tool.backup.snapshot import MAX_SILENCE_SECONDS, Snapshot
 from sentrio.node.client.codec import Request
 from sentrio.node.client.connection import AsyncConnection
@@ -95,7 +95,7 @@ class Follower:
     def __init__(
         self,
         pool: NodePool,
-        master: Master,
+        master: ShardMaster,
         spool: Spool,
         upload: Callable[[str, IO[bytes]], Awaitable[None]],
         turn: trio.Lock,

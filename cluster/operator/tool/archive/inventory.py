@@ -18,14 +18,14 @@ from sentrio.cluster.operator.tool.archive.segments import (
 BLOCK_SEQUENCES: Final = 1024
 
 
-class _Span(NamedTuple):
+class _SegmentSpan(NamedTuple):
     """The first and the last segment with marks, among those with the same run and base."""
 
     oldest: SegmentName
     newest: SegmentName
 
 
-class Inventory:
+class SegmentInventory:
     """A summary of the names of segments, which may come in any order.
 
     ``ends`` has the last segment that each run of the archiver has written.
@@ -35,7 +35,7 @@ class Inventory:
         self.ends: dict[str, SegmentName] = {}
         # A bitmap of the sequence numbers that are present, by block of sequences and by run.
         self._blocks: dict[int, dict[str, int]] = {}
-        self._spans: dict[tuple[str, int], _Span] = {}
+        self._spans: dict[tuple[str, int], _SegmentSpan] = {}
         for segment in filter(None, map(parse_segment_name, names)):
             run = segment.run
             self.ends[run] = max(segment, self.ends.get(run, segment))
@@ -46,7 +46,7 @@ class Inventory:
                 span = self._spans.get((run, segment.base))
                 if span is None or not span.oldest < segment < span.newest:
                     known = (segment, *(span or ()))
-                    self._spans[run, segment.base] = _Span(min(known), max(known))
+                    self._spans[run, segment.base] = _SegmentSpan(min(known), max(known))
 
     def find_newest_time(self) -> int:
         """Return the time of the newest mark that has all the segments it needs, or 0."""

@@ -16,7 +16,7 @@ from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.archive.times import read_clock
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather
 from sentrio.cluster.operator.tool.backup.instant import COOLDOWN_FACTOR
-from sentrio.cluster.operator.tool.backup.servers import Master
+from sentrio.cluster.operator.tool.backup.servers import ShardMaster
 from sentrio.cluster.operator.tool.backup.write_pause import WritePause
 from sentrio.node.client.codec import Reply, Request, raise_if_error
 from sentrio.node.client.info import parse_info
@@ -56,7 +56,7 @@ class Marker:
         self._paused_seconds = 0.0
         self._previous: list[ShardPosition] = []
 
-    async def read(self, masters: Sequence[Master]) -> tuple[int, list[ShardPosition]]:
+    async def read(self, masters: Sequence[ShardMaster]) -> tuple[int, list[ShardPosition]]:
         """Return a time in Unix milliseconds, and the position of each master at that time.
 
         Raises errors of :func:`..backup.attempts.is_transient`, possibly in an exception group.
@@ -81,7 +81,7 @@ class Marker:
         self._previous = positions
         return time, positions
 
-    async def _read_paused(self, masters: Sequence[Master]) -> tuple[int, list[ShardPosition]]:
+    async def _read_paused(self, masters: Sequence[ShardMaster]) -> tuple[int, list[ShardPosition]]:
         async def ask_all() -> tuple[list[list[Reply]], int]:
             return await gather(self._ask, masters), read_clock()
 
@@ -94,7 +94,7 @@ class Marker:
             self._next_pause_at = trio.current_time() + COOLDOWN_FACTOR * pause.seconds
         return time, _parse(masters, replies)
 
-    async def _confirm(self, master: Master, position: ShardPosition) -> None:
+    async def _confirm(self, master: ShardMaster, position: ShardPosition) -> None:
         """Send a read, which waits until the master has committed ``position`` and has a lease."""
         replies = await self._pool.pipeline(master.address, [["DBSIZE"], ["INFO", "replication"]])
         _, info = map(raise_if_error, replies)
@@ -102,14 +102,14 @@ class Marker:
         if (fields["role"], fields["master_replid"]) != ("master", position.history):
             raise Unavailable(f"{master.name} has been replaced")
 
-    async def _ask(self, master: Master) -> list[Reply]:
+    async def _ask(self, master: ShardMaster) -> list[Reply]:
         requests: list[Request] = [["INFO", "replication"]]
         if master.member is not None:
             requests.append(["CLUSTER", "NODES"])
         return await self._pool.send_repeatable(master.address, requests)
 
 
-def _parse(masters: Sequence[Master], replies: Sequence[list[Reply]]) -> list[ShardPosition]:
+def _parse(masters: Sequence[ShardMaster], replies: Sequence[list[Reply]]) -> list[ShardPosition]:
     """Return the masters' positions.
 
     Raises Unavailable unless each assigned slot is claimed by exactly one master.

@@ -20,9 +20,9 @@ from sentrio.cluster.operator.tool.archive.replay import replay_track
 from sentrio.cluster.operator.tool.archive.segments import (
     LOG_FOLDER,
     MAX_MARK_DISTANCE_MS,
-    Index,
-    Listing,
     Mark,
+    SegmentIndex,
+    SegmentListing,
     SegmentName,
     ShardMark,
     Track,
@@ -37,7 +37,7 @@ from sentrio.cluster.operator.tool.backup.manifest import (
     SHARD_NAME,
     FileEntry,
     Manifest,
-    ShardEntry,
+    ManifestEntry,
 )
 from sentrio.node.protocol.slots import parse_slots
 
@@ -85,14 +85,14 @@ async def rebuild_backup(
         yield folder
 
 
-async def _find_segment(store: Store, time: int | None) -> tuple[Listing, SegmentName]:
+async def _find_segment(store: Store, time: int | None) -> tuple[SegmentListing, SegmentName]:
     """Return the listing, and the segment that covers ``time``.
 
     If ``time`` is very recent, wait briefly for a running archiver to store that segment.
     """
     timeout = 2 * (round(store.upload_interval * 1000) + MAX_MARK_DISTANCE_MS)
     while True:
-        listing = await store.scan(LOG_FOLDER, Listing)
+        listing = await store.scan(LOG_FOLDER, SegmentListing)
         ranges = listing.list_ranges()
         if not ranges:
             raise Refused(
@@ -116,7 +116,7 @@ async def _find_segment(store: Store, time: int | None) -> tuple[Listing, Segmen
         await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
-async def _read_segment(store: Store, name: SegmentName) -> tuple[bytes, Index]:
+async def _read_segment(store: Store, name: SegmentName) -> tuple[bytes, SegmentIndex]:
     file = io.BytesIO()
     await store.get(str(name), file)
     content = file.getvalue()
@@ -158,7 +158,7 @@ async def _join_streams(
 
 async def _rebuild_shard(
     store: Store, shard: ShardMark, track: Track, folder: Path, number: int, modules: Sequence[str]
-) -> ShardEntry:
+) -> ManifestEntry:
     snapshot, stream = folder / "snapshot", _stream_path(folder, track.name)
     with snapshot.open("wb") as file:
         await store.get(track.name, file)
@@ -172,7 +172,7 @@ async def _rebuild_shard(
     snapshot.unlink()
     stream.unlink()
     slots, importing = parse_slots(shard.slots), parse_slots(shard.importing)
-    return ShardEntry(_describe(result), slots, importing, keys, track.name, "Sentrio")
+    return ManifestEntry(_describe(result), slots, importing, keys, track.name, "Sentrio")
 
 
 def _stream_path(folder: Path, track: str) -> Path:

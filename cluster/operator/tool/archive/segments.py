@@ -3,9 +3,9 @@
     snapshots/SEQUENCE-RANDOM.rdb          the beginning of a track: an ordinary RDB file
     log/SEQUENCE-RUN-BASE-FIRST-LAST       a segment
 
-A segment has chunks of the tracks' streams, then an :class:`Index` as JSON, the index's length in 8
-bytes, and the SHA-256 of everything before. A segment's name includes the times that it covers, so
-a time can be found from a listing without reading any object.
+A segment has chunks of the tracks' streams, then a :class:`SegmentIndex` as JSON, the index's
+length in 8 bytes, and the SHA-256 of everything before. A segment's name includes the times that it
+covers, so a time can be found from a listing without reading any object.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class Mark(msgspec.Struct, array_like=True):
     shards: list[ShardMark]
 
 
-class Index(msgspec.Struct):
+class SegmentIndex(msgspec.Struct):
     """The contents of a segment, and the state from which a restarted archiver continues.
 
     ``ancestors`` lists the earlier runs of the archiver that this run continues, oldest first, each
@@ -127,20 +127,20 @@ def parse_segment_name(name: str) -> SegmentName | None:
     return None
 
 
-def encode_trailer(index: Index) -> bytes:
+def encode_trailer(index: SegmentIndex) -> bytes:
     """Return the bytes between a segment's chunks and its checksum: the index and its length."""
     encoded = msgspec.json.encode(index)
     return encoded + len(encoded).to_bytes(LENGTH_BYTES)
 
 
-def decode_index(content: bytes) -> Index:
+def decode_index(content: bytes) -> SegmentIndex:
     """Verify a segment, and return its index. Raises ValueError."""
     body = memoryview(content)[:-DIGEST_BYTES]
     if hashlib.sha256(body).digest() != content[-DIGEST_BYTES:]:
         raise ValueError("its checksum does not match")
     length = int.from_bytes(body[-LENGTH_BYTES:])
     try:
-        index = msgspec.json.decode(body[-LENGTH_BYTES - length : -LENGTH_BYTES], type=Index)
+        index = msgspec.json.decode(body[-LENGTH_BYTES - length : -LENGTH_BYTES], type=SegmentIndex)
     except msgspec.DecodeError as error:
         raise ValueError(f"it needs a newer Sentrio ({error})") from None
     if index.format != FORMAT:
@@ -148,7 +148,7 @@ def decode_index(content: bytes) -> Index:
     return index
 
 
-def iterate_chunks(content: bytes, index: Index) -> Iterator[tuple[Chunk, memoryview]]:
+def iterate_chunks(content: bytes, index: SegmentIndex) -> Iterator[tuple[Chunk, memoryview]]:
     """Yield each chunk of a segment with its bytes."""
     at = 0
     for chunk in index.chunks:
@@ -156,7 +156,7 @@ def iterate_chunks(content: bytes, index: Index) -> Iterator[tuple[Chunk, memory
         at += chunk.size
 
 
-class Listing:
+class SegmentListing:
     """The segments of an archive, parsed from the names of its objects.
 
     ``segments`` has all segments, in order. ``restorable`` has the segments that contain marks and
@@ -194,7 +194,9 @@ class Listing:
         begun = [each for each in self.restorable if each.first <= time]
         return max(begun, key=lambda each: (min(each.last, time), each.sequence))
 
-    def list_lineage(self, segment: SegmentName, index: Index, start: int) -> list[SegmentName]:
+    def list_lineage(
+        self, segment: SegmentName, index: SegmentIndex, start: int
+    ) -> list[SegmentName]:
         """Return the segments from the sequence ``start`` to ``segment``. Raises ValueError."""
         by_run = {(each.sequence, each.run): each for each in self.segments}
         lineage = []

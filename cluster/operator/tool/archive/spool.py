@@ -19,8 +19,8 @@ from sentrio.cluster.operator.tool.archive.segments import (
     MAX_MARK_DISTANCE_MS,
     SNAPSHOT_FOLDER,
     Chunk,
-    Index,
     Mark,
+    SegmentIndex,
     SegmentName,
     Track,
     encode_trailer,
@@ -148,7 +148,7 @@ class Spool:
         base = min((track.sequence for track in self.tracks), default=self._sequence)
         self._ancestors = [(run, last) for run, last in self._ancestors if last >= base]
         marks = self._marks
-        index = Index(FORMAT, self._ancestors, self.tracks, self._chunks, marks, self.nodes)
+        index = SegmentIndex(FORMAT, self._ancestors, self.tracks, self._chunks, marks, self.nodes)
         self._write(encode_trailer(index))
         self._write(self._digest.digest())
         first, last = (marks[0].time, marks[-1].time) if marks else (0, 0)

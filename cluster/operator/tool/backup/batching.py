@@ -14,7 +14,7 @@ from sentrio.node.protocol.pattern import Matcher
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import SLOTS, iterate_slots, key_slot
 from sentrio.node.rdb.payload import dump
-from sentrio.node.rdb.reader import Record
+from sentrio.node.rdb.reader import RdbRecord
 from sentrio.node.structures.collection import Collection
 from sentrio.node.structures.module_value import ModuleValue
 
@@ -45,12 +45,12 @@ class KeyFilter:
         for slot in iterate_slots(slots):
             self._accepted[slot] = True
 
-    def is_wanted(self, record: Record) -> bool:
+    def is_wanted(self, record: RdbRecord) -> bool:
         """Return whether a record's key matches the pattern, if there is one."""
         matcher = self._matcher
         return matcher is None or matcher(record.key)
 
-    def find_slot(self, record: Record) -> int:
+    def find_slot(self, record: RdbRecord) -> int:
         """Return a record's slot, or -1 if the filter rejects the record."""
         slot = key_slot(record.key)
         if not self._accepted[slot] or not self.is_wanted(record):
@@ -58,7 +58,7 @@ class KeyFilter:
         return -1 if self.superseded and (record.db, record.key) in self.superseded else slot
 
 
-class Inventory:
+class RecordStatistics:
     """Statistics about the records of one file, which determine what a target must support.
 
     - ``by_slot`` and ``by_database`` count the keys in each slot and in each database.
@@ -80,13 +80,13 @@ class Inventory:
         self.strays = 0
         self.expired = 0
         self.examples: dict[int, bytes] = {}
-        self.module_examples: dict[str, Record] = {}
+        self.module_examples: dict[str, RdbRecord] = {}
         self.max_string_bytes = 0
         self._types = types
         self._filter = key_filter
         self._now = now
 
-    def add(self, records: list[Record]) -> None:
+    def add(self, records: list[RdbRecord]) -> None:
         """Count records."""
         for record in records:
             slot = self._filter.find_slot(record)
@@ -123,7 +123,7 @@ class Write:
         self.keys = keys
 
 
-class Batch:
+class RecordBatch:
     """Consecutive records of one file and one database.
 
     - ``writes`` restore all keys except the large ones. They are idempotent, and may run in any
@@ -143,7 +143,7 @@ class Batch:
     def __init__(self, database: int) -> None:
         self.database = database
         self.writes: list[Write] = []
-        self.large: list[Record] = []
+        self.large: list[RdbRecord] = []
         self.names: list[bytes] = []
         self.keys = 0
         self.persistent = 0
@@ -177,13 +177,13 @@ class BatchBuilder:
         self._filter = key_filter
         self._start = start
         self._position = 0  # the number of records seen so far
-        self._batch = Batch(0)
+        self._batch = RecordBatch(0)
         self._size = 0  # the size of the current batch, in bytes
         self._buffers: list[_SlotBuffer | None] = [None] * SLOTS
 
-    def add(self, records: list[Record]) -> list[Batch]:
+    def add(self, records: list[RdbRecord]) -> list[RecordBatch]:
         """Take the next records, and return the batches that they complete."""
-        complete: list[Batch] = []
+        complete: list[RecordBatch] = []
         for record in records:
             slot = self._filter.find_slot(record) if self._position >= self._start else -1
             if slot >= 0:
@@ -194,7 +194,7 @@ class BatchBuilder:
             self._position += 1
         return complete
 
-    def finish(self) -> list[Batch]:
+    def finish(self) -> list[RecordBatch]:
         """Complete the current batch, and return it unless it is empty."""
         batch = self._batch
         if not batch.keys:
@@ -202,11 +202,11 @@ class BatchBuilder:
         for slot in range(SLOTS):
             self._flush(slot)
         batch.end = self._position
-        self._batch = Batch(batch.database)
+        self._batch = RecordBatch(batch.database)
         self._size = 0
         return [batch]
 
-    def _add(self, slot: int, record: Record) -> None:
+    def _add(self, slot: int, record: RdbRecord) -> None:
         batch = self._batch
         value = record.value
         batch.keys += 1
@@ -238,7 +238,7 @@ class BatchBuilder:
         if buffer.size >= MAX_WRITE_BYTES:
             self._flush(slot)
 
-    def _make_requests(self, record: Record) -> list[list[bytes]]:
+    def _make_requests(self, record: RdbRecord) -> list[list[bytes]]:
         key, value = record.key, record.value
         deadline = _format_deadline(record)
         if isinstance(value, bytes):
@@ -258,7 +258,7 @@ class BatchBuilder:
             self._batch.writes.append(Write(slot, b"".join(requests), len(requests), buffer.keys))
 
 
-def split_large_key(types: TypeRegistry, record: Record) -> Iterator[Write]:
+def split_large_key(types: TypeRegistry, record: RdbRecord) -> Iterator[Write]:
     """Yield the writes that replace a large collection. A retry must begin with the first write."""
     key = record.key
     slot = key_slot(key)
@@ -276,7 +276,7 @@ def split_large_key(types: TypeRegistry, record: Record) -> Iterator[Write]:
     yield Write(slot, b"".join(wires), len(wires), 1)
 
 
-def _format_deadline(record: Record) -> bytes:
+def _format_deadline(record: RdbRecord) -> bytes:
     """Return a record's expiry time for RESTORE.
 
     0 means that the key does not expire, so any real expiry time is raised to at least 1.

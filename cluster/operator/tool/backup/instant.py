@@ -13,7 +13,7 @@ import trio
 
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather
-from sentrio.cluster.operator.tool.backup.servers import Master, Servers
+from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.tool.backup.snapshot import Snapshot
 from sentrio.cluster.operator.tool.backup.write_pause import WritePause
 from sentrio.node.client.codec import raise_if_error
@@ -44,7 +44,7 @@ class Snapshotter:
         self._max_pause = max_pause
         self._next_pause_at = trio.current_time()
 
-    async def find_masters(self) -> list[Master]:
+    async def find_masters(self) -> list[ShardMaster]:
         """Wait until another pause is allowed, and return the masters that may have keys."""
         await trio.sleep_until(self._next_pause_at)
         found = [each for each in await self._servers.find_masters() if each.slots | each.importing]
@@ -53,7 +53,7 @@ class Snapshotter:
         return found
 
     @asynccontextmanager
-    async def fork(self, masters: Sequence[Master]) -> AsyncIterator[list[Snapshot]]:
+    async def fork(self, masters: Sequence[ShardMaster]) -> AsyncIterator[list[Snapshot]]:
         """Yield a snapshot of each master, ready to be read. Writes have resumed by then."""
         with ExitStack() as stack:
             snapshots = [
@@ -96,7 +96,7 @@ class Snapshotter:
             self.paused_seconds = pause.seconds
             self._next_pause_at = trio.current_time() + COOLDOWN_FACTOR * pause.seconds
 
-    async def _check_ready(self, master: Master) -> int:
+    async def _check_ready(self, master: ShardMaster) -> int:
         """Raise Unavailable unless a master can fork at once. Return its replication offset."""
         assert master.member is not None
         await self._check_slots(master)
@@ -110,7 +110,7 @@ class Snapshotter:
                 raise Unavailable(f"{master.name} is {activity}")
         return int(parse_info(replication)["master_repl_offset"])
 
-    async def _check_slots(self, master: Master) -> None:
+    async def _check_slots(self, master: ShardMaster) -> None:
         """Raise Unavailable if a master's slots differ from those that the manifest will list."""
         assert master.member is not None
         before = master.member.me

@@ -10,8 +10,8 @@ from weakref import WeakKeyDictionary
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather, is_transient, retry
-from sentrio.cluster.operator.tool.backup.batching import Batch, Write, split_large_key
-from sentrio.cluster.operator.tool.backup.servers import Master, Servers
+from sentrio.cluster.operator.tool.backup.batching import RecordBatch, Write, split_large_key
+from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.tool.backup.verification import TYPES
 from sentrio.cluster.operator.tool.mover import format_key
 from sentrio.node.client.address import Address
@@ -20,7 +20,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.protocol.resp import take_requests
 from sentrio.node.protocol.slots import iterate_slots, key_slot
-from sentrio.node.rdb.reader import Record
+from sentrio.node.rdb.reader import RdbRecord
 
 T = TypeVar("T")
 
@@ -48,7 +48,7 @@ class Loader:
         self, servers: Servers, histories: Iterable[str], stall_timeout: float, display: Display
     ) -> None:
         self.histories = set(histories)
-        self.masters: list[Master] = []
+        self.masters: list[ShardMaster] = []
         self._servers = servers
         self._stall_timeout = stall_timeout
         self._display = display
@@ -85,7 +85,7 @@ class Loader:
                 raise WritesLost(f"{master.name} has become a master or restarted")
         self.histories = {master.history for master in self.masters}
 
-    async def send(self, batch: Batch, meter: ProgressMeter | None = None) -> None:
+    async def send(self, batch: RecordBatch, meter: ProgressMeter | None = None) -> None:
         """Write a batch, and return when the masters have acknowledged all its keys."""
         pending = dict.fromkeys(batch.writes)
 
@@ -137,7 +137,7 @@ class Loader:
             raise Unavailable(f"The slot {slot} has no master")
         return self._owners[slot]
 
-    async def _send_large_key(self, record: Record) -> None:
+    async def _send_large_key(self, record: RdbRecord) -> None:
         address = self.find_owner(key_slot(record.key))
         for window in _split_windows(split_large_key(TYPES, record)):
             await self._send_window(address, record.db, window)

@@ -37,7 +37,7 @@ class FileEntry:
 
 
 @dataclass(frozen=True, slots=True)
-class ShardEntry:
+class ManifestEntry:
     """The manifest's entry for the snapshot of one master.
 
     ``slots`` are the slots that the master owned, and ``importing`` the slots that were moving to
@@ -58,7 +58,7 @@ class Manifest:
     """The description of a complete backup. ``created`` is its snapshot time, in ISO 8601."""
 
     created: str
-    shards: list[ShardEntry]
+    shards: list[ManifestEntry]
     users: FileEntry | None
 
     def as_json(self) -> dict[str, Any]:
@@ -104,7 +104,7 @@ def _decode_file(fields: dict[str, Any]) -> FileEntry:
     return FileEntry(fields["file"], fields["bytes"], fields["sha256"])
 
 
-def _encode_shard(shard: ShardEntry) -> dict[str, Any]:
+def _encode_shard(shard: ManifestEntry) -> dict[str, Any]:
     return {
         **_encode_file(shard.file),
         "slots": _encode_slots(shard.slots),
@@ -115,8 +115,8 @@ def _encode_shard(shard: ShardEntry) -> dict[str, Any]:
     }
 
 
-def _decode_shard(fields: dict[str, Any]) -> ShardEntry:
-    return ShardEntry(
+def _decode_shard(fields: dict[str, Any]) -> ManifestEntry:
+    return ManifestEntry(
         _decode_file(fields),
         _decode_slots(fields["slots"]),
         _decode_slots(fields["importing"]),

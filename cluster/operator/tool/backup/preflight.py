@@ -9,7 +9,7 @@ from typing import Final
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.backup.attempts import gather, is_transient
-from sentrio.cluster.operator.tool.backup.servers import Master, format_slots
+from sentrio.cluster.operator.tool.backup.servers import ShardMaster, format_slots
 from sentrio.cluster.operator.tool.backup.verification import TYPES, Contents
 from sentrio.cluster.operator.tool.libraries import read_libraries
 from sentrio.cluster.operator.tool.mover import format_key
@@ -27,7 +27,7 @@ NEWER_TYPES: Final = {
 }
 
 
-async def check_target(pool: NodePool, masters: Sequence[Master], contents: Contents) -> None:
+async def check_target(pool: NodePool, masters: Sequence[ShardMaster], contents: Contents) -> None:
     """Raise Refused if these masters would reject a key. Raises ErrorReply and Unreachable."""
     if masters[0].is_replica:
         info = masters[0].info
@@ -43,7 +43,7 @@ async def check_target(pool: NodePool, masters: Sequence[Master], contents: Cont
                 "Run `sentrio cluster create` or `sentrio cluster fix` first."
             )
 
-    async def check(master: Master) -> None:
+    async def check(master: ShardMaster) -> None:
         await check_databases(pool, master, max(contents.databases, default=0), "backup")
         await _check_types(pool, master, contents)
         await _check_module_types(pool, master, contents)
@@ -53,7 +53,7 @@ async def check_target(pool: NodePool, masters: Sequence[Master], contents: Cont
 
 
 async def find_conflicting_libraries(
-    pool: NodePool, masters: Sequence[Master], libraries: dict[bytes, bytes]
+    pool: NodePool, masters: Sequence[ShardMaster], libraries: dict[bytes, bytes]
 ) -> list[str]:
     """Return the names of the ``libraries`` that exist on a master with different code.
 
@@ -67,7 +67,7 @@ async def find_conflicting_libraries(
     return sorted(name.decode() for name in names)
 
 
-async def check_databases(pool: NodePool, master: Master, last: int, origin: str) -> None:
+async def check_databases(pool: NodePool, master: ShardMaster, last: int, origin: str) -> None:
     """Raise Refused unless a master has the database number ``last``.
 
     ``origin`` says where the keys come from, such as "backup", for the error message.
@@ -85,7 +85,7 @@ async def check_databases(pool: NodePool, master: Master, last: int, origin: str
         )
 
 
-async def _check_types(pool: NodePool, master: Master, contents: Contents) -> None:
+async def _check_types(pool: NodePool, master: ShardMaster, contents: Contents) -> None:
     examples = {kind: key for f in contents.files for kind, key in f.inventory.examples.items()}
     for kind in examples.keys() & NEWER_TYPES.keys():
         command, feature, servers = NEWER_TYPES[kind]
@@ -97,7 +97,7 @@ async def _check_types(pool: NodePool, master: Master, contents: Contents) -> No
             )
 
 
-async def _check_module_types(pool: NodePool, master: Master, contents: Contents) -> None:
+async def _check_module_types(pool: NodePool, master: ShardMaster, contents: Contents) -> None:
     examples = {n: r for f in contents.files for n, r in f.inventory.module_examples.items()}
     for name, record in examples.items():
         # No command lists the module types of a server, so probe with RESTORE. Given an expiry time
@@ -115,7 +115,7 @@ async def _check_module_types(pool: NodePool, master: Master, contents: Contents
             )
 
 
-async def _check_string_size(pool: NodePool, master: Master, contents: Contents) -> None:
+async def _check_string_size(pool: NodePool, master: ShardMaster, contents: Contents) -> None:
     size = max(file.inventory.max_string_bytes for file in contents.files)
     if size <= MIN_BULK_LIMIT_BYTES:
         return

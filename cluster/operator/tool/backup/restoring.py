@@ -13,11 +13,11 @@ from sentrio.cluster.operator.cli.display import Display, ProgressMeter, format_
 from sentrio.cluster.operator.deployment.errors import Failed, Refused, find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.backup.attempts import gather, is_transient, retry
-from sentrio.cluster.operator.tool.backup.batching import Batch, BatchBuilder
+from sentrio.cluster.operator.tool.backup.batching import BatchBuilder, RecordBatch
 from sentrio.cluster.operator.tool.backup.checkpoint import Checkpoint, CheckpointFile
 from sentrio.cluster.operator.tool.backup.loader import Loader, WritesLost
 from sentrio.cluster.operator.tool.backup.preflight import check_target, find_conflicting_libraries
-from sentrio.cluster.operator.tool.backup.servers import Master, Servers
+from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.tool.backup.users import restore_users
 from sentrio.cluster.operator.tool.backup.verification import TYPES, Contents, verify
 from sentrio.node.client.codec import Word
@@ -67,7 +67,7 @@ async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> 
     servers = await Servers.connect(pool)
     contents = await verify(request.paths, display, request.pattern)
 
-    async def inspect() -> tuple[list[Master], list[str]]:
+    async def inspect() -> tuple[list[ShardMaster], list[str]]:
         masters = await servers.find_masters()
         await check_target(pool, masters, contents)
         return masters, await find_conflicting_libraries(pool, masters, contents.libraries)
@@ -117,7 +117,7 @@ class _Restore:
             self._servers, checkpoint.histories, self._request.stall_timeout, self._display
         )
 
-    def plan(self, masters: Sequence[Master], conflicts: Sequence[str]) -> str:
+    def plan(self, masters: Sequence[ShardMaster], conflicts: Sequence[str]) -> str:
         """Decide where the restore starts, and print the plan. Return the prompt to confirm.
 
         Returns "" if no confirmation is needed. ``conflicts`` are the function libraries that would
@@ -184,7 +184,7 @@ class _Restore:
         remaining = self._contents.keys - self._checkpoint.keys
         with self._display.progress("Restoring", 0, remaining) as meter:
             # The next batch is encoded while the servers work on the current one.
-            sender, receiver = trio.open_memory_channel[tuple[int, Batch]](0)
+            sender, receiver = trio.open_memory_channel[tuple[int, RecordBatch]](0)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._read, sender)
                 nursery.start_soon(self._write, receiver, meter)
@@ -212,12 +212,12 @@ class _Restore:
     async def _broadcast(self, *words: Word) -> None:
         """Send a request to all masters, including empty ones that may get slots later."""
 
-        async def send(master: Master) -> None:
+        async def send(master: ShardMaster) -> None:
             await self._servers.pool.call(master.address, *words)
 
         await self._loader.run(lambda: gather(send, self._loader.masters))
 
-    async def _read(self, batches: trio.MemorySendChannel[tuple[int, Batch]]) -> None:
+    async def _read(self, batches: trio.MemorySendChannel[tuple[int, RecordBatch]]) -> None:
         first, start = self._checkpoint.file, self._checkpoint.records
         for index, file in list(enumerate(self._contents.files))[first:]:
             builder = BatchBuilder(TYPES, file.filter, start if index == first else 0)
@@ -230,7 +230,7 @@ class _Restore:
         batches.close()
 
     async def _write(
-        self, batches: trio.MemoryReceiveChannel[tuple[int, Batch]], meter: ProgressMeter
+        self, batches: trio.MemoryReceiveChannel[tuple[int, RecordBatch]], meter: ProgressMeter
     ) -> None:
         checkpoint = self._checkpoint
         async for index, batch in batches:

@@ -30,7 +30,7 @@ from sentrio.cluster.operator.tool.backup.manifest import (
     USERS_NAME,
     FileEntry,
     Manifest,
-    ShardEntry,
+    ManifestEntry,
 )
 from sentrio.cluster.operator.tool.backup.servers import Servers
 from sentrio.cluster.operator.tool.backup.snapshot import Snapshot
@@ -154,7 +154,7 @@ async def _attempt(
     return manifest
 
 
-async def _download(snapshot: Snapshot, path: Path, display: Display) -> ShardEntry:
+async def _download(snapshot: Snapshot, path: Path, display: Display) -> ManifestEntry:
     """Write a snapshot to disk under a temporary name, and return its entry for the manifest."""
     master = snapshot.master
     sink = FileWriter(SYSTEM_FILES, f"{path}{PARTIAL_SUFFIX}", SYNC_INTERVAL_BYTES, FILE_MODE)
@@ -168,6 +168,6 @@ async def _download(snapshot: Snapshot, path: Path, display: Display) -> ShardEn
         sink.abandon()
     file = FileEntry(path.name, sink.size, digest.hexdigest())
     display.say(f"{file.name}: {file.size} bytes from {master.name}")
-    return ShardEntry(
+    return ManifestEntry(
         file, master.slots, master.importing, master.keys, str(master.address), master.product
     )

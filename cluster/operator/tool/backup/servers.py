@@ -35,7 +35,7 @@ PRODUCTS: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Master:
+class ShardMaster:
     """The server that has a shard's data, with its INFO. ``member`` is None outside a cluster."""
 
     address: Address
@@ -115,7 +115,7 @@ class Servers:
     - ``ids``: the node IDs or replication IDs that identify the deployment across failovers.
     """
 
-    def __init__(self, pool: NodePool, entry: Master) -> None:
+    def __init__(self, pool: NodePool, entry: ShardMaster) -> None:
         self.pool = pool
         self.is_cluster = entry.info.get("cluster_enabled") == "1"
         self.reachable = [entry.address]
@@ -133,9 +133,9 @@ class Servers:
             raise Unreachable(f"{pool.entry}: {error.text}") from None
         if "sentinel_masters" in info:
             raise Refused(f"{pool.entry} is a sentinel, which has no data. Name a node instead.")
-        return cls(pool, Master(pool.entry, info))
+        return cls(pool, ShardMaster(pool.entry, info))
 
-    async def find_masters(self) -> list[Master]:
+    async def find_masters(self) -> list[ShardMaster]:
         """Return all masters, including those without slots, ordered by their first slot.
 
         Raises Unavailable unless each assigned slot has exactly one master. Can also raise
@@ -149,14 +149,14 @@ class Servers:
         self.absent = [topology.name(node_id) for node_id in topology.absent]
         self.ids = {*topology.members, *topology.absent}
 
-        async def describe(member: Member) -> Master:
+        async def describe(member: Member) -> ShardMaster:
             info = parse_info(await self.pool.call(member.address, "INFO"))
-            return Master(member.address, info, member)
+            return ShardMaster(member.address, info, member)
 
         masters = await gather(describe, topology.masters())
         return sorted(masters, key=lambda master: master.slots & -master.slots)
 
-    async def _find_single_master(self) -> Master:
+    async def _find_single_master(self) -> ShardMaster:
         """Return the server that was found last, or the replica that has taken its place."""
         candidates = [each for each in await gather(self._ask, self.reachable) if each]
         unchanged = [each for each in candidates if each.history == self._current.history]
@@ -175,10 +175,10 @@ class Servers:
         self.ids |= {found.history, found.info.get("master_replid2", NO_HISTORY)} - {NO_HISTORY}
         return found
 
-    async def _ask(self, address: Address) -> Master | None:
+    async def _ask(self, address: Address) -> ShardMaster | None:
         """Return the server at an address if it can act as the master."""
         with suppress(ErrorReply, Unreachable):
-            server = Master(address, parse_info(await self.pool.call(address, "INFO")))
+            server = ShardMaster(address, parse_info(await self.pool.call(address, "INFO")))
             if self.entry.is_replica:
                 return server if address == self.entry.address else None
             if not server.is_replica and server.info.get("sync_state") not in UNAVAILABLE_STATES:

@@ -7,7 +7,7 @@ from typing import Final
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable
-from sentrio.cluster.operator.tool.backup.servers import Master
+from sentrio.cluster.operator.tool.backup.servers import ShardMaster
 from sentrio.node.client.codec import Request
 from sentrio.node.rdb.format import END, MAGIC, VALKEY_MAGIC
 from sentrio.node.replication.payload import Payload, PayloadError
@@ -24,7 +24,7 @@ class Snapshot:
     raise Unavailable or Unreachable if a retry may succeed, and Failed otherwise.
     """
 
-    def __init__(self, pool: NodePool, master: Master) -> None:
+    def __init__(self, pool: NodePool, master: ShardMaster) -> None:
         self.master = master
         self.connection = pool.open(master.address, pool.timeout)
         self._received = b""  # the bytes received after the reply to PSYNC

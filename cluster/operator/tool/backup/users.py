@@ -15,7 +15,7 @@ from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.backup.attempts import gather, is_transient
-from sentrio.cluster.operator.tool.backup.servers import Master, Servers
+from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Request
 from sentrio.node.client.errors import ErrorReply, Unreachable
@@ -58,7 +58,7 @@ async def list_users(pool: NodePool, address: Address) -> Users:
         ) from None
 
 
-async def collect_users(pool: NodePool, masters: Sequence[Master], display: Display) -> Users:
+async def collect_users(pool: NodePool, masters: Sequence[ShardMaster], display: Display) -> Users:
     """Return the users of all masters. If a user's rules differ, the first master wins."""
     users: Users = {}
     differing = set()
@@ -72,7 +72,9 @@ async def collect_users(pool: NodePool, masters: Sequence[Master], display: Disp
     return users
 
 
-async def restore_users(servers: Servers, master: Master, users: Users, display: Display) -> int:
+async def restore_users(
+    servers: Servers, master: ShardMaster, users: Users, display: Display
+) -> int:
     """Create the missing users on all servers. Return how many ``master`` lacked.
 
     Raises Failed, Refused, ErrorReply and Unreachable.

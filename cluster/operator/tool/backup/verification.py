@@ -18,13 +18,13 @@ import trio
 
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.tool.backup.batching import Inventory, KeyFilter
+from sentrio.cluster.operator.tool.backup.batching import KeyFilter, RecordStatistics
 from sentrio.cluster.operator.tool.backup.manifest import (
     MANIFEST_NAME,
     SHARD_NAME,
     FileEntry,
     Manifest,
-    ShardEntry,
+    ManifestEntry,
     read_manifest,
 )
 from sentrio.cluster.operator.tool.backup.module_values import make_registry
@@ -38,7 +38,7 @@ from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.protocol.slots import ALL_SLOTS
 from sentrio.node.protocol.words import quote
 from sentrio.node.rdb.format import RdbError
-from sentrio.node.rdb.reader import RdbReader, Record
+from sentrio.node.rdb.reader import RdbReader, RdbRecord
 from sentrio.node.replication.payload import MARK_LENGTH
 from sentrio.node.scripting.libraries import parse_library_shebang
 from sentrio.node.structures.collection import Limits
@@ -55,14 +55,14 @@ class RdbFile:
     :meth:`verify`.
     """
 
-    def __init__(self, path: Path, shard: ShardEntry | None, pattern: bytes | None) -> None:
+    def __init__(self, path: Path, shard: ManifestEntry | None, pattern: bytes | None) -> None:
         self.path = path
         self.shard = shard
         self.pattern = pattern
         self.matcher = None if pattern is None else patterns.compile(pattern)
         self.filter = KeyFilter(shard.slots | shard.importing if shard else ALL_SLOTS, self.matcher)
         self.sha256 = ""
-        self.inventory = Inventory(TYPES, self.filter, int(time.time() * 1000))
+        self.inventory = RecordStatistics(TYPES, self.filter, int(time.time() * 1000))
         self.libraries: dict[bytes, bytes] = {}  # the code of each function library, by name
         self.metadata = INITIAL  # the metadata of modules
 
@@ -84,7 +84,7 @@ class RdbFile:
             meter.add(keys=len(records))
             await trio.lowlevel.checkpoint()
 
-    def read(self) -> Iterator[list[Record]]:
+    def read(self) -> Iterator[list[RdbRecord]]:
         """Yield all records in batches, without applying the filter. Raises Refused."""
         reader = RdbReader(TYPES.codecs, Limits())
         with _reading(self.path), self.path.open("rb") as file:
@@ -280,7 +280,7 @@ def _resolve_duplicates(files: Sequence[RdbFile]) -> None:
             loser.inventory.by_database[record.db] -= 1
 
 
-def _read_slots(file: RdbFile, slots: int) -> Iterator[tuple[int, Record]]:
+def _read_slots(file: RdbFile, slots: int) -> Iterator[tuple[int, RdbRecord]]:
     """Yield the records in these slots, each with its slot."""
     wanted = KeyFilter(slots, file.matcher)
     for records in file.read() if slots else ():

@@ -31,7 +31,7 @@ from sentrio.cluster.machine.transactions.messages import KEEP, MORE, RELEASE, W
 from sentrio.cluster.machine.transactions.participant import COORDINATOR_TIMEOUT_MS
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather
-from sentrio.cluster.operator.tool.backup.servers import Master
+from sentrio.cluster.operator.tool.backup.servers import ShardMaster
 from sentrio.node.client.codec import Request, raise_if_error
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
@@ -45,7 +45,7 @@ POLL_INTERVAL_SECONDS: Final = 0.001
 class WritePause:
     """One write pause of at most ``max_seconds``. Afterwards, ``seconds`` is its duration."""
 
-    def __init__(self, pool: NodePool, masters: Sequence[Master], max_seconds: float) -> None:
+    def __init__(self, pool: NodePool, masters: Sequence[ShardMaster], max_seconds: float) -> None:
         self.seconds = 0.0
         self._max_seconds = max_seconds
         self._pauses: list[_ShardLock | _ClientPause] = []
@@ -98,7 +98,7 @@ class WritePause:
         return result
 
 
-def _rank(master: Master) -> tuple[bool, bool, str]:
+def _rank(master: ShardMaster) -> tuple[bool, bool, str]:
     """Return the sort key for the order in which masters are paused.
 
     Sentrio nodes are locked in the order of their IDs, as routers lock them, so there is no

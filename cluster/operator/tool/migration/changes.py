@@ -30,7 +30,7 @@ class CopyAgain(Failed):
 
 
 @dataclass(slots=True)
-class Move:
+class ListMove:
     """An element that moves between two lists. The replication stream does not name the element.
 
     The target's reply to the pop from ``origin`` supplies ``element`` for the push.
@@ -40,7 +40,7 @@ class Move:
     element: bytes | None = None
 
 
-class Change(NamedTuple):
+class KeyChange(NamedTuple):
     """A change of one key. Without a ``command`` to replay, the key has to be fetched.
 
     ``pops`` is the move that the command begins. ``pushes`` is the move that the command ends, and
@@ -50,13 +50,13 @@ class Change(NamedTuple):
     database: int
     key: bytes
     command: list[bytes] | None = None
-    pops: Move | None = None
-    pushes: Move | None = None
+    pops: ListMove | None = None
+    pushes: ListMove | None = None
 
 
 def split_command(
     database: int, argv: list[bytes], single_key: frozenset[bytes]
-) -> list[Change] | None:
+) -> list[KeyChange] | None:
     """Return the changes that a command makes, or None if the source has to name its keys.
 
     ``argv[0]`` is in upper case. ``single_key`` has the commands whose only key is their first
@@ -65,31 +65,31 @@ def split_command(
     >>> [change.command for change in split_command(0, [b"DEL", b"a", b"b"], frozenset())]
     [[b'UNLINK', b'a'], [b'UNLINK', b'b']]
     >>> split_command(0, b"XTRIM s MINID = 5-0 acked".split(), frozenset([b"XTRIM"]))
-    [Change(database=0, key=b's', command=None, pops=None, pushes=None)]
+    [KeyChange(database=0, key=b's', command=None, pops=None, pushes=None)]
     """
     name = argv[0]
     if name in IGNORED or name.startswith((b"FT.", b"_FT.")):
         return []
     if name in (b"DEL", b"UNLINK"):
-        return [Change(database, key, [b"UNLINK", key]) for key in argv[1:]]
+        return [KeyChange(database, key, [b"UNLINK", key]) for key in argv[1:]]
     if name in (b"MSET", b"MSETNX"):
         pairs = zip(argv[1::2], argv[2::2], strict=True)
-        return [Change(database, key, [b"SET", key, value]) for key, value in pairs]
+        return [KeyChange(database, key, [b"SET", key, value]) for key, value in pairs]
     if name == b"MOVE":
-        return [Change(database, argv[1]), Change(int(argv[2]), argv[1])]
+        return [KeyChange(database, argv[1]), KeyChange(int(argv[2]), argv[1])]
     if name == b"COPY":
         numbers = [argv[at + 1] for at in range(3, len(argv)) if argv[at].upper() == b"DB"]
-        return [Change(int(numbers[-1]) if numbers else database, argv[2])]
+        return [KeyChange(int(numbers[-1]) if numbers else database, argv[2])]
     if name in (b"LMOVE", b"RPOPLPUSH", b"SMOVE"):
         return _split_move(database, argv)
     if name == b"PFMERGE":  # COMMAND GETKEYSANDFLAGS fails for it if it has only one key.
-        return [Change(database, argv[1])]
+        return [KeyChange(database, argv[1])]
     if name == b"XGROUP":
-        return [Change(database, argv[2], argv)]
+        return [KeyChange(database, argv[2], argv)]
     if name in (b"XADD", b"XTRIM") and _trims_by_references(argv[2:]):
-        return [Change(database, argv[1])]
+        return [KeyChange(database, argv[1])]
     if name in single_key:
-        return [Change(database, argv[1], None if name.startswith(b"RESTORE") else argv)]
+        return [KeyChange(database, argv[1], None if name.startswith(b"RESTORE") else argv)]
     return None
 
 
@@ -98,7 +98,7 @@ def _trims_by_references(words: list[bytes]) -> bool:
     return _has_any(words, (b"MINID", b"MAXLEN")) and _has_any(words, (b"DELREF", b"ACKED"))
 
 
-def _split_move(database: int, argv: list[bytes]) -> list[Change]:
+def _split_move(database: int, argv: list[bytes]) -> list[KeyChange]:
     """Split SMOVE, LMOVE or RPOPLPUSH into a change of each of the two keys.
 
     The removal is replayed, so that a long job queue is not fetched again for each popped job.
@@ -106,27 +106,27 @@ def _split_move(database: int, argv: list[bytes]) -> list[Change]:
     name, origin, destination = argv[:3]
     if name == b"SMOVE":
         return [
-            Change(database, origin, [b"SREM", origin, argv[3]]),
-            Change(database, destination, [b"SADD", destination, argv[3]]),
+            KeyChange(database, origin, [b"SREM", origin, argv[3]]),
+            KeyChange(database, destination, [b"SADD", destination, argv[3]]),
         ]
     if origin == destination:
-        return [Change(database, origin, argv)]
+        return [KeyChange(database, origin, argv)]
     ends = [word.upper() for word in argv[3:]] or [b"RIGHT", b"LEFT"]
-    move = Move((database, origin))
+    move = ListMove((database, origin))
     return [
-        Change(database, origin, [ends[0][:1] + b"POP", origin], pops=move),
-        Change(database, destination, [ends[1][:1] + b"PUSH", destination], pushes=move),
+        KeyChange(database, origin, [ends[0][:1] + b"POP", origin], pops=move),
+        KeyChange(database, destination, [ends[1][:1] + b"PUSH", destination], pushes=move),
     ]
 
 
-def list_written_keys(database: int, argv: list[bytes], keys: Reply) -> list[Change]:
+def list_written_keys(database: int, argv: list[bytes], keys: Reply) -> list[KeyChange]:
     """Return the changes of a command, given the reply to COMMAND GETKEYSANDFLAGS for it.
 
     Raises CopyAgain for a command without keys, such as FLUSHALL and SWAPDB.
     """
     if isinstance(keys, ErrorReply) or not keys:
         raise CopyAgain(f"The source has executed {argv[0].decode(errors='replace')}")
-    return [Change(database, key) for key, flags in keys if b"RO" not in flags]
+    return [KeyChange(database, key) for key, flags in keys if b"RO" not in flags]
 
 
 def is_absolute(command: list[bytes]) -> bool:

@@ -10,15 +10,15 @@ from typing import Final, NamedTuple
 
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.cluster.operator.tool.backup.servers import Master
+from sentrio.cluster.operator.tool.backup.servers import ShardMaster
 from sentrio.cluster.operator.tool.backup.verification import TYPES
 from sentrio.cluster.operator.tool.migration.changes import EXPIRY_MARGIN_MS, Name
-from sentrio.cluster.operator.tool.migration.feeds import Feed
+from sentrio.cluster.operator.tool.migration.feeds import ChangeSource
 from sentrio.cluster.operator.tool.migration.mirror import Mirror
 from sentrio.cluster.operator.tool.migration.source import FETCH_KEYS
 from sentrio.cluster.operator.tool.mover import format_key
 from sentrio.node.client.info import count_keys, parse_subfields
-from sentrio.node.rdb.reader import Record
+from sentrio.node.rdb.reader import RdbRecord
 from sentrio.node.structures.collection import Collection
 from sentrio.node.structures.module_value import ModuleValue
 
@@ -28,14 +28,14 @@ SAMPLE_KEYS: Final = 10_000
 EXPIRING_HASHES: Final = ("subexpiry", "keys_with_volatile_items")
 
 
-class Comparison(NamedTuple):
+class ComparisonResult(NamedTuple):
     """How many keys were compared, and how many of them differed and were copied again."""
 
     compared: int
     repaired: int
 
 
-async def compare(mirror: Mirror, compares_all: bool, display: Display) -> Comparison:
+async def compare(mirror: Mirror, compares_all: bool, display: Display) -> ComparisonResult:
     """Compare the values and expiry times of source and target, and repair differences.
 
     Only a sample is compared, unless ``compares_all`` is set or the sample has a difference. Raises
@@ -49,11 +49,13 @@ async def compare(mirror: Mirror, compares_all: bool, display: Display) -> Compa
             repaired += await _compare_shard(mirror, feed, limit, meter, display)
     if repaired and not compares_all:
         compared, more = await compare(mirror, True, display)
-        return Comparison(compared, repaired + more)
-    return Comparison(meter.keys_done, repaired)
+        return ComparisonResult(compared, repaired + more)
+    return ComparisonResult(meter.keys_done, repaired)
 
 
-def check_counts(sources: Sequence[Master], targets: Sequence[Master], display: Display) -> None:
+def check_counts(
+    sources: Sequence[ShardMaster], targets: Sequence[ShardMaster], display: Display
+) -> None:
     """Raise Failed if the target has fewer keys than the source, whose writes have stopped.
 
     Only keys that cannot expire are counted, since each side removes expired keys at its own pace.
@@ -72,7 +74,7 @@ def check_counts(sources: Sequence[Master], targets: Sequence[Master], display: 
 
 
 async def _compare_shard(
-    mirror: Mirror, feed: Feed, limit: float, meter: ProgressMeter, display: Display
+    mirror: Mirror, feed: ChangeSource, limit: float, meter: ProgressMeter, display: Display
 ) -> int:
     compared = repaired = 0
     async with aclosing(mirror.scan(feed)) as steps:
@@ -96,7 +98,7 @@ async def _compare_shard(
 
 
 async def _find_differences(
-    mirror: Mirror, feed: Feed, database: int, keys: Sequence[bytes]
+    mirror: Mirror, feed: ChangeSource, database: int, keys: Sequence[bytes]
 ) -> set[Name]:
     """Return the keys that differ, ignoring keys that change during the comparison."""
     feed.watched = {(database, key) for key in keys}
@@ -113,7 +115,7 @@ async def _find_differences(
     return different & feed.watched
 
 
-def _is_equal(original: Record, copy: Record | None) -> bool:
+def _is_equal(original: RdbRecord, copy: RdbRecord | None) -> bool:
     """Return whether the target's copy of a key matches the source's original.
 
     A key that is about to expire may be missing on the target. Values with expiring elements are

@@ -21,11 +21,11 @@ import trio
 from sentrio.cluster.operator.deployment.errors import find_failure
 from sentrio.cluster.operator.tool.archive.following import StreamReceiver, find_resumption
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable, is_transient
-from sentrio.cluster.operator.tool.backup.servers import Master
+from sentrio.cluster.operator.tool.backup.servers import ShardMaster
 from sentrio.cluster.operator.tool.backup.snapshot import Snapshot
 from sentrio.cluster.operator.tool.migration.changes import (
-    Change,
     CopyAgain,
+    KeyChange,
     Name,
     list_written_keys,
     split_command,
@@ -78,7 +78,7 @@ class DiskQueue:
             self._files.pop().close()
 
 
-class Feed(ABC):
+class ChangeSource(ABC):
     """The changes of one shard. A *position* is a number that grows along the feed.
 
     master      the server that sends the changes. Each survey updates ``candidate`` instead
@@ -93,7 +93,7 @@ class Feed(ABC):
 
     has_offsets = False
 
-    def __init__(self, source: Source, master: Master, folder: Path) -> None:
+    def __init__(self, source: Source, master: ShardMaster, folder: Path) -> None:
         self.master = self.candidate = master
         self.taken = self.applied = self.forgotten = self.horizon = 0
         self.fetched: dict[Name, int] = {}
@@ -117,7 +117,7 @@ class Feed(ABC):
         """Return a position after all writes that the master has executed so far."""
 
     @abstractmethod
-    async def take(self) -> list[tuple[int, Change]]:
+    async def take(self) -> list[tuple[int, KeyChange]]:
         """Return the next changes, each with its position. The queue must not be empty."""
 
     def advance(self) -> None:
@@ -133,7 +133,7 @@ class Feed(ABC):
         self.has_data.set()
 
 
-class ReplicationFeed(Feed):
+class ReplicationFeed(ChangeSource):
     """A feed from the replication stream. Positions are replication offsets.
 
     The snapshot that precedes the stream is saved to the file ``snapshot``.
@@ -141,7 +141,7 @@ class ReplicationFeed(Feed):
 
     has_offsets = True
 
-    def __init__(self, source: Source, master: Master, snapshot: Path) -> None:
+    def __init__(self, source: Source, master: ShardMaster, snapshot: Path) -> None:
         super().__init__(source, master, snapshot.parent)
         self.snapshot = snapshot
         self._history = ""
@@ -233,7 +233,7 @@ class ReplicationFeed(Feed):
         self._receiver.pull()
         return int(info["master_repl_offset"])
 
-    async def take(self) -> list[tuple[int, Change]]:
+    async def take(self) -> list[tuple[int, KeyChange]]:
         if self._requests is None:
             self._requests = self._parser.feed(self.queue.take(ROUND_BYTES))
         requests = self._requests
@@ -242,7 +242,7 @@ class ReplicationFeed(Feed):
         if ends and ends[-1] != self._parser.used:
             ends = [self._parser.end_of(count + 1, requests) for count in range(len(requests))]
         database = self._database
-        commands: list[tuple[int, int, list[bytes], list[Change] | None]] = []
+        commands: list[tuple[int, int, list[bytes], list[KeyChange] | None]] = []
         for argv, end in zip(requests, ends, strict=True):
             if not argv:
                 continue
@@ -275,13 +275,13 @@ class ReplicationFeed(Feed):
         ]
 
 
-class NotificationFeed(Feed):
+class NotificationFeed(ChangeSource):
     """A feed from keyspace notifications.
 
     Notifications have no offsets, so numbered PINGs on the same connection serve as positions.
     """
 
-    def __init__(self, source: Source, master: Master, folder: Path) -> None:
+    def __init__(self, source: Source, master: ShardMaster, folder: Path) -> None:
         super().__init__(source, master, folder)
         self._pings = 0
 
@@ -311,12 +311,12 @@ class NotificationFeed(Feed):
         self._receiver.pull()
         return self._pings + 1
 
-    async def take(self) -> list[tuple[int, Change]]:
+    async def take(self) -> list[tuple[int, KeyChange]]:
         changes = []
         for kind, *words in self._parser.feed(self.queue.take(ROUND_BYTES)):
             if kind == b"pong":
                 self.taken = int(words[0])
             else:
                 database = int(words[1].partition(b"@")[2].partition(b"_")[0])
-                changes.append((self.taken + 1, Change(database, words[2])))
+                changes.append((self.taken + 1, KeyChange(database, words[2])))
         return changes

@@ -23,7 +23,7 @@ from sentrio.cluster.operator.deployment.retries import Backoff
 from sentrio.cluster.operator.tool.backup.attempts import is_transient, retry
 from sentrio.cluster.operator.tool.backup.loader import WritesLost
 from sentrio.cluster.operator.tool.backup.preflight import find_conflicting_libraries
-from sentrio.cluster.operator.tool.backup.servers import Master, Servers
+from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.tool.migration import report
 from sentrio.cluster.operator.tool.migration.changes import CopyAgain
 from sentrio.cluster.operator.tool.migration.comparison import check_counts, compare
@@ -165,7 +165,7 @@ class _Migration:
         if not display.dry_run:
             display.confirm("Migrate, and cut over?" if request.cutover else "Start the migration?")
 
-    def _plan_overwriting(self, targets: Sequence[Master], conflicts: Sequence[str]) -> None:
+    def _plan_overwriting(self, targets: Sequence[ShardMaster], conflicts: Sequence[str]) -> None:
         keys = sum(master.keys for master in targets)
         ledger, servers = self._target.ledger, self._target.servers
         is_known = ledger.knows(servers.ids)
@@ -408,7 +408,7 @@ class _Input:
             self._buffer += data or b"\n"
 
 
-def _describe(masters: Sequence[Master]) -> str:
+def _describe(masters: Sequence[ShardMaster]) -> str:
     shards = [master for master in masters if master.slots]
     first = shards[0]
     place = f"the cluster of {first.address}, {len(shards)} shards" if first.member else first.name

@@ -13,14 +13,14 @@ import trio
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather, retry
-from sentrio.cluster.operator.tool.backup.batching import Batch, BatchBuilder, KeyFilter
+from sentrio.cluster.operator.tool.backup.batching import BatchBuilder, KeyFilter, RecordBatch
 from sentrio.cluster.operator.tool.backup.preflight import check_target
-from sentrio.cluster.operator.tool.backup.servers import Master
+from sentrio.cluster.operator.tool.backup.servers import ShardMaster
 from sentrio.cluster.operator.tool.backup.verification import TYPES, Contents, RdbFile
 from sentrio.cluster.operator.tool.migration.changes import FIELD_EXPIRY, CopyAgain, Name
 from sentrio.cluster.operator.tool.migration.feeds import (
     ROUND_BYTES,
-    Feed,
+    ChangeSource,
     NotificationFeed,
     ReplicationFeed,
 )
@@ -34,7 +34,7 @@ from sentrio.cluster.operator.tool.migration.source import (
 from sentrio.cluster.operator.tool.migration.target import Target
 from sentrio.node.client.info import count_keys, parse_info, parse_subfields
 from sentrio.node.protocol.slots import key_slot
-from sentrio.node.rdb.reader import Record
+from sentrio.node.rdb.reader import RdbRecord
 
 T = TypeVar("T")
 
@@ -58,12 +58,12 @@ class Mirror:
     ) -> None:
         self.source = source
         self.target = target
-        self.feeds: list[Feed] = []
+        self.feeds: list[ChangeSource] = []
         self.copied = self.replayed = self.refetched = 0
         self._stall_timeout = stall_timeout
         self._display = display
         self._has_progressed = trio.Event()
-        self._silent_calls: dict[Feed, list[str]] = {}
+        self._silent_calls: dict[ChangeSource, list[str]] = {}
         self._lock = trio.Lock()  # held while keys of the target are changed
 
     @asynccontextmanager
@@ -104,7 +104,7 @@ class Mirror:
         keys = sum(feed.master.keys for feed in self.feeds)
         with self._display.progress("Copying", 0, keys) as meter:
             # The next batch is encoded while the target works on the current one.
-            sender, receiver = trio.open_memory_channel[Batch](0)
+            sender, receiver = trio.open_memory_channel[RecordBatch](0)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._load, receiver, meter)
                 with sender:
@@ -136,10 +136,10 @@ class Mirror:
             if not busy:
                 await has_data.wait()
 
-    async def catch_up(self, feeds: Iterable[Feed] | None = None) -> None:
+    async def catch_up(self, feeds: Iterable[ChangeSource] | None = None) -> None:
         """Return when the target has all writes that the source had executed before the call."""
 
-        async def wait(feed: Feed) -> None:
+        async def wait(feed: ChangeSource) -> None:
             master, position = feed.master, await feed.mark()
             while feed.applied < position:
                 if feed.master is not master:
@@ -148,12 +148,12 @@ class Mirror:
 
         await gather(lambda feed: self.retry(partial(wait, feed)), feeds or self.feeds)
 
-    async def repair(self, feed: Feed, names: set[Name]) -> None:
+    async def repair(self, feed: ChangeSource, names: set[Name]) -> None:
         """Copy these keys from the source to the target again."""
         async with self._lock:
             await self._refetch(feed, names)
 
-    async def survey(self) -> list[Master]:
+    async def survey(self) -> list[ShardMaster]:
         """Return the source's masters. Raises CopyAgain if their slots have changed."""
         masters = await self.retry(self.source.find_masters)
         slots = [feed.master.slots for feed in self.feeds]
@@ -164,7 +164,7 @@ class Mirror:
         await self.retry(self._check_silent_commands)
         return masters
 
-    async def scan(self, feed: Feed) -> AsyncGenerator[tuple[int, list[bytes]], None]:
+    async def scan(self, feed: ChangeSource) -> AsyncGenerator[tuple[int, list[bytes]], None]:
         """Yield a shard's keys in batches, as (database, keys)."""
         pool = self.source.pool
         reply = await self.retry(lambda: pool.call(feed.master.address, "INFO", "keyspace"))
@@ -176,7 +176,9 @@ class Mirror:
                 cursor, keys = await self.retry(step)
                 yield database, keys
 
-    async def fetch(self, feed: Feed, database: int, keys: Sequence[bytes]) -> list[Fetched]:
+    async def fetch(
+        self, feed: ChangeSource, database: int, keys: Sequence[bytes]
+    ) -> list[Fetched]:
         """Read keys from a shard's current master."""
 
         async def attempt() -> list[Fetched]:
@@ -190,11 +192,11 @@ class Mirror:
         return await self.retry(attempt)
 
     async def _scan_step(
-        self, feed: Feed, database: int, cursor: bytes
+        self, feed: ChangeSource, database: int, cursor: bytes
     ) -> tuple[bytes, list[bytes]]:
         return await self.source.scan(feed.master.address, database, cursor)
 
-    async def _find_settled_masters(self) -> list[Master]:
+    async def _find_settled_masters(self) -> list[ShardMaster]:
         masters = await self.source.find_masters()
         if is_resharding(masters):
             raise Unavailable("The source is moving slots")
@@ -214,9 +216,9 @@ class Mirror:
                 if self._silent_calls.setdefault(feed, calls) != calls:
                     raise CopyAgain("The source has executed FLUSHALL, FLUSHDB or SWAPDB")
 
-    async def _verify_snapshots(self) -> dict[Feed, RdbFile]:
+    async def _verify_snapshots(self) -> dict[ChangeSource, RdbFile]:
         """Read and check the downloaded snapshots. Raises Refused if the target can't load them."""
-        files: dict[Feed, RdbFile] = {
+        files: dict[ChangeSource, RdbFile] = {
             feed: RdbFile(feed.snapshot, None, None)
             for feed in self.feeds
             if isinstance(feed, ReplicationFeed)
@@ -240,7 +242,7 @@ class Mirror:
         await self.retry(partial(check_target, pool, masters, Contents(None, [*files.values()])))
         return files
 
-    async def _read_snapshot(self, file: RdbFile) -> AsyncIterator[list[Record]]:
+    async def _read_snapshot(self, file: RdbFile) -> AsyncIterator[list[RdbRecord]]:
         """Yield a file's records in batches.
 
         While the feeds receive many changes, sleep between batches to leave them half of the time.
@@ -256,10 +258,10 @@ class Mirror:
 
     async def _read_all(
         self,
-        feed: Feed,
+        feed: ChangeSource,
         file: RdbFile | None,
         builder: BatchBuilder,
-        batches: trio.MemorySendChannel[Batch],
+        batches: trio.MemorySendChannel[RecordBatch],
     ) -> None:
         if file:
             async for records in self._read_snapshot(file):
@@ -275,11 +277,13 @@ class Mirror:
         for batch in builder.finish():
             await batches.send(batch)
 
-    async def _load(self, batches: trio.MemoryReceiveChannel[Batch], meter: ProgressMeter) -> None:
+    async def _load(
+        self, batches: trio.MemoryReceiveChannel[RecordBatch], meter: ProgressMeter
+    ) -> None:
         async for batch in batches:
             await self.target.load(batch, meter)
 
-    async def _apply(self, feed: Feed) -> None:
+    async def _apply(self, feed: ChangeSource) -> None:
         """Apply the next part of a feed."""
         spooled = feed.queue.size
         stale: set[Name] = set()
@@ -313,7 +317,9 @@ class Mirror:
         await self._refetch(feed, together, len(together))
         feed.advance()
 
-    async def _refetch(self, feed: Feed, names: set[Name], at_once: int = FETCH_KEYS) -> None:
+    async def _refetch(
+        self, feed: ChangeSource, names: set[Name], at_once: int = FETCH_KEYS
+    ) -> None:
         by_database: dict[int, list[bytes]] = {}
         for database, key in names:
             by_database.setdefault(database, []).append(key)

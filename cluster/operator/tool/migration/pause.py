@@ -16,7 +16,7 @@ import trio
 
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.tool.backup.attempts import gather
-from sentrio.cluster.operator.tool.backup.servers import Master
+from sentrio.cluster.operator.tool.backup.servers import ShardMaster
 from sentrio.cluster.operator.tool.migration.source import Source
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Request, raise_if_error
@@ -41,7 +41,7 @@ class SourcePause:
     The methods can raise PauseBroken, ErrorReply and Unreachable.
     """
 
-    def __init__(self, source: Source, masters: Sequence[Master]) -> None:
+    def __init__(self, source: Source, masters: Sequence[ShardMaster]) -> None:
         self._source = source
         self._pool = source.pool
         self._masters = masters
@@ -52,7 +52,7 @@ class SourcePause:
     async def begin(self, seconds: float) -> None:
         """Pause the writes of all masters for ``seconds``, and send each master its canary."""
 
-        async def pause(master: Master) -> None:
+        async def pause(master: ShardMaster) -> None:
             canary = self._pool.open(master.address, self._pool.timeout)
             self._canaries.append(canary)
             self._ids[master.address] = await canary.call("CLIENT", "ID")
@@ -126,7 +126,7 @@ class SourcePause:
         for canary in self._canaries:
             canary.close()
 
-    async def _is_canary_blocked(self, master: Master) -> bool:
+    async def _is_canary_blocked(self, master: ShardMaster) -> bool:
         request: Request = ["CLIENT", "LIST", "ID", self._ids[master.address]]
         (reply,) = await self._pool.send_repeatable(master.address, [request])
         return b"b" in _parse(raise_if_error(reply)).get(b"flags", b"")

@@ -10,7 +10,7 @@ from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.backup.attempts import is_transient
 from sentrio.cluster.operator.tool.backup.preflight import check_databases
-from sentrio.cluster.operator.tool.backup.servers import Master, format_slots
+from sentrio.cluster.operator.tool.backup.servers import ShardMaster, format_slots
 from sentrio.cluster.operator.tool.data_types import choose_checks
 from sentrio.cluster.operator.tool.migration.source import Source
 from sentrio.node.client.errors import ErrorReply
@@ -31,7 +31,7 @@ WEAKER_GUARANTEE: Final = (
 )
 
 
-def check_pair(sources: Sequence[Master], targets: Sequence[Master]) -> None:
+def check_pair(sources: Sequence[ShardMaster], targets: Sequence[ShardMaster]) -> None:
     """Raise Refused unless a migration from ``sources`` to ``targets`` is possible."""
     if {master.history for master in sources} & {master.history for master in targets}:
         raise Refused("SOURCE and TARGET have the same data: they are one deployment.")
@@ -51,7 +51,7 @@ def check_pair(sources: Sequence[Master], targets: Sequence[Master]) -> None:
 
 
 async def check_types(
-    source: Source, sources: Sequence[Master], pool: NodePool, targets: Sequence[Master]
+    source: Source, sources: Sequence[ShardMaster], pool: NodePool, targets: Sequence[ShardMaster]
 ) -> None:
     """Raise Refused if the source has keys that the target cannot read. May scan the source."""
     checks = set()
@@ -66,8 +66,8 @@ async def check_types(
 
 
 async def check_notifications(
-    source: Source, sources: Sequence[Master], failure: type[Failed | Refused]
-) -> list[Master]:
+    source: Source, sources: Sequence[ShardMaster], failure: type[Failed | Refused]
+) -> list[ShardMaster]:
     """Raise ``failure`` if a master does not publish all key event notifications.
 
     Returns the masters whose `notify-keyspace-events` cannot be read.
@@ -92,9 +92,9 @@ async def check_notifications(
 
 async def report(
     source: Source,
-    sources: Sequence[Master],
+    sources: Sequence[ShardMaster],
     pool: NodePool,
-    targets: Sequence[Master],
+    targets: Sequence[ShardMaster],
     display: Display,
 ) -> list[str]:
     """Print and return what will not be migrated. Raises Refused if a database is missing."""

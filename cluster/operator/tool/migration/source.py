@@ -10,7 +10,7 @@ from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.routers import find_entry
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable
-from sentrio.cluster.operator.tool.backup.servers import Master, Servers
+from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.tool.backup.verification import TYPES
 from sentrio.cluster.operator.tool.libraries import read_libraries
 from sentrio.cluster.operator.tool.mover import format_key
@@ -22,7 +22,7 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.payload import DumpError, load
-from sentrio.node.rdb.reader import Record
+from sentrio.node.rdb.reader import RdbRecord
 from sentrio.node.structures.collection import Limits
 
 SCAN_COUNT: Final = 1000
@@ -36,7 +36,7 @@ class Fetched(NamedTuple):
     """A key as read at a replication offset. ``record`` is None if the key does not exist."""
 
     key: bytes
-    record: Record | None
+    record: RdbRecord | None
     offset: int
 
 
@@ -50,7 +50,9 @@ class Source:
         self.pool = pool
         self._servers = servers
         self._sentinels = sentinels
-        self._masters: dict[int, Master] = {}  # the masters of the last survey, by slot bitmask
+        self._masters: dict[
+            int, ShardMaster
+        ] = {}  # the masters of the last survey, by slot bitmask
 
     @classmethod
     async def connect(cls, pool: NodePool, name: str, sentinel_password: str) -> Source:
@@ -74,7 +76,7 @@ class Source:
         """The masters and replicas of the last survey."""
         return self._servers.reachable
 
-    async def find_masters(self) -> list[Master]:
+    async def find_masters(self) -> list[ShardMaster]:
         """Return the masters that have slots, ordered by slot. Can also raise Failed."""
         if self._sentinels and not self._servers.is_cluster:
             # Ask the sentinels, because after a failover the former master may still report itself
@@ -89,7 +91,7 @@ class Source:
         self._masters = {master.slots: master for master in masters}
         return masters
 
-    async def read_libraries(self, masters: Sequence[Master]) -> dict[bytes, bytes]:
+    async def read_libraries(self, masters: Sequence[ShardMaster]) -> dict[bytes, bytes]:
         """Return the code of the function libraries by name. The first master's version wins."""
         libraries: dict[bytes, bytes] = {}
         for master in reversed(masters):
@@ -97,7 +99,7 @@ class Source:
                 libraries |= await read_libraries(connection)
         return libraries
 
-    async def list_single_key_commands(self, master: Master) -> frozenset[bytes]:
+    async def list_single_key_commands(self, master: ShardMaster) -> frozenset[bytes]:
         """Return the commands whose only key is their first argument, in upper case."""
         return frozenset(
             name.upper()
@@ -105,7 +107,7 @@ class Source:
             if first == last == 1 and b"movablekeys" not in flags
         )
 
-    async def allows_psync(self, master: Master) -> bool:
+    async def allows_psync(self, master: ShardMaster) -> bool:
         """Return whether the user may run PSYNC. The probe is invalid, so it causes no fork."""
         with closing(self.pool.open(master.address, self.pool.timeout)) as connection:
             (reply,) = await connection.pipeline([["PSYNC", "?", "probe"]])
@@ -121,7 +123,7 @@ class Source:
         return cursor, keys
 
     async def fetch(
-        self, master: Master, database: int, keys: Sequence[bytes], with_offset: bool
+        self, master: ShardMaster, database: int, keys: Sequence[bytes], with_offset: bool
     ) -> list[Fetched]:
         """Read keys with their deadlines. Raises Failed for a value that Sentrio cannot read.
 
@@ -147,7 +149,7 @@ class Source:
         return fetched
 
 
-def decode(database: int, key: bytes, payload: Reply, deadline: Reply) -> Record | None:
+def decode(database: int, key: bytes, payload: Reply, deadline: Reply) -> RdbRecord | None:
     """Build a key's record from the replies to DUMP and PEXPIRETIME.
 
     Returns None if the key does not exist. Raises ErrorReply and Failed.
@@ -161,16 +163,16 @@ def decode(database: int, key: bytes, payload: Reply, deadline: Reply) -> Record
             f"Sentrio cannot read the key {format_key(key)}: {error}. Delete or convert it, and "
             "run the command again."
         ) from None
-    return Record(database, key, value, None if raise_if_error(deadline) < 0 else deadline, 0, 0)
+    return RdbRecord(database, key, value, None if raise_if_error(deadline) < 0 else deadline, 0, 0)
 
 
-def is_resharding(masters: Sequence[Master]) -> bool:
+def is_resharding(masters: Sequence[ShardMaster]) -> bool:
     """Return whether a slot is moving key by key."""
     lines = [master.member.me for master in masters if master.member]
     return any(line.migrating or line.importing for line in lines)
 
 
-def _check_successor(former: Master, master: Master) -> None:
+def _check_successor(former: ShardMaster, master: ShardMaster) -> None:
     """Raise Failed if a restarted or replaced master has lost most of its keys.
 
     Copying again would delete the target's keys, which may be the only copy left.

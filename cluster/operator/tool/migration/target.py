@@ -11,16 +11,21 @@ import trio
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.tool.backup.attempts import gather, is_transient
-from sentrio.cluster.operator.tool.backup.batching import Batch, BatchBuilder, KeyFilter, Write
+from sentrio.cluster.operator.tool.backup.batching import (
+    BatchBuilder,
+    KeyFilter,
+    RecordBatch,
+    Write,
+)
 from sentrio.cluster.operator.tool.backup.loader import Loader
-from sentrio.cluster.operator.tool.backup.servers import Master, Servers
+from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.tool.backup.verification import TYPES
 from sentrio.cluster.operator.tool.libraries import read_libraries
 from sentrio.cluster.operator.tool.migration.changes import (
     LIST_REMOVALS,
     NO_DEADLINE,
     NO_SUCH_KEY,
-    Change,
+    KeyChange,
     Name,
     is_absolute,
     is_exact,
@@ -32,7 +37,7 @@ from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import ALL_SLOTS, key_slot
-from sentrio.node.rdb.reader import Record
+from sentrio.node.rdb.reader import RdbRecord
 
 MAX_REMEMBERED_DEADLINES: Final = 100_000
 MIN_ROUND_TRIPS: Final = 8
@@ -68,7 +73,7 @@ class Target:
         self._deadlines: OrderedDict[Name, int] = OrderedDict()
         self._display = display
 
-    async def survey(self) -> list[Master]:
+    async def survey(self) -> list[ShardMaster]:
         """Return the masters. Raises WritesLost after a failover that may have lost writes."""
         async with self._lock:
             await self._loader.run(self._loader.find_masters)
@@ -121,12 +126,12 @@ class Target:
             self.check_consent(f"{keys} keys that this migration has not written")
         self._evictions = 0
 
-    async def load(self, batch: Batch, meter: ProgressMeter) -> None:
+    async def load(self, batch: RecordBatch, meter: ProgressMeter) -> None:
         """Write a batch of the initial copy."""
         self.ledger.append(batch.database, batch.names)
         await self._send(batch, meter)
 
-    async def replace(self, records: list[Record], deleted: Sequence[Name]) -> None:
+    async def replace(self, records: list[RdbRecord], deleted: Sequence[Name]) -> None:
         """Write ``records``, and delete the ``deleted`` keys that the migration has written."""
         self.ledger.add([(record.db, record.key) for record in records])
         for record in records:
@@ -137,13 +142,15 @@ class Target:
         for name in deleted:
             self._remember(name, NO_DEADLINE)
 
-    async def replay(self, changes: Sequence[Change], is_behind: Callable[[], bool]) -> set[Name]:
+    async def replay(
+        self, changes: Sequence[KeyChange], is_behind: Callable[[], bool]
+    ) -> set[Name]:
         """Send each change's command at most once. Return the keys that have to be fetched.
 
         The push of a moved element, and its key's later commands, wait for the reply to the pop.
         They are given up if that takes many round trips and the migration ``is_behind``.
         """
-        waiting: dict[Name, deque[Change]] = {}
+        waiting: dict[Name, deque[KeyChange]] = {}
         new: set[Name] = set()
         for change in changes:
             assert change.command is not None
@@ -166,7 +173,7 @@ class Target:
             round_trips += 1
         return stale | waiting.keys()
 
-    async def _replay_ready(self, ready: dict[Name, list[Change]], new: set[Name]) -> set[Name]:
+    async def _replay_ready(self, ready: dict[Name, list[KeyChange]], new: set[Name]) -> set[Name]:
         """Replay changes in one round trip. The source has just created the keys in ``new``."""
         stale: set[Name] = set()
 
@@ -187,7 +194,7 @@ class Target:
         return stale
 
     async def _replay_at(
-        self, address: Address, database: int, work: list[tuple[Change, bool]]
+        self, address: Address, database: int, work: list[tuple[KeyChange, bool]]
     ) -> set[Name]:
         """Replay changes, each with whether it creates a key that the migration has never had."""
         requests: list[list[bytes]] = []
@@ -231,9 +238,9 @@ class Target:
         if len(self._deadlines) > MAX_REMEMBERED_DEADLINES:
             self._deadlines.popitem(last=False)
 
-    async def read(self, database: int, keys: Sequence[bytes]) -> dict[bytes, Record | None]:
+    async def read(self, database: int, keys: Sequence[bytes]) -> dict[bytes, RdbRecord | None]:
         """Read keys from the target, with their values and expiry times."""
-        found: dict[bytes, Record | None] = {}
+        found: dict[bytes, RdbRecord | None] = {}
 
         async def read_share(share: tuple[tuple[Address, int], list[Name]]) -> None:
             place, names = share
@@ -251,7 +258,7 @@ class Target:
     async def set_libraries(self, libraries: dict[bytes, bytes]) -> None:
         """Load ``libraries``, and delete other libraries that the migration loaded earlier."""
 
-        async def update(master: Master) -> None:
+        async def update(master: ShardMaster) -> None:
             async with self.servers.pool.connected(master.address) as connection:
                 present = await read_libraries(connection)
             gone = present.keys() & self.ledger.list_libraries() - libraries.keys()
@@ -271,7 +278,7 @@ class Target:
         async with self._lock:
             await self._loader.run(update_all)
 
-    async def _change_library(self, master: Master, name: bytes, *words: Word) -> None:
+    async def _change_library(self, master: ShardMaster, name: bytes, *words: Word) -> None:
         try:
             await self.servers.pool.call(master.address, "FUNCTION", *words)
         except ErrorReply as error:
@@ -292,20 +299,20 @@ class Target:
         return shares
 
     async def _unlink(self, names: Iterable[Name]) -> None:
-        batches: dict[int, Batch] = {}
+        batches: dict[int, RecordBatch] = {}
         for database, key in names:
-            batch = batches.get(database) or batches.setdefault(database, Batch(database))
+            batch = batches.get(database) or batches.setdefault(database, RecordBatch(database))
             batch.writes.append(Write(key_slot(key), encode_request([b"UNLINK", key]), 1, 0))
         for batch in batches.values():
             await self._send(batch, None)
 
-    async def _send(self, batch: Batch, meter: ProgressMeter | None) -> None:
+    async def _send(self, batch: RecordBatch, meter: ProgressMeter | None) -> None:
         self.fields_expire |= batch.has_expiring_elements
         async with self._lock:
             await self._loader.send(batch, meter)
 
 
-def _take_ready(changes: deque[Change]) -> list[Change]:
+def _take_ready(changes: deque[KeyChange]) -> list[KeyChange]:
     """Remove and return a key's changes up to the first push whose element is not known yet."""
     ready = []
     while changes:

@@ -6,7 +6,7 @@ from typing import Final
 
 from sentrio.node.module_api import Arguments, Context, Reply, ReplyError, parse_integer
 from sentrio.node.modules.json.commands.formats import expand, take_format
-from sentrio.node.modules.json.commands.targets import Update
+from sentrio.node.modules.json.commands.targets import PathUpdate
 from sentrio.node.modules.json.editor import check_insertion
 from sentrio.node.modules.json.layout import Layout
 from sentrio.node.modules.json.text import parse, serialize
@@ -31,7 +31,7 @@ def insert(ctx: Context, key: bytes, path: bytes, index: int | None, texts: list
         return len(array)
 
     values = [parse(text) for text in texts]
-    update = Update(ctx, key, path, list)
+    update = PathUpdate(ctx, key, path, list)
     check_insertion(values, update.targets)
     if index is not None and any(abs(index) > len(each.value) for each in update.targets):
         raise ReplyError("ERR index out of bounds")
@@ -51,7 +51,7 @@ def pop(ctx: Context, key: bytes, args: Arguments) -> Reply:
     expansion = take_format(ctx, args, b"STRINGS") if has_format else None
     path = args.take() if args.remaining() else b"."
     index = _take_index(args)
-    update = Update(ctx, key, path, list)
+    update = PathUpdate(ctx, key, path, list)
     if expansion is not None and update.is_legacy:
         raise ReplyError("Legacy paths are supported only with FORMAT STRINGS")
     return update.make_reply(update.modify(change), NOT_AN_ARRAY)
@@ -72,5 +72,5 @@ def trim(ctx: Context, key: bytes, path: bytes, start: int, stop: int) -> Reply:
         update.editor.remove(array, range(min(first, len(array))))
         return len(array)
 
-    update = Update(ctx, key, path, list)
+    update = PathUpdate(ctx, key, path, list)
     return update.make_reply(update.modify(change), NOT_AN_ARRAY)

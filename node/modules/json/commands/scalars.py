@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final, Literal
 
 from sentrio.node.module_api import Context, Reply, ReplyError
-from sentrio.node.modules.json.commands.targets import WRONG_TYPE, Update
+from sentrio.node.modules.json.commands.targets import WRONG_TYPE, PathUpdate
 from sentrio.node.modules.json.editor import check_copies
 from sentrio.node.modules.json.text import parse, serialize
 from sentrio.node.modules.json.tree import MAX_SIGNED, MIN_SIGNED, Json, is_number
@@ -37,7 +37,7 @@ OPERATIONS: Final[dict[str, Callable[[Json, Json], Json]]] = {
 def calculate(
     ctx: Context, key: bytes, path: bytes, symbol: Literal["+", "*", "**"], text: bytes
 ) -> Reply:
-    update = Update(ctx, key, path, int, float)
+    update = PathUpdate(ctx, key, path, int, float)
     operand = parse(text) if update.targets else 0
     if not is_number(operand):
         raise ReplyError("bad input number")
@@ -65,7 +65,7 @@ def _apply(operation: Callable[[Json, Json], Json], left: Json, right: Json) -> 
 
 
 def append_string(ctx: Context, key: bytes, path: bytes, text: bytes) -> Reply:
-    update = Update(ctx, key, path, str)
+    update = PathUpdate(ctx, key, path, str)
     suffix = parse(text) if update.targets else ""
     if not isinstance(suffix, str):
         raise ReplyError(WRONG_TYPE.format("string"))
@@ -78,7 +78,7 @@ def append_string(ctx: Context, key: bytes, path: bytes, text: bytes) -> Reply:
 
 
 def toggle(ctx: Context, key: bytes, path: bytes) -> Reply:
-    update = Update(ctx, key, path, bool)
+    update = PathUpdate(ctx, key, path, bool)
     values = update.replace(operator.not_)
     results = [serialize(value) if update.is_legacy else int(value) for value in values]
     return update.make_reply(results, "not a bool")

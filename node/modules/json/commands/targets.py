@@ -60,7 +60,7 @@ def open_editor(ctx: Context, key: bytes) -> Editor:
     return Editor(ctx, key, document)
 
 
-class Update:
+class PathUpdate:
     """A write to the values at a path. ``targets`` are the matches that have one of ``types``."""
 
     def __init__(self, ctx: Context, key: bytes, path: bytes, *types: type) -> None:

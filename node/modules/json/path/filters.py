@@ -9,7 +9,7 @@ from typing import Final
 
 from sentrio.node.modules.json.path.evaluation import Evaluation, Match
 from sentrio.node.modules.json.path.patterns import contains_pattern
-from sentrio.node.modules.json.path.selectors import Selector, follow
+from sentrio.node.modules.json.path.selectors import PathSelector, follow
 from sentrio.node.modules.json.tree import Json, are_equal, is_number
 
 MISSING: Final = object()
@@ -30,7 +30,7 @@ class Operand(ABC):
         """Return the value, or MISSING."""
 
 
-class Constant(Operand):
+class ConstantOperand(Operand):
     """A number, a string, ``true``, ``false`` or ``null``."""
 
     def __init__(self, value: Json) -> None:
@@ -43,7 +43,7 @@ class Constant(Operand):
 class Subquery(Operand):
     """A path from ``@`` or ``$``. It has a value only if it has exactly one match."""
 
-    def __init__(self, selectors: list[Selector], is_relative: bool) -> None:
+    def __init__(self, selectors: list[PathSelector], is_relative: bool) -> None:
         self._selectors = selectors
         self._is_relative = is_relative
 
@@ -72,7 +72,7 @@ class Existence(Condition):
         return self._operand.evaluate(current, evaluation) is not MISSING
 
 
-class Comparison(Condition):
+class ComparisonCondition(Condition):
     """A comparison. If an operand is missing or the types differ, only ``!=`` holds."""
 
     def __init__(self, left: Operand, symbol: str, right: Operand) -> None:
@@ -111,7 +111,7 @@ class Alternatives(Condition):
         return any(all(each.holds(current, evaluation) for each in group) for group in self._groups)
 
 
-class Filter(Selector):
+class FilterSelector(PathSelector):
     """Selects the children for which a condition holds.
 
     As in RedisJSON, a filter on a scalar tests the scalar itself.

@@ -24,11 +24,11 @@ from typing import Final, TypeVar
 from sentrio.node.module_api import ReplyError
 from sentrio.node.modules.json.path.filters import (
     Alternatives,
-    Comparison,
+    ComparisonCondition,
     Condition,
-    Constant,
+    ConstantOperand,
     Existence,
-    Filter,
+    FilterSelector,
     Operand,
     Subquery,
 )
@@ -37,7 +37,7 @@ from sentrio.node.modules.json.path.selectors import (
     Descent,
     Indexes,
     Names,
-    Selector,
+    PathSelector,
     Slice,
     Wildcard,
 )
@@ -85,13 +85,13 @@ def _compile(text: bytes) -> Path:
         raise ReplyError("Couldn't parse as UTF-8 string") from None
     if is_legacy(text):
         source = "$" if source == "." else "$." + source.removeprefix(".")
-    return Path(_Parser(source).read_path(), is_legacy(text))
+    return Path(_PathParser(source).read_path(), is_legacy(text))
 
 
 _compile_cached: Final = lru_cache(MAX_CACHED_PATHS)(_compile)
 
 
-class _Parser:
+class _PathParser:
     def __init__(self, source: str) -> None:
         self._source = source
         self._position = 0  # the start of the next token, after any spaces
@@ -154,15 +154,15 @@ class _Parser:
 
     # Selectors.
 
-    def read_path(self) -> list[Selector]:
+    def read_path(self) -> list[PathSelector]:
         self._expect("$")
         selectors = self._read_selectors()
         if self._position < len(self._source):
             raise self._make_error("'.', '..', '['")
         return selectors
 
-    def _read_selectors(self) -> list[Selector]:
-        selectors: list[Selector] = []
+    def _read_selectors(self) -> list[PathSelector]:
+        selectors: list[PathSelector] = []
         if self._is_at("*") or NAME.match(self._source, self._position):
             selectors.append(self._read_child())
         while self._is_at(".", "["):
@@ -177,14 +177,14 @@ class _Parser:
                 selectors.append(self._read_child())
         return selectors
 
-    def _read_child(self) -> Selector:
+    def _read_child(self) -> PathSelector:
         return Wildcard() if self._accept("*") else Names([self._require(NAME, "<string>, '*'")])
 
-    def _read_bracket(self) -> Selector:
+    def _read_bracket(self) -> PathSelector:
         if self._accept("*"):
             return Wildcard()
         if self._accept("?"):
-            return Filter(self._read_condition())
+            return FilterSelector(self._read_condition())
         if self._is_at('"', "'"):
             return Names(self._read_list(self._read_string, ","))
         if self._accept(":"):
@@ -193,7 +193,7 @@ class _Parser:
         is_slice = len(indexes) == 1 and self._accept(":")
         return self._read_slice(indexes[0]) if is_slice else Indexes(indexes)
 
-    def _read_slice(self, start: int) -> Selector:
+    def _read_slice(self, start: int) -> PathSelector:
         stop = self._take(INTEGER)
         step = self._take(STEP) if self._accept(":") else ""
         return Slice(slice(start, int(stop) if stop else None, int(step or 1)))
@@ -215,13 +215,15 @@ class _Parser:
             return condition
         left = self._read_operand()
         symbol = self._take(OPERATOR)
-        return Comparison(left, symbol, self._read_operand()) if symbol else Existence(left)
+        return (
+            ComparisonCondition(left, symbol, self._read_operand()) if symbol else Existence(left)
+        )
 
     def _read_operand(self) -> Operand:
         is_relative = self._accept("@")
         if is_relative or self._accept("$"):
             return Subquery(self._read_selectors(), is_relative)
         if self._is_at('"', "'"):
-            return Constant(self._read_string())
+            return ConstantOperand(self._read_string())
         token = self._require(CONSTANT, "'@', '$', <number>, <string>, true, false, null")
-        return Constant(parse(token.encode()))
+        return ConstantOperand(parse(token.encode()))

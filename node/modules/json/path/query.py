@@ -6,7 +6,7 @@ from typing import Final
 
 from sentrio.node.module_api import ReplyError
 from sentrio.node.modules.json.path.evaluation import Evaluation, Match
-from sentrio.node.modules.json.path.selectors import Names, Selector, follow
+from sentrio.node.modules.json.path.selectors import Names, PathSelector, follow
 from sentrio.node.modules.json.tree import Json
 
 MAX_UNMEASURED_MATCHES: Final = 4
@@ -19,7 +19,7 @@ class Path:
     is_static   the path names a single location, whatever the document contains
     """
 
-    def __init__(self, selectors: list[Selector], is_legacy: bool) -> None:
+    def __init__(self, selectors: list[PathSelector], is_legacy: bool) -> None:
         self.is_legacy = is_legacy
         self.is_static = all(each.is_static for each in selectors)
         self._may_overlap = any(each.may_overlap for each in selectors)

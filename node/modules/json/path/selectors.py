@@ -7,7 +7,7 @@ from abc import ABC, abstractmethod
 from sentrio.node.modules.json.path.evaluation import Evaluation, Match
 
 
-class Selector(ABC):
+class PathSelector(ABC):
     """A part of a path.
 
     is_static     it names one child
@@ -23,7 +23,7 @@ class Selector(ABC):
         """Return the selected values. The caller charges one step for each."""
 
 
-def follow(selectors: list[Selector], start: Match, evaluation: Evaluation) -> list[Match]:
+def follow(selectors: list[PathSelector], start: Match, evaluation: Evaluation) -> list[Match]:
     """Apply a chain of selectors to ``start``. Raises ReplyError if that takes too many steps."""
     matches = [start]
     for selector in selectors:
@@ -38,7 +38,7 @@ def follow(selectors: list[Selector], start: Match, evaluation: Evaluation) -> l
     return matches
 
 
-class Names(Selector):
+class Names(PathSelector):
     """``.a`` or ``["a","b"]``."""
 
     def __init__(self, names: list[str]) -> None:
@@ -53,7 +53,7 @@ class Names(Selector):
         return [Match(value[name], match, name) for name in self.names if name in value]
 
 
-class Indexes(Selector):
+class Indexes(PathSelector):
     """``[0,-1]``. As in RedisJSON, an index before the start stands for the first element."""
 
     def __init__(self, indexes: list[int]) -> None:
@@ -69,7 +69,7 @@ class Indexes(Selector):
         return [Match(value[at], match, at) for at in indexes if at < len(value)]
 
 
-class Slice(Selector):
+class Slice(PathSelector):
     """``[start:stop:step]``."""
 
     def __init__(self, bounds: slice) -> None:
@@ -83,14 +83,14 @@ class Slice(Selector):
         return [Match(value[at], match, at) for at in range(len(value))[self._bounds]]
 
 
-class Wildcard(Selector):
+class Wildcard(PathSelector):
     """``.*`` or ``[*]``."""
 
     def select(self, match: Match, evaluation: Evaluation) -> list[Match]:
         return match.list_children()
 
 
-class Descent(Selector):
+class Descent(PathSelector):
     """The selector ``..``, which selects a value and all its descendants in document order."""
 
     def __init__(self) -> None:

@@ -42,7 +42,7 @@ from sentrio.node.modules.search.query.statistics import Statistics, gather_stat
 _UNSUPPORTED: Final = (b"format", b"withschema", b"withscores", b"withsortkeys", b"explainscore")
 
 
-class Request(Struct):
+class AggregateRequest(Struct):
     """The parsed arguments of FT.AGGREGATE, which are also sent to the shards."""
 
     index: bytes
@@ -57,7 +57,7 @@ class Request(Struct):
 async def aggregate(ctx: Context, name: bytes, text: bytes, args: Arguments) -> Reply:
     """Execute FT.AGGREGATE."""
     index = find_index(ctx, name)
-    request = _take_request(Request(index.name, text, make_options(ctx)), args)
+    request = _take_request(AggregateRequest(index.name, text, make_options(ctx)), args)
     if ctx.is_sharded:
         result = await _aggregate_cluster(ctx, index, request)
     else:
@@ -69,7 +69,7 @@ async def aggregate(ctx: Context, name: bytes, text: bytes, args: Arguments) -> 
     )
 
 
-def _take_request(request: Request, args: Arguments) -> Request:
+def _take_request(request: AggregateRequest, args: Arguments) -> AggregateRequest:
     while args.remaining():
         keyword = args.take_keyword()
         if keyword == b"addscores":
@@ -87,23 +87,23 @@ def _take_request(request: Request, args: Arguments) -> Request:
     return request
 
 
-def _make_plan(ctx: Context, index: Index, request: Request) -> tuple[Query, Plan]:
+def _make_plan(ctx: Context, index: Index, request: AggregateRequest) -> tuple[Query, Plan]:
     query = index.parse(request.text, request.options)
     computed = [*query.distance_names, *([SCORE] if request.adds_scores else [])]
     return query, Plan(ctx, index.schema, request.clauses, request.options.params, computed)
 
 
-def _list_fields(ctx: Context, request: Request, index: Index) -> set[bytes]:
+def _list_fields(ctx: Context, request: AggregateRequest, index: Index) -> set[bytes]:
     query, plan = _make_plan(ctx, index, request)
     return {*query.fields, *plan.loader.fields.values()}
 
 
-async def _gather_results(ctx: Context, request: Request) -> list[Result]:
+async def _gather_results(ctx: Context, request: AggregateRequest) -> list[Result]:
     replies = await ctx.gather(declaration.aggregate_shard, msgpack.encode(request))
     return [msgpack.decode(reply, type=Result) for reply in replies]
 
 
-async def _aggregate_cluster(ctx: Context, index: Index, request: Request) -> Result:
+async def _aggregate_cluster(ctx: Context, index: Index, request: AggregateRequest) -> Result:
     query, plan = _make_plan(ctx, index, request)
     if request.adds_scores:
         request.statistics = await gather_statistics(ctx, index.name, request.text, request.options)
@@ -127,7 +127,7 @@ async def aggregate_shard(ctx: Context, message: bytes) -> bytes:
 
     A server that is not sharded runs the whole plan.
     """
-    request = msgpack.decode(message, type=Request)
+    request = msgpack.decode(message, type=AggregateRequest)
     index = await open_index(ctx, request.index, partial(_list_fields, ctx, request))
     budget = Budget(ctx, request.options.timeout_ms)
     query, plan = _make_plan(ctx, index, request)
@@ -161,7 +161,7 @@ def _list_needed(matches: Matches, steps: list[Step]) -> Sequence[int]:
     return docs
 
 
-def _compute(matches: Matches, request: Request) -> dict[bytes, dict[int, float]]:
+def _compute(matches: Matches, request: AggregateRequest) -> dict[bytes, dict[int, float]]:
     """Return the distances and scores that the query computes, by property and document."""
     if not request.adds_scores:
         return matches.distances

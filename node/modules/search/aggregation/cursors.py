@@ -10,7 +10,7 @@ from msgspec import Struct, msgpack
 from sentrio.node.module_api import OK, Arguments, Context, Handle, Reply, ReplyError, Server
 from sentrio.node.modules.search import declaration
 from sentrio.node.modules.search.aggregation.rows import ROW_BYTES, Result, format_result
-from sentrio.node.modules.search.catalog import Catalog, find_index
+from sentrio.node.modules.search.catalog import IndexCatalog, find_index
 from sentrio.node.modules.search.errors import take_integer
 
 MAX_CURSORS_PER_INDEX: Final = 128
@@ -43,7 +43,7 @@ def take_cursor_options(args: Arguments) -> CursorOptions:
             return options
 
 
-class Page(Struct):
+class CursorPage(Struct):
     """One batch of a cursor's rows, and the cursor's ID, which is 0 after the last batch."""
 
     result: Result
@@ -98,7 +98,7 @@ class Cursors:
             self._timer = server.every(SWEEP_SECONDS, self._sweep)
         return cursor_id
 
-    def advance(self, index: bytes, cursor_id: int, count: int | None) -> Page | None:
+    def advance(self, index: bytes, cursor_id: int, count: int | None) -> CursorPage | None:
         """Return the next rows, or None if there is no such cursor.
 
         A ``count`` of 0 reuses the previous count, and None closes the cursor.
@@ -112,7 +112,7 @@ class Cursors:
         if count is None or not cursor.unread.rows:
             self._close(cursor_id)
             cursor_id = 0
-        return Page(Result(cursor.unread.total, rows), cursor_id)
+        return CursorPage(Result(cursor.unread.total, rows), cursor_id)
 
     def _take_rows(self, unread: Result, count: int) -> list[bytes]:
         rows = unread.rows[-count:][::-1]
@@ -127,10 +127,10 @@ class Cursors:
 
     def _account(self, change: int) -> None:
         self._memory += change
-        self._server.state(Catalog).set_cursor_memory(self._memory)
+        self._server.state(IndexCatalog).set_cursor_memory(self._memory)
 
     def _sweep(self, _ctx: Context) -> None:
-        now, indexes = self._server.monotonic(), self._server.state(Catalog).indexers
+        now, indexes = self._server.monotonic(), self._server.state(IndexCatalog).indexers
         for cursor_id, cursor in list(self._cursors.items()):
             if cursor.has_expired(now) or cursor.index not in indexes:
                 self._close(cursor_id)
@@ -158,19 +158,21 @@ async def delete(ctx: Context, name: bytes, cursor_id: int) -> Reply:
 
 async def _advance_anywhere(
     ctx: Context, name: bytes, cursor_id: int, count: int | None
-) -> Page | None:
+) -> CursorPage | None:
     page = _advance_here(ctx, name, cursor_id, count)
     if page is not None or not ctx.is_sharded:
         return page
     replies = await ctx.gather(declaration.advance_cursor, msgpack.encode((name, cursor_id, count)))
-    return next((msgpack.decode(reply, type=Page) for reply in replies if reply), None)
+    return next((msgpack.decode(reply, type=CursorPage) for reply in replies if reply), None)
 
 
-def _advance_here(ctx: Context, name: bytes, cursor_id: int, count: int | None) -> Page | None:
+def _advance_here(
+    ctx: Context, name: bytes, cursor_id: int, count: int | None
+) -> CursorPage | None:
     return ctx.server.state(Cursors).advance(find_index(ctx, name).name, cursor_id, count)
 
 
 def advance_on_shard(ctx: Context, message: bytes) -> bytes:
-    """Advance a cursor for another node. Return an encoded Page, or b"" if it is not here."""
+    """Advance a cursor for another node. Return an encoded CursorPage, or b"" if it is not here."""
     page = _advance_here(ctx, *msgpack.decode(message, type=tuple[bytes, int, int | None]))
     return b"" if page is None else msgpack.encode(page)

@@ -21,7 +21,7 @@ from sentrio.node.modules.search.aggregation.plan import Plan
 from sentrio.node.modules.search.aggregation.rows import (
     Result,
     Row,
-    Stream,
+    RowStream,
     collect,
     decode_row,
     format_rows,
@@ -37,7 +37,7 @@ from sentrio.node.modules.search.query.scoring import compute_scores
 from sentrio.node.modules.search.query.statistics import gather_statistics
 
 
-class Hit(Struct, array_like=True, gc=False):
+class RankedHit(Struct, array_like=True, gc=False):
     """A document in a ranking. As in Redis, the document ID breaks ties between scores."""
 
     score: float
@@ -46,7 +46,7 @@ class Hit(Struct, array_like=True, gc=False):
     row: bytes
 
 
-Rankings: TypeAlias = list[list[Hit]]
+Rankings: TypeAlias = list[list[RankedHit]]
 """A shard's two rankings, by text and by vector, each with the best hit first."""
 
 
@@ -92,7 +92,7 @@ def _make_plan(ctx: Context, index: Index, request: HybridRequest) -> Plan:
 # The part that runs on the node that received the command.
 
 
-async def _gather_rankings(ctx: Context, request: HybridRequest) -> list[Iterator[Hit]]:
+async def _gather_rankings(ctx: Context, request: HybridRequest) -> list[Iterator[RankedHit]]:
     request.statistics = await gather_statistics(ctx, request.index, request.text, request.options)
     replies = await ctx.gather(declaration.rank_shard, msgpack.encode(request))
     parts = [msgpack.decode(reply, type=Rankings) for reply in replies]
@@ -109,7 +109,7 @@ def _count_neighbors(request: HybridRequest) -> int:
     return min(window, request.vector.count) if request.vector.radius is None else window
 
 
-async def _list_hits(ctx: Context, hits: Iterator[Hit], budget: Budget) -> Result:
+async def _list_hits(ctx: Context, hits: Iterator[RankedHit], budget: Budget) -> Result:
     rows = ({**decode_row(hit.row), KEY: hit.key, SCORE: hit.score} for hit in hits)
     result = await collect(ctx, rows, budget)
     result.total = len(result.rows)
@@ -117,11 +117,11 @@ async def _list_hits(ctx: Context, hits: Iterator[Hit], budget: Budget) -> Resul
 
 
 class _Candidate(Struct, gc=False):
-    hit: Hit
+    hit: RankedHit
     scores: dict[bytes, float]
 
 
-def _fuse(rankings: list[Iterator[Hit]], request: HybridRequest, plan: Plan) -> Stream:
+def _fuse(rankings: list[Iterator[RankedHit]], request: HybridRequest, plan: Plan) -> RowStream:
     """Yield a row for each document of either ranking, in the order of the combined scores."""
     fusion = request.fusion
     candidates: dict[bytes, _Candidate] = {}
@@ -160,7 +160,7 @@ def _list_hidden(request: HybridRequest, plan: Plan) -> set[bytes]:
     return {SCORE} - {request.fusion.alias or SCORE}
 
 
-def _omit(stream: Stream, names: set[bytes]) -> Stream:
+def _omit(stream: RowStream, names: set[bytes]) -> RowStream:
     for row in stream:
         yield row and {name: value for name, value in row.items() if name not in names}
 
@@ -183,7 +183,7 @@ async def rank_shard(ctx: Context, message: bytes) -> bytes:
         budget.charge(plan.row_ns * len(scores))
         rows = zip(scores, plan.loader.load(index, list(scores), {}, budget), strict=True)
         rankings.append(
-            [Hit(scores[doc], doc, index.keys[doc], msgpack.encode(row)) for doc, row in rows]
+            [RankedHit(scores[doc], doc, index.keys[doc], msgpack.encode(row)) for doc, row in rows]
         )
     return msgpack.encode(rankings)
 

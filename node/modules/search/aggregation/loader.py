@@ -17,7 +17,7 @@ SCORE: Final = b"__score"
 BATCH_DOCS: Final = 64
 
 
-class Loader:
+class PropertyLoader:
     """The properties that a plan reads from each document.
 
     fields      the field or JSONPath of each property

@@ -15,13 +15,13 @@ from sentrio.node.modules.search.aggregation.clauses import (
     SortClause,
     reject_unknown,
 )
-from sentrio.node.modules.search.aggregation.loader import Loader
+from sentrio.node.modules.search.aggregation.loader import PropertyLoader
 from sentrio.node.modules.search.aggregation.reducers import take_reducer
 from sentrio.node.modules.search.aggregation.steps import (
     Apply,
     Arrange,
     Filter,
-    Group,
+    GroupBy,
     Step,
     find_arrangement,
 )
@@ -48,7 +48,7 @@ class Plan:
         params: Mapping[bytes, bytes],
         computed: Iterable[bytes],
     ) -> None:
-        self.loader = Loader()
+        self.loader = PropertyLoader()
         self.steps: list[Step] = []
         self.is_grouped = False
         self._schema = schema
@@ -140,7 +140,7 @@ class Plan:
         step.count = clause.count or step.count
 
     def _add_group(self, clause: GroupClause) -> None:
-        step = Group(list(map(self._require, clause.names)), {})
+        step = GroupBy(list(map(self._require, clause.names)), {})
         for reduction in clause.reductions:
             args = Arguments(reduction.words, 0)
             step.reducers[reduction.name] = take_reducer(

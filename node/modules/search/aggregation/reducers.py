@@ -200,7 +200,7 @@ class FirstValue(Reducer):
         return self._first[1]
 
 
-class Sample(Reducer):
+class RandomSample(Reducer):
     """A random sample, which is uniform even when it is merged from several shards.
 
     Each value gets a random number, and the values with the lowest numbers are kept.
@@ -277,7 +277,7 @@ def take_reducer(
             name, size = take_property(), take_integer(args, function)
             if size > MAX_SAMPLE_SIZE:
                 raise ReplyError("Sample size too large")
-            return partial(Sample, name, size, draw)
+            return partial(RandomSample, name, size, draw)
         case b"COLLECT" | b"HLL" | b"HLL_SUM":
             raise refuse(b"REDUCE " + function)
     if function not in _UNARY:

@@ -12,7 +12,7 @@ from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.expressions.values import Value, format_number
 
 Row: TypeAlias = dict[bytes, Value]
-Stream: TypeAlias = Iterator[Row | None]
+RowStream: TypeAlias = Iterator[Row | None]
 """The rows that flow between pipeline steps. A step yields None for a row that it drops or holds
 back, so the consumer can always pause.
 """
@@ -47,7 +47,7 @@ def _freeze(value: Any) -> Value:
     return tuple(map(_freeze, value)) if isinstance(value, list) else value
 
 
-async def collect(ctx: Context, stream: Stream, budget: Budget) -> Result:
+async def collect(ctx: Context, stream: RowStream, budget: Budget) -> Result:
     """Collect a stream's rows, and serve other clients meanwhile.
 
     Raises ReplyError if the query times out.

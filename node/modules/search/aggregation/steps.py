@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 from sentrio.node.module_api import ReplyError
 from sentrio.node.modules.search.aggregation.ordering import SortKeys, rank, sort_items
 from sentrio.node.modules.search.aggregation.reducers import MakeReducer, Reducer, list_elements
-from sentrio.node.modules.search.aggregation.rows import Row, Stream
+from sentrio.node.modules.search.aggregation.rows import Row, RowStream
 from sentrio.node.modules.search.expressions import Expression, is_true
 from sentrio.node.modules.search.expressions.values import Value
 
@@ -29,7 +29,7 @@ class Apply:
     expression: Expression
     name: bytes
 
-    def run(self, stream: Stream) -> Stream:
+    def run(self, stream: RowStream) -> RowStream:
         for row in stream:
             if row is not None:
                 row[self.name] = self.expression.evaluate(row)
@@ -42,7 +42,7 @@ class Filter:
 
     expression: Expression
 
-    def run(self, stream: Stream) -> Stream:
+    def run(self, stream: RowStream) -> RowStream:
         for row in stream:
             yield row if row is not None and is_true(self.expression.evaluate(row)) else None
 
@@ -64,7 +64,7 @@ class Arrange:
         """Return the step for each shard, and the step that merges the shards' rows."""
         return Arrange(self.keys, 0, self.end), self
 
-    def run(self, stream: Stream) -> Stream:
+    def run(self, stream: RowStream) -> RowStream:
         stream = self._count(stream)
         ordered = sort_items(stream, self._rank, self.end)
         position = 0
@@ -75,7 +75,7 @@ class Arrange:
     def _rank(self, row: Row) -> object:
         return tuple([rank(row.get(name), is_descending) for name, is_descending in self.keys])
 
-    def _count(self, stream: Stream) -> Stream:
+    def _count(self, stream: RowStream) -> RowStream:
         for row in stream:
             self.total += row is not None
             yield row
@@ -85,7 +85,7 @@ _Groups: TypeAlias = dict[tuple[Value, ...], list[Reducer]]
 
 
 @dataclass(slots=True)
-class Group:
+class GroupBy:
     """The GROUPBY step.
 
     In a cluster, the shards emit rows with partial reducer states (``writes_states``), and the node
@@ -101,7 +101,7 @@ class Group:
         """Return the step for each shard, and the step that merges the shards' rows."""
         return replace(self, writes_states=True), replace(self, reads_states=True)
 
-    def run(self, stream: Stream) -> Stream:
+    def run(self, stream: RowStream) -> RowStream:
         groups: _Groups = {}
         for position, row in enumerate(stream, 1):
             if row is None:
@@ -152,10 +152,10 @@ def _check_group_count(count: int) -> None:
         raise ReplyError(f"GROUPBY exceeds the maximum of {MAX_GROUPS} groups")
 
 
-Step: TypeAlias = Apply | Filter | Arrange | Group
+Step: TypeAlias = Apply | Filter | Arrange | GroupBy
 
 
-def run_steps(steps: list[Step], stream: Stream) -> Stream:
+def run_steps(steps: list[Step], stream: RowStream) -> RowStream:
     """Pass a stream through each step in turn."""
     for step in steps:
         stream = step.run(stream)
@@ -165,7 +165,7 @@ def run_steps(steps: list[Step], stream: Stream) -> Stream:
 def split_steps(steps: list[Step]) -> tuple[list[Step], list[Step]]:
     """Return the steps that each shard runs, and the steps that run on the merged rows."""
     for at, step in enumerate(steps):
-        if isinstance(step, (Arrange, Group)):
+        if isinstance(step, (Arrange, GroupBy)):
             partial, final = step.split()
             return [*steps[:at], partial], [final, *steps[at + 1 :]]
     return steps, []
@@ -174,7 +174,7 @@ def split_steps(steps: list[Step]) -> tuple[list[Step], list[Step]]:
 def find_arrangement(steps: list[Step]) -> Arrange | None:
     """Return the SORTBY/LIMIT step after the last GROUPBY, or None if there is no such step."""
     for step in reversed(steps):
-        if isinstance(step, (Arrange, Group)):
+        if isinstance(step, (Arrange, GroupBy)):
             return step if isinstance(step, Arrange) else None
     return None
 

@@ -51,10 +51,10 @@ def compile_expression(text: bytes, params: Mapping[bytes, bytes]) -> Expression
     """Compile an expression. Both compiling and evaluating it can raise ReplyError."""
     if len(text) > MAX_TEXT_BYTES:
         raise ReplyError(f"The expression is longer than {MAX_TEXT_BYTES} bytes")
-    return _Parser(text, params).parse()
+    return _ExpressionParser(text, params).parse()
 
 
-class _Parser:
+class _ExpressionParser:
     def __init__(self, text: bytes, params: Mapping[bytes, bytes]) -> None:
         self._matches = _TOKEN.finditer(text)
         self._params = params

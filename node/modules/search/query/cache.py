@@ -9,7 +9,7 @@ from typing import Final
 
 from sentrio.node.modules.search.query.nodes import Query
 from sentrio.node.modules.search.query.options import QueryOptions
-from sentrio.node.modules.search.query.parser import Parser
+from sentrio.node.modules.search.query.parser import QueryParser
 from sentrio.node.modules.search.schema import Schema
 
 MAX_QUERIES: Final = 64
@@ -26,7 +26,7 @@ class QueryCache:
     def parse(self, text: bytes, options: QueryOptions) -> Query:
         """Return the tree of a query. Raises ReplyError."""
         if options.fields or options.filters or options.keeps_stopwords:
-            return Parser(self._schema, text, options).parse()
+            return QueryParser(self._schema, text, options).parse()
         key = (
             text,
             options.dialect,
@@ -37,7 +37,7 @@ class QueryCache:
         )
         query = self._queries.get(key)
         if query is None or not query.params.items() <= options.params.items():
-            query = Parser(self._schema, text, options).parse()
+            query = QueryParser(self._schema, text, options).parse()
             if len(self._queries) == MAX_QUERIES:
                 self._queries.clear()
             if len(text) + sum(map(len, query.params.values())) <= MAX_CACHED_BYTES:

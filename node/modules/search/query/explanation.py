@@ -6,8 +6,8 @@ from typing import Final
 
 from sentrio.node.modules.search.query.nodes import (
     Circle,
+    Combination,
     Everything,
-    Group,
     Intersection,
     Missing,
     Node,
@@ -20,7 +20,7 @@ from sentrio.node.modules.search.query.nodes import (
     Scope,
     Similarity,
     Tags,
-    Text,
+    TextMatch,
     Union,
     VectorRange,
 )
@@ -51,14 +51,14 @@ def explain(query: Query) -> list[bytes]:
 
 
 def _describe(node: Node) -> list[bytes]:
-    if isinstance(node, Group):
+    if isinstance(node, Combination):
         children = [line for child in node.children for line in _describe(child)]
         lines = _enclose(_describe_scope(node.scope) + _GROUPS[type(node)], children)
     elif isinstance(node, (Not, Optional)):
         lines = _enclose(b"NOT" if isinstance(node, Not) else b"OPTIONAL", _describe(node.child))
     elif isinstance(node, Tags):
         lines = _enclose(b"TAG:@%b " % node.field, list(map(_describe_word, node.tags)))
-    elif isinstance(node, Text):
+    elif isinstance(node, TextMatch):
         lines = _describe_text(node)
     else:
         lines = [_describe_condition(node)]
@@ -78,7 +78,7 @@ def _describe_word(word: bytes | Pattern) -> bytes:
     return _PATTERNS[word.kind] % word.text if isinstance(word, Pattern) else word or b'""'
 
 
-def _describe_text(node: Text) -> list[bytes]:
+def _describe_text(node: TextMatch) -> list[bytes]:
     scope = _describe_scope(node.scope)
     lines = [scope + _describe_word(node.word)]
     if node.stem is None:

@@ -15,8 +15,8 @@ from sentrio.node.modules.search.index import Index
 from sentrio.node.modules.search.query.lexer import get_parameter
 from sentrio.node.modules.search.query.nodes import (
     Circle,
+    Combination,
     Everything,
-    Group,
     Intersection,
     Knn,
     Missing,
@@ -26,7 +26,7 @@ from sentrio.node.modules.search.query.nodes import (
     Query,
     Range,
     Tags,
-    Text,
+    TextMatch,
     Union,
     VectorRange,
 )
@@ -39,7 +39,7 @@ SLOT_NS: Final = 300
 WORD_NS: Final = 200
 # The order in which an intersection evaluates its conditions (default 2). It begins with the
 # conditions whose cost does not depend on the number of candidates.
-_STAGES: Final[dict[type, int]] = {Tags: 0, Text: 0, Missing: 0, Range: 1, VectorRange: 3}
+_STAGES: Final[dict[type, int]] = {Tags: 0, TextMatch: 0, Missing: 0, Range: 1, VectorRange: 3}
 
 
 def find_visible(ctx: Context, index: Index, budget: Budget) -> BitMap:
@@ -135,7 +135,7 @@ class Matches:
 
     def _match_field(self, node: Node, within: BitMap) -> BitMap:
         index, budget = self.index, self.budget
-        if isinstance(node, (Tags, Text)):
+        if isinstance(node, (Tags, TextMatch)):
             terms = self.terms[node] = find_terms(index, node, budget)
             docs = unite(list(terms.values()))
             return docs if within is index.docs else docs & within
@@ -181,7 +181,7 @@ class Matches:
             words = int(text.lengths.take(ids).sum())
             self.budget.charge(passes * (NODE_NS * len(ids) + WORD_NS * words))
 
-    def locate(self, group: Group, doc: int) -> list[list[int]]:
+    def locate(self, group: Combination, doc: int) -> list[list[int]]:
         """Return the word positions in a document for each child of ``group`` that has any."""
         return [positions for child in group.children if (positions := self._locate(child, doc))]
 
@@ -191,9 +191,9 @@ class Matches:
             return []
         if isinstance(node, Optional):
             return self._locate(node.child, doc)
-        if isinstance(node, Group):
+        if isinstance(node, Combination):
             return sorted({at for positions in self.locate(node, doc) for at in positions})
-        if not isinstance(node, Text):
+        if not isinstance(node, TextMatch):
             return []
         # As in Redis, positions continue from one field to the next.
         terms, start = set(self.terms[node]), 0

@@ -38,7 +38,7 @@ class Nothing(Node):
     """A condition without matches: only stop words, or a condition on a NOINDEX field."""
 
 
-class Text(Node):
+class TextMatch(Node):
     """A word or a pattern. If ``stem`` is set, all words with that stem match as well."""
 
     def __init__(self, scope: Scope, word: bytes | Pattern, stem: bytes | None = None) -> None:
@@ -132,7 +132,7 @@ class Knn(Similarity):
         self.count = count
 
 
-class Group(Node):
+class Combination(Node):
     """A combination of conditions."""
 
     def __init__(self, scope: Scope, children: list[Node]) -> None:
@@ -140,7 +140,7 @@ class Group(Node):
         self.children = children
 
 
-class Intersection(Group):
+class Intersection(Combination):
     """The condition that all children match: ``a b``.
 
     ``slop`` limits the number of other words between the matched words. -1 means no limit.
@@ -158,7 +158,7 @@ class Phrase(Intersection):
     """A quoted phrase, whose words must be adjacent and in order."""
 
 
-class Union(Group):
+class Union(Combination):
     """The condition that any child matches: ``a | b``."""
 
 

@@ -14,8 +14,8 @@ from sentrio.node.modules.search.query import conditions
 from sentrio.node.modules.search.query.attributes import take_attributes
 from sentrio.node.modules.search.query.lexer import MAX_TOKENS, Tokens
 from sentrio.node.modules.search.query.nodes import (
+    Combination,
     Everything,
-    Group,
     Intersection,
     Knn,
     Missing,
@@ -28,7 +28,7 @@ from sentrio.node.modules.search.query.nodes import (
     Query,
     Scope,
     Similarity,
-    Text,
+    TextMatch,
     Union,
 )
 from sentrio.node.modules.search.query.options import QueryOptions
@@ -65,7 +65,7 @@ _RIGHT_POWERS: Final = {
 }
 
 
-class Parser:
+class QueryParser:
     """Parses one query. Its methods return None for an expression that has only stop words."""
 
     def __init__(self, schema: Schema, text: bytes, options: QueryOptions) -> None:
@@ -163,7 +163,7 @@ class Parser:
             return left
         return Intersection(self._scope, [left, right], *proximity)
 
-    def _is_plain(self, group: Group) -> bool:
+    def _is_plain(self, group: Combination) -> bool:
         return group.weight == 1 and group.scope == self._scope
 
     def _take_operand(self) -> Node | None:
@@ -253,7 +253,7 @@ class Parser:
         if tokens.kind in ("affix", "wildcard", "%"):
             pattern = self._take_fuzzy() if tokens.kind == "%" else conditions.take_pattern(tokens)
             pattern.text = fold_case(pattern.text)
-            return Text(self._scope, pattern)
+            return TextMatch(self._scope, pattern)
         node = self._make_word(tokens.take_value())
         while tokens.dialect == 1 and tokens.kind == "word":
             node = self._intersect(node, self._make_word(tokens.take_value()))
@@ -280,8 +280,10 @@ class Parser:
         if not word and not any(b"INDEXEMPTY" in each for each in flags):
             raise ReplyError(conditions.NEEDS_INDEXEMPTY)
         if not word or options.verbatim or all(b"NOSTEM" in each for each in flags):
-            return Text(self._scope, word)
-        return Text(self._scope, word, find_stem(word, options.language or self._schema.language))
+            return TextMatch(self._scope, word)
+        return TextMatch(
+            self._scope, word, find_stem(word, options.language or self._schema.language)
+        )
 
     def _make_phrase(self, text: bytes) -> Node | None:
         if not text:
@@ -291,7 +293,7 @@ class Parser:
         if self._phrase_words > MAX_TOKENS:
             raise self._tokens.fail(b"Query is too long", back=1)
         nodes: list[Node] = [
-            Text(self._scope, word) for word in words if not self._is_stopword(word)
+            TextMatch(self._scope, word) for word in words if not self._is_stopword(word)
         ]
         if len(nodes) == 1 and self._tokens.dialect == 1:
             return nodes[0]

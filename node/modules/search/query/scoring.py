@@ -13,15 +13,15 @@ from sentrio.node.modules.search.fields.columns import Floats, Ids, to_ids
 from sentrio.node.modules.search.index import Index
 from sentrio.node.modules.search.query.matching import Matches
 from sentrio.node.modules.search.query.nodes import (
+    Combination,
     Everything,
-    Group,
     Intersection,
     Missing,
     Node,
     Not,
     Optional,
     Tags,
-    Text,
+    TextMatch,
     Union,
 )
 from sentrio.node.modules.search.query.options import QueryOptions
@@ -49,7 +49,7 @@ def _is_constant(node: Node, has_lengths: bool) -> bool:
         return not has_lengths and len(node.tags) == 1 and isinstance(node.tags[0], bytes)
     if isinstance(node, (Everything, Missing)):
         return not has_lengths
-    return not isinstance(node, (Text, Union, Optional))
+    return not isinstance(node, (TextMatch, Union, Optional))
 
 
 def compute_scores(matches: Matches, statistics: Statistics | None) -> Floats:
@@ -91,11 +91,13 @@ class _Scorer:
         matches = self._matches
         matches.budget.charge(STEP_NS + SCORE_NS * len(docs))
         ids, scores = to_ids(docs), np.zeros(len(docs))
-        if isinstance(node, (Group, Optional)):
-            for child in node.children if isinstance(node, Group) else [node.child]:
+        if isinstance(node, (Combination, Optional)):
+            for child in node.children if isinstance(node, Combination) else [node.child]:
                 if some := docs & matches.found[child]:
                     self._combine(node, scores, ids, some, self._score(child, some))
-        elif isinstance(node, Text) or (isinstance(node, Tags) and matches.options.scores_tags):
+        elif isinstance(node, TextMatch) or (
+            isinstance(node, Tags) and matches.options.scores_tags
+        ):
             for term, having in matches.terms[node].items():
                 if some := docs & having:
                     self._combine(node, scores, ids, some, self._score_term(node, term, some))
@@ -165,7 +167,7 @@ class _Scorer:
         """
         matches = self._matches
         root = matches.query.root
-        if not isinstance(root, Group):
+        if not isinstance(root, Combination):
             return np.ones(len(matches.docs))
         matches.budget.charge(STEP_NS * len(matches.docs))
         matches.charge_words(matches.docs, len(root.children))

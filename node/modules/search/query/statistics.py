@@ -15,7 +15,7 @@ from sentrio.node.modules.search.catalog import open_index
 from sentrio.node.modules.search.fields.columns import to_ids, unite
 from sentrio.node.modules.search.index import Index
 from sentrio.node.modules.search.query.matching import find_visible
-from sentrio.node.modules.search.query.nodes import Group, Node, Optional, Tags, Text
+from sentrio.node.modules.search.query.nodes import Combination, Node, Optional, Tags, TextMatch
 from sentrio.node.modules.search.query.options import QueryOptions
 from sentrio.node.modules.search.query.terms import find_terms
 
@@ -45,7 +45,7 @@ def measure(index: Index, docs: BitMap, terms: dict[Node, dict[bytes, BitMap]]) 
         )
     frequencies = {}
     for node, postings in terms.items():
-        is_partial = isinstance(node, Text) and node.scope is not None
+        is_partial = isinstance(node, TextMatch) and node.scope is not None
         for term, found in postings.items():
             having = unite([text.postings.find(term) for text in texts]) if is_partial else found
             frequencies[name_term(node, term)] = having.difference_cardinality(hidden)
@@ -79,11 +79,11 @@ async def measure_shard(ctx: Context, request: bytes) -> bytes:
     return msgpack.encode(measure(index, find_visible(ctx, index, budget), terms))
 
 
-def _iter_scored(node: Node) -> Iterator[Text | Tags]:
-    if isinstance(node, (Text, Tags)):
+def _iter_scored(node: Node) -> Iterator[TextMatch | Tags]:
+    if isinstance(node, (TextMatch, Tags)):
         yield node
     elif isinstance(node, Optional):
         yield from _iter_scored(node.child)
-    elif isinstance(node, Group):
+    elif isinstance(node, Combination):
         for child in node.children:
             yield from _iter_scored(child)

@@ -10,13 +10,13 @@ from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.fields.columns import unite
 from sentrio.node.modules.search.fields.text import STEM_MARK
 from sentrio.node.modules.search.index import Index
-from sentrio.node.modules.search.query.nodes import Pattern, Tags, Text
+from sentrio.node.modules.search.query.nodes import Pattern, Tags, TextMatch
 from sentrio.node.modules.search.query.patterns import expand
 
 LOOKUP_NS: Final = 3000
 
 
-def find_terms(index: Index, node: Text | Tags, budget: Budget) -> dict[bytes, BitMap]:
+def find_terms(index: Index, node: TextMatch | Tags, budget: Budget) -> dict[bytes, BitMap]:
     """Expand a node to its terms, and return each term's documents in the node's fields."""
     if isinstance(node, Tags):
         postings = index.tags[node.field].postings
@@ -31,7 +31,7 @@ def find_terms(index: Index, node: Text | Tags, budget: Budget) -> dict[bytes, B
     return {term: unite([text.postings.find(term) for text in texts]) for term in terms}
 
 
-def list_terms(index: Index, node: Text, budget: Budget) -> list[bytes]:
+def list_terms(index: Index, node: TextMatch, budget: Budget) -> list[bytes]:
     """Return the terms that a word or pattern expands to, across all TEXT fields."""
     word = node.word
     if isinstance(word, Pattern):

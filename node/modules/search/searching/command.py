@@ -12,7 +12,7 @@ from sentrio.node.modules.search.query.statistics import gather_statistics
 from sentrio.node.modules.search.searching.hits import Page
 from sentrio.node.modules.search.searching.page import find_page, merge_pages, needs_scores
 from sentrio.node.modules.search.searching.reply import format_page
-from sentrio.node.modules.search.searching.request import Request, parse_request
+from sentrio.node.modules.search.searching.request import SearchRequest, parse_request
 
 
 async def search(ctx: Context, name: bytes, text: bytes, args: Arguments) -> Reply:
@@ -30,7 +30,7 @@ async def search(ctx: Context, name: bytes, text: bytes, args: Arguments) -> Rep
     return format_page(page, request, ctx.protocol)
 
 
-async def _search_cluster(ctx: Context, request: Request) -> Page:
+async def _search_cluster(ctx: Context, request: SearchRequest) -> Page:
     index = find_index(ctx, request.index)
     request.index = index.name  # resolve an alias now, since it could change during the search
     query = index.parse(request.text, request.options)
@@ -39,13 +39,13 @@ async def _search_cluster(ctx: Context, request: Request) -> Page:
     return merge_pages(await _gather_pages(ctx, request), query, request)
 
 
-async def _gather_pages(ctx: Context, request: Request) -> list[Page]:
+async def _gather_pages(ctx: Context, request: SearchRequest) -> list[Page]:
     replies = await ctx.gather(declaration.search_shard, msgpack.encode(request))
     return [msgpack.decode(reply, type=Page) for reply in replies]
 
 
 async def search_shard(ctx: Context, message: bytes) -> bytes:
     """Return one shard's page."""
-    request = msgpack.decode(message, type=Request)
+    request = msgpack.decode(message, type=SearchRequest)
     index = await open_index(ctx, request.index, request.list_fields)
     return msgpack.encode(find_page(ctx, index, request, Budget(ctx, request.options.timeout_ms)))

@@ -17,13 +17,13 @@ from sentrio.node.modules.search.searching.ranking import (
     rank_by_score,
     sort_rows,
 )
-from sentrio.node.modules.search.searching.request import Request
+from sentrio.node.modules.search.searching.request import SearchRequest
 
 FIELD_NS: Final = 2000
 HITS_PER_CHECK: Final = 64
 
 
-def needs_scores(index: Index, query: Query, request: Request) -> bool:
+def needs_scores(index: Index, query: Query, request: SearchRequest) -> bool:
     """Return whether scores affect the reply."""
     if request.count == 0 or (query.knn is not None and isinstance(query.root, Everything)):
         return False  # a pure vector search gives every document the score 0
@@ -32,7 +32,7 @@ def needs_scores(index: Index, query: Query, request: Request) -> bool:
     return request.sort_by is None and not are_scores_equal(index, query.root, request.options)
 
 
-def find_page(ctx: Context, index: Index, request: Request, budget: Budget) -> Page:
+def find_page(ctx: Context, index: Index, request: SearchRequest, budget: Budget) -> Page:
     """Return the requested page or, on a shard, all hits that could end up in or before it."""
     query = index.parse(request.text, request.options)
     start, stop = request.offset, request.offset + request.count
@@ -56,7 +56,7 @@ def find_page(ctx: Context, index: Index, request: Request, budget: Budget) -> P
     return Page(matches.total, hits)
 
 
-def _add_sort_keys(matches: Matches, request: Request, hits: list[Hit]) -> None:
+def _add_sort_keys(matches: Matches, request: SearchRequest, hits: list[Hit]) -> None:
     if request.sort_by is not None:
         values = list_sort_keys(matches, request.sort_by, [hit.doc for hit in hits])
         for hit, value in zip(hits, values, strict=True):
@@ -66,7 +66,7 @@ def _add_sort_keys(matches: Matches, request: Request, hits: list[Hit]) -> None:
             hit.distance = matches.distances[matches.query.knn.alias][hit.doc]
 
 
-def _load_hits(matches: Matches, request: Request, docs: list[int]) -> list[Hit]:
+def _load_hits(matches: Matches, request: SearchRequest, docs: list[int]) -> list[Hit]:
     index, budget = matches.index, matches.budget
     budget.charge((READ_NS + FIELD_NS * len(request.returned or ())) * len(docs))
     hits = [Hit(doc, index.keys[doc], {}) for doc in docs]
@@ -81,7 +81,7 @@ def _load_hits(matches: Matches, request: Request, docs: list[int]) -> list[Hit]
     return hits
 
 
-def _add_distances(matches: Matches, request: Request, hits: list[Hit]) -> None:
+def _add_distances(matches: Matches, request: SearchRequest, hits: list[Hit]) -> None:
     if not matches.distances:
         return
     for name, origin in (request.returned or {name: name for name in matches.distances}).items():
@@ -91,7 +91,7 @@ def _add_distances(matches: Matches, request: Request, hits: list[Hit]) -> None:
                     hit.content[name] = b"%.12g" % distances[hit.doc]
 
 
-def _add_fields(matches: Matches, request: Request, hits: list[Hit]) -> None:
+def _add_fields(matches: Matches, request: SearchRequest, hits: list[Hit]) -> None:
     # Without RETURN, Redis puts the SORTBY field before the document's other fields.
     wanted = request.returned or ({request.sort_by: request.sort_by} if request.sort_by else {})
     fields = [pair for pair in wanted.items() if pair[1] not in matches.distances]
@@ -108,7 +108,7 @@ def _add_fields(matches: Matches, request: Request, hits: list[Hit]) -> None:
             hit.content = {**first, **source.load_all(), **first} if first else source.load_all()
 
 
-def merge_pages(pages: list[Page], query: Query, request: Request) -> Page:
+def merge_pages(pages: list[Page], query: Query, request: SearchRequest) -> Page:
     """Return the requested page, given each shard's result of :func:`find_page`."""
     total = sum(page.total for page in pages)
     by_key = {hit.key: hit for page in pages for hit in page.hits}

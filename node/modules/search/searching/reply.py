@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from sentrio.node.module_api import Reply
 from sentrio.node.modules.search.searching.hits import Hit, Page
-from sentrio.node.modules.search.searching.request import Request
+from sentrio.node.modules.search.searching.request import SearchRequest
 
 
-def format_page(page: Page, request: Request, protocol: int) -> Reply:
+def format_page(page: Page, request: SearchRequest, protocol: int) -> Reply:
     """Return a map for RESP3, and for RESP2 a flat array that begins with the total."""
     return _format_map(page, request) if protocol == 3 else _format_array(page, request)
 
 
-def _format_array(page: Page, request: Request) -> Reply:
+def _format_array(page: Page, request: SearchRequest) -> Reply:
     has_details = request.with_scores or request.with_payloads or request.with_sort_keys
     reply: list[object] = [page.total]
     for hit in page.hits:
@@ -24,7 +24,7 @@ def _format_array(page: Page, request: Request) -> Reply:
     return reply
 
 
-def _format_map(page: Page, request: Request) -> Reply:
+def _format_map(page: Page, request: SearchRequest) -> Reply:
     results = []
     for hit in page.hits:
         result = {b"id": hit.key, **_describe(hit, request)}
@@ -41,7 +41,7 @@ def _format_map(page: Page, request: Request) -> Reply:
     }
 
 
-def _describe(hit: Hit, request: Request) -> dict[bytes, object]:
+def _describe(hit: Hit, request: SearchRequest) -> dict[bytes, object]:
     details: dict[bytes, object] = {}
     if request.with_scores:
         details[b"score"] = hit.score

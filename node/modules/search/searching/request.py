@@ -25,7 +25,7 @@ _UNSUPPORTED: Final = (
 )
 
 
-class Request(Struct):
+class SearchRequest(Struct):
     """A search, as the coordinator sends it to the shards."""
 
     index: bytes
@@ -49,9 +49,9 @@ class Request(Struct):
         return fields if self.sort_by is None else fields | {self.sort_by}
 
 
-def parse_request(ctx: Context, index: bytes, text: bytes, args: Arguments) -> Request:
+def parse_request(ctx: Context, index: bytes, text: bytes, args: Arguments) -> SearchRequest:
     """Parse the arguments after the query. Raises ReplyError."""
-    request = Request(index, text, make_options(ctx))
+    request = SearchRequest(index, text, make_options(ctx))
     while args.remaining():
         keyword = args.take_keyword()
         if keyword in _FLAGS:
@@ -91,14 +91,14 @@ def _take_limit(args: Arguments, maximum: int) -> tuple[int, int]:
     return offset, count
 
 
-def _take_sorting(request: Request, args: Arguments) -> None:
+def _take_sorting(request: SearchRequest, args: Arguments) -> None:
     if request.sort_by is not None:
         raise ReplyError("Multiple SORTBY steps are not allowed")
     request.sort_by = args.take(b"Bad SORTBY arguments").removeprefix(b"@")
     request.is_descending = not args.accept(b"asc") and args.accept(b"desc")
 
 
-def _take_returned(request: Request, args: Arguments) -> None:
+def _take_returned(request: SearchRequest, args: Arguments) -> None:
     words = Arguments(take_list(args, b"return"), 0)
     returned = request.returned = request.returned or {}
     while words.remaining():

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.replication.sync.machine.record import Member
+from sentrio.node.replication.sync.machine.record import InSyncMember
 
 LEASE_MS: Final = 100
 """How long a lease lasts on the master's clock, counted from when the master asked for it."""
@@ -42,7 +42,7 @@ class Progress:
         "target_at",
     )
 
-    def __init__(self, member: Member, offset: int, now: int) -> None:
+    def __init__(self, member: InSyncMember, offset: int, now: int) -> None:
         self.member = member
         self.offset = -1  # the highest offset that the replica has acknowledged
         # A lease request is identified by its time. These are the last request that the replica has
@@ -74,7 +74,7 @@ class CommitPoint:
     The reply to a request may be sent once :meth:`covers` is true for the offset after the request
     and for a time after its execution.
 
-    >>> commit, replica = CommitPoint(), Progress(Member("n", "r", "db:6379"), 0, now=1000)
+    >>> commit, replica = CommitPoint(), Progress(InSyncMember("n", "r", "db:6379"), 0, now=1000)
     >>> commit.configure([replica], is_open=True, needs_disk=False)
     >>> commit.renew(now=1000), commit.covers(40, 1000)
     (True, False)

@@ -6,7 +6,7 @@ from typing import Final
 
 from sentrio.node.replication.sync.machine.commit import CommitPoint, Progress
 from sentrio.node.replication.sync.machine.probation import Probation
-from sentrio.node.replication.sync.machine.record import Member, Record
+from sentrio.node.replication.sync.machine.record import InSyncMember, Record
 
 RECONNECT_TIMEOUT_MS: Final = 100
 """How long a member of the in-sync set may take to reconnect after its connection closes. A running
@@ -60,7 +60,7 @@ class InSyncSet:
 
     # The replicas' connections.
 
-    def connect(self, member: Member, offset: int, now: int) -> Progress:
+    def connect(self, member: InSyncMember, offset: int, now: int) -> Progress:
         """Register a replica's connection, and return the replica's progress.
 
         ``offset`` is the master's offset.
@@ -185,7 +185,7 @@ class InSyncSet:
         progress.target_lease = self.commit.asked
         progress.target_at = now
 
-    def list_wanted(self) -> tuple[Member, ...]:
+    def list_wanted(self) -> tuple[InSyncMember, ...]:
         """Return the members that the next record should have, at most one of each node."""
         master, *replicas = self.record.members
         staying = [self.replicas[member.run] for member in replicas]

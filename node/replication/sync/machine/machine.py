@@ -24,7 +24,7 @@ from sentrio.node.replication.sync.machine.commit import GRANT_MS
 from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
 from sentrio.node.replication.sync.machine.messages import Report, VoteRequest, VoteResponse
 from sentrio.node.replication.sync.machine.proposer import RecordProposer
-from sentrio.node.replication.sync.machine.record import Member, Record
+from sentrio.node.replication.sync.machine.record import InSyncMember, Record
 from sentrio.node.replication.sync.machine.recovery import (
     choose_successor,
     is_everyone_back,
@@ -86,7 +86,7 @@ class SyncSettings:
     """The node's configuration. :meth:`SyncMachine.configure` applies a change."""
 
     shard: str  # the shard's name until there is a record
-    name: str  # the node's address, used as `Member.name`
+    name: str  # the node's address, used as `InSyncMember.name`
     sentinels: tuple[str, ...]  # the sentinels' addresses
     server_id: str = ""  # ``run_id`` in INFO
     # If synchronous replication is disabled, the node's only action is to remove all members from a
@@ -185,9 +185,9 @@ class SyncMachine:
         return self.settings.shard if self.record is None else self.record.shard
 
     @property
-    def member(self) -> Member:
+    def member(self) -> InSyncMember:
         """The entry with which a record would list this node."""
-        return Member(self.state.node, self.run, self.settings.name)
+        return InSyncMember(self.state.node, self.run, self.settings.name)
 
     @property
     def has_members(self) -> bool:
@@ -254,7 +254,7 @@ class SyncMachine:
     def _count_needed_replicas(self) -> int:
         return max(self.settings.min_replicas, 0 if self.settings.has_aof else 1)
 
-    def may_serve_async(self, replica: Member) -> bool:
+    def may_serve_async(self, replica: InSyncMember) -> bool:
         """Return whether to send data to a replica of this shard while ``in_sync`` is None.
 
         The replica would leave the in-sync set in exchange for data that may be stale. A member
@@ -267,7 +267,7 @@ class SyncMachine:
             return not self.has_members
         return self.record is None or self.record.find_node(replica.node) is None
 
-    def list_awaited(self) -> list[Member]:
+    def list_awaited(self) -> list[InSyncMember]:
         """Return the missing members that this node waits for while the shard has no master.
 
         The shard gets a master when one of them is promoted, or when all of them have restarted.
@@ -767,7 +767,7 @@ class SyncMachine:
             and not self._proposer.is_monitored_elsewhere(self.settings.server_id)
         )
 
-    def _may_claim(self, listed: Member) -> bool:
+    def _may_claim(self, listed: InSyncMember) -> bool:
         """Return whether this member is to become the master without a request."""
         if self._is_named():
             since = self._stepped_down_at
@@ -780,7 +780,7 @@ class SyncMachine:
             report.run == listed.run != self.run for report in self._list_reports()
         )
 
-    def _plan_promotion(self, members: tuple[Member, ...], cause_of_loss: str = "") -> Record:
+    def _plan_promotion(self, members: tuple[InSyncMember, ...], cause_of_loss: str = "") -> Record:
         record = self.record
         epoch = 1 if record is None else record.epoch + 1
         loss = "" if record is None else record.loss

@@ -47,7 +47,7 @@ class Report:
     - ``duplicates``: other runs with the same node ID whose reports the node has seen. A run that
       finds itself in this list knows that both have run at the same time, so one of the two uses a
       copy of the files.
-    - ``name``: the node's address, as in `Member.name`.
+    - ``name``: the node's address, as in `InSyncMember.name`.
     - ``is_damaged``: the node's files have lost data.
     - ``is_complete``: the node crashed as a member, and its intact files have all acknowledged
       writes.

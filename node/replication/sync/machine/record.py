@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class InSyncMember:
     """A member of an in-sync set: one run (one process lifetime) of a node.
 
     ``node`` identifies the node's files, and stays the same across restarts. ``run`` is new with
@@ -35,12 +35,12 @@ class Record:
     shard: str
     epoch: int
     master_epoch: int
-    members: tuple[Member, ...]
+    members: tuple[InSyncMember, ...]
     voters: tuple[str, ...]
     loss: str = ""
 
     @property
-    def master(self) -> Member | None:
+    def master(self) -> InSyncMember | None:
         """The master, or None if there are no members."""
         return self.members[0] if self.members else None
 
@@ -49,22 +49,23 @@ class Record:
         """Whether this record is the first one with its master."""
         return self.epoch == self.master_epoch
 
-    def find(self, runs: Collection[str]) -> Member | None:
+    def find(self, runs: Collection[str]) -> InSyncMember | None:
         """Return the member whose run is in ``runs``, or None."""
         for member in self.members:
             if member.run in runs:
                 return member
         return None
 
-    def find_node(self, node: str) -> Member | None:
+    def find_node(self, node: str) -> InSyncMember | None:
         """Return the member with this node ID, or None. There is at most one."""
         return next((member for member in self.members if member.node == node), None)
 
     def describe(self) -> str:
         """Return the members' names, separated by commas.
 
-        >>> members = (Member("n1", "r1", "10.0.0.1:6379"), Member("n2", "r2", "10.0.0.2:6379"))
-        >>> Record("cache", 2, 1, members, ("s1", "s2", "s3")).describe()
+        >>> first = InSyncMember("n1", "r1", "10.0.0.1:6379")
+        >>> second = InSyncMember("n2", "r2", "10.0.0.2:6379")
+        >>> Record("cache", 2, 1, (first, second), ("s1", "s2", "s3")).describe()
         '10.0.0.1:6379,10.0.0.2:6379'
         """
         return ",".join(member.name for member in self.members)

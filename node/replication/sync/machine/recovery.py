@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from sentrio.node.replication.sync.machine.messages import Report
-from sentrio.node.replication.sync.machine.record import Member, Record
+from sentrio.node.replication.sync.machine.record import InSyncMember, Record
 
 
-def list_missing(record: Record, reports: Sequence[Report]) -> list[Member]:
+def list_missing(record: Record, reports: Sequence[Report]) -> list[InSyncMember]:
     """Return the members that have not reported an unclean restart in the record's epoch."""
     return [member for member in record.members if _find(record, member, reports) is None]
 
@@ -48,7 +48,7 @@ def is_everyone_back(record: Record, reports: Sequence[Report]) -> bool:
     )
 
 
-def _find(record: Record, member: Member, reports: Sequence[Report]) -> Report | None:
+def _find(record: Record, member: InSyncMember, reports: Sequence[Report]) -> Report | None:
     own = [report for report in reports if report.node == member.node]
     # A node may run twice, from a copy of its files. The copy must not replace the original.
     if any(report.run == member.run and report.is_member for report in own):

@@ -14,7 +14,7 @@ from sentrio.cluster.operator.chaos.health import (
     find_sync_problem,
     locate,
 )
-from sentrio.cluster.operator.chaos.master_client import NotExecuted, OutcomeUnknown
+from sentrio.cluster.operator.chaos.master_client import IndeterminateOperation, NotExecuted
 from sentrio.cluster.operator.chaos.schedule import MASTER, REPLICA, SENTINEL, ClusterSize, Victim
 from sentrio.cluster.operator.chaos.shard_client import (
     ShardClient,
@@ -122,11 +122,11 @@ async def test_errors_are_classified_as_not_executed_or_unknown() -> None:
     client = ShardClient(pool, MASTERS, 1.0)
     with pytest.raises(NotExecuted, match="CLUSTERDOWN"):
         await client.call(0, [["GET", "a"]])
-    with pytest.raises(OutcomeUnknown):
+    with pytest.raises(IndeterminateOperation):
         await client.call(0, [["GET", "a"]])
     for text in ("UNCONFIRMED The request was executed", "ERR of an unknown kind"):
         pool.script = [ErrorReply(text)]
-        with pytest.raises(OutcomeUnknown, match=text):
+        with pytest.raises(IndeterminateOperation, match=text):
             await client.call(0, [["GET", "a"]])
     pool.closed.add(address(1))
     with pytest.raises(NotExecuted):

@@ -15,14 +15,14 @@ from trio.testing import MockClock
 from sentrio.cluster.machine.transactions.messages import RELEASE
 from sentrio.cluster.operator.tool.archive.archiver import MAX_HOLDOFF_SECONDS, Holdoff
 from sentrio.cluster.operator.tool.archive.following import find_resumption
-from sentrio.cluster.operator.tool.archive.inventory import Inventory, is_expired
+from sentrio.cluster.operator.tool.archive.inventory import SegmentInventory, is_expired
 from sentrio.cluster.operator.tool.archive.marking import Marker
 from sentrio.cluster.operator.tool.archive.segments import (
     FORMAT,
     MAX_MARK_DISTANCE_MS,
-    Index,
-    Listing,
     Mark,
+    SegmentIndex,
+    SegmentListing,
     SegmentName,
     ShardMark,
     Track,
@@ -30,7 +30,7 @@ from sentrio.cluster.operator.tool.archive.segments import (
 )
 from sentrio.cluster.operator.tool.archive.spool import MAX_WAITING_SEGMENTS, Spool, SpoolFull
 from sentrio.cluster.operator.tool.backup.instant import COOLDOWN_FACTOR
-from sentrio.cluster.operator.tool.backup.servers import Master
+from sentrio.cluster.operator.tool.backup.servers import ShardMaster
 from sentrio.node.client.address import Address
 from tests.clusters import run_tool
 
@@ -45,11 +45,11 @@ SNAPSHOTS = ["snapshots/000000000001-aa.rdb", "snapshots/000000000003-bb.rdb"]
 
 
 def test_restorable_time_needs_surrounding_marks_and_earlier_segments() -> None:
-    listing = Listing(map(str, SEGMENTS))
+    listing = SegmentListing(map(str, SEGMENTS))
     assert listing.list_ranges() == [(1000, 4000), (9000, 11_000)]
     found = [listing.find(time) for time in (999, 1000, 2999, 3000, 4001, 9500, 11_001)]
     assert [each and each.sequence for each in found] == [None, 1, 1, 3, None, 4, None]
-    incomplete = Listing(str(each) for each in SEGMENTS if each.sequence != 2)
+    incomplete = SegmentListing(str(each) for each in SEGMENTS if each.sequence != 2)
     assert incomplete.list_ranges() == [(1000, 2000), (9000, 11_000)]
 
 
@@ -58,13 +58,13 @@ def test_the_retention_keeps_what_the_cutoff_and_the_newest_mark_need(
     cutoff: int, count: int
 ) -> None:
     names = [*map(str, SEGMENTS), *SNAPSHOTS, "log/notes.txt"]
-    floor = Inventory(reversed(names)).find_floor(cutoff)
+    floor = SegmentInventory(reversed(names)).find_floor(cutoff)
     expired = [name for name in names if is_expired(floor, name)]
     assert expired == [*map(str, SEGMENTS[:2]), SNAPSHOTS[0]][:count]
 
 
 def test_unrestorable_marks_do_not_expire_older_objects() -> None:
-    inventory = Inventory(map(str, [*SEGMENTS[:3], SegmentName(6, "a", 5, 9000, 9000)]))
+    inventory = SegmentInventory(map(str, [*SEGMENTS[:3], SegmentName(6, "a", 5, 9000, 9000)]))
     assert (inventory.find_floor(10**9), inventory.find_newest_time()) == (1, 4000)
 
 
@@ -75,7 +75,7 @@ def test_inventory_uses_little_memory_per_segment() -> None:
     tracemalloc.start()
     try:
         before, _ = tracemalloc.get_traced_memory()
-        inventory = Inventory(name for name in names if f"{lost:012d}" not in name)
+        inventory = SegmentInventory(name for name in names if f"{lost:012d}" not in name)
         assert tracemalloc.get_traced_memory()[1] - before < 50 * count
     finally:
         tracemalloc.stop()
@@ -88,8 +88,8 @@ def test_inventory_uses_little_memory_per_segment() -> None:
 
 def test_the_late_upload_of_a_killed_archiver_is_ignored() -> None:
     own = [SegmentName(3, "b", 1, 0, 0), SegmentName(4, "b", 1, 5000, 5000)]
-    listing = Listing(map(str, [*SEGMENTS[:3], *own]))
-    index = Index(FORMAT, [("a", 2)], [], [], [], [])
+    listing = SegmentListing(map(str, [*SEGMENTS[:3], *own]))
+    index = SegmentIndex(FORMAT, [("a", 2)], [], [], [], [])
     assert listing.list_lineage(own[1], index, 1) == [*SEGMENTS[:2], *own]
 
 
@@ -186,7 +186,7 @@ def test_cooldown_counts_only_pause_time_and_delays_only_pauses() -> None:
     async def list_times() -> list[float]:
         shard, times = SlowShard(), []
         member = SimpleNamespace(id="a" * 40, me=SimpleNamespace(importing={}))
-        master = Master(Address("127.0.0.1", 1), {"sentrio_version": "1"}, cast("Any", member))
+        master = ShardMaster(Address("127.0.0.1", 1), {"sentrio_version": "1"}, cast("Any", member))
         marker = Marker(cast("Any", shard), 1.0)
         for shard.offset in (1, 1, 2):
             await marker.read([master])

@@ -13,14 +13,14 @@ from sentrio.cluster.operator.tool.backup import checkpoint
 from sentrio.cluster.operator.tool.backup.batching import (
     BATCH_BYTES,
     MAX_WRITE_BYTES,
-    Batch,
     BatchBuilder,
     KeyFilter,
+    RecordBatch,
 )
-from sentrio.cluster.operator.tool.backup.manifest import FileEntry, Manifest, ShardEntry
+from sentrio.cluster.operator.tool.backup.manifest import FileEntry, Manifest, ManifestEntry
 from sentrio.node.protocol.resp import take_requests
 from sentrio.node.protocol.slots import ALL_SLOTS, key_slot
-from sentrio.node.rdb.reader import Record
+from sentrio.node.rdb.reader import RdbRecord
 from tests.backups import expect
 from tests.clusters import Outcome, run_tool
 from tests.keyspaces import TYPES
@@ -39,7 +39,7 @@ def write_backup(folder: Path, *shards: tuple[bytes, int, int]) -> None:
     for number, (content, slots, importing) in enumerate(shards, 1):
         name = f"shard-{number}.rdb"
         (folder / name).write_bytes(content)
-        entries.append(ShardEntry(FileEntry.of(name, content), slots, importing, 0, "", ""))
+        entries.append(ManifestEntry(FileEntry.of(name, content), slots, importing, 0, "", ""))
     users = b"user default on nopass\n"
     (folder / "users.acl").write_bytes(users)
     manifest = Manifest("2026-01-01T00:00:00+00:00", entries, FileEntry.of("users.acl", users))
@@ -125,12 +125,12 @@ def test_encodings_of_old_servers(tmp_path: Path) -> None:
     assert expect(verify(path)).document["keys"] == len(values)
 
 
-def build(records: list[Record], start: int = 0) -> list[Batch]:
+def build(records: list[RdbRecord], start: int = 0) -> list[RecordBatch]:
     builder = BatchBuilder(TYPES, KeyFilter(ALL_SLOTS), start)
     return builder.add(records) + builder.finish()
 
 
-def list_requests(batches: list[Batch]) -> list[list[bytes]]:
+def list_requests(batches: list[RecordBatch]) -> list[list[bytes]]:
     requests: list[list[bytes]] = []
     for write in (write for batch in batches for write in batch.writes):
         take_requests(write.wire, len(write.wire), requests)
@@ -139,7 +139,7 @@ def list_requests(batches: list[Batch]) -> list[list[bytes]]:
 
 def test_a_restore_can_continue_after_any_batch() -> None:
     value = bytes(BATCH_BYTES // 10)
-    records = [Record(n // 15, b"%d" % n, value, None, None, None) for n in range(30)]
+    records = [RdbRecord(n // 15, b"%d" % n, value, None, None, None) for n in range(30)]
     batches = build(records)
     assert [(batch.database, batch.keys) for batch in batches] == [(0, 10), (0, 5), (1, 10), (1, 5)]
     for index, batch in enumerate(batches):
@@ -147,13 +147,15 @@ def test_a_restore_can_continue_after_any_batch() -> None:
 
 
 def test_requests_stay_small_if_all_keys_share_a_slot() -> None:
-    (batch,) = build([Record(0, b"{a}%d" % n, bytes(100), None, None, None) for n in range(5000)])
+    (batch,) = build(
+        [RdbRecord(0, b"{a}%d" % n, bytes(100), None, None, None) for n in range(5000)]
+    )
     assert sum(write.keys for write in batch.writes) == 5000
     assert max(len(write.wire) for write in batch.writes) < 2 * MAX_WRITE_BYTES
 
 
 def test_expiry_time_of_zero_is_not_treated_as_persistent() -> None:
-    batches = build([Record(0, b"key", b"value", 0, None, None)])
+    batches = build([RdbRecord(0, b"key", b"value", 0, None, None)])
     assert list_requests(batches) == [[b"SET", b"key", b"value", b"PXAT", b"1"]]
     assert batches[0].persistent == 0
 

@@ -11,7 +11,7 @@ import pytest
 from sentrio.modules import Server
 from sentrio.node.engine.component import find_component
 from sentrio.node.module_api.component import Modules
-from sentrio.node.modules.search.catalog import Catalog
+from sentrio.node.modules.search.catalog import IndexCatalog
 from sentrio.node.modules.search.indexer import MAX_FREED_OBJECTS
 from tests.inprocess import LocalClient, LocalServer
 from tests.modules import finish_tasks
@@ -148,7 +148,7 @@ def test_a_large_index_is_freed_in_steps(
     client("HSET", "k:long", "t", " ".join(f"w{number}" for number in range(20_000)))
     finish_tasks(server)
     search = find_component(server.engine.components, Modules).loaded["search"].server
-    terms = search.state(Catalog).indexers[b"i"].index.texts[b"t"].postings.terms
+    terms = search.state(IndexCatalog).indexers[b"i"].index.texts[b"t"].postings.terms
     assert run(client, line) == OK
     assert len(terms) == 20_000
     finish_tasks(server)

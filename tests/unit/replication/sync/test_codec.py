@@ -17,7 +17,7 @@ from sentrio.node.replication.sync.machine.messages import (
     VoteRequest,
     VoteResponse,
 )
-from sentrio.node.replication.sync.machine.record import Member, Record
+from sentrio.node.replication.sync.machine.record import InSyncMember, Record
 from sentrio.node.replication.sync.machine.state import (
     CleanShutdown,
     HistoryEpoch,
@@ -29,7 +29,7 @@ from sentrio.sentinel.config_file import ConfigFile
 from tests.unit.sentinel.test_config_file import parse
 
 SHARD = 'the "shop\'s" \\ café'
-MEMBERS = (Member("n1", "r1", "[::1]:6379"), Member("n2", "r2", "db:6379"))
+MEMBERS = (InSyncMember("n1", "r1", "[::1]:6379"), InSyncMember("n2", "r2", "db:6379"))
 RECORD = Record(SHARD, 7, 5, MEMBERS, ("v1", "v2", "v3"), "writes may be lost")
 NEXT = Record(SHARD, 8, 8, MEMBERS[1:], RECORD.voters)
 REPORT = Report("n2", "r2", 7, True, 5, 1 << 40, ("r0",))

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from sentrio.node.replication.sync.machine.commit import GRANT_MS, LEASE_MS, CommitPoint, Progress
-from sentrio.node.replication.sync.machine.record import Member
+from sentrio.node.replication.sync.machine.record import InSyncMember
 
 NOW = 1_000
 
 
 def make_commit_point(count: int, needs_disk: bool = False) -> tuple[CommitPoint, list[Progress]]:
     commit = CommitPoint()
-    replicas = [Progress(Member(str(n), str(n), str(n)), 0, NOW) for n in range(count)]
+    replicas = [Progress(InSyncMember(str(n), str(n), str(n)), 0, NOW) for n in range(count)]
     commit.configure(replicas, True, needs_disk)
     commit.renew(NOW)
     return commit, replicas

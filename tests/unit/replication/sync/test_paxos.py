@@ -8,7 +8,7 @@ from random import Random
 from sentrio.node.replication.sync.machine.acceptor import REPORT_VALIDITY_MS, Acceptor
 from sentrio.node.replication.sync.machine.messages import Ballot, Report, Vote, VoteRequest
 from sentrio.node.replication.sync.machine.proposer import RecordProposer
-from sentrio.node.replication.sync.machine.record import Member, Record
+from sentrio.node.replication.sync.machine.record import InSyncMember, Record
 
 ADDRESSES = ("1", "2", "3")
 REPORT = Report("node", "run", 1, True, 1, 0)
@@ -17,7 +17,9 @@ LATER = 10_000  # after any backoff
 
 
 def make_record(epoch: int, master: str) -> Record:
-    return Record("cache", epoch, epoch, (Member(master, master, master),), ("v1", "v2", "v3"))
+    return Record(
+        "cache", epoch, epoch, (InSyncMember(master, master, master),), ("v1", "v2", "v3")
+    )
 
 
 BASE = make_record(1, "first")

@@ -1,0 +1,37 @@
+"""What the parts of cluster mode need from the component that owns the state machine.
+
+That component (:mod:`.component`) creates the machine's drivers before the machine itself, so the
+drivers cannot receive the machine through their constructors.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from sentrio.cluster.machine.machine import Machine
+from sentrio.cluster.machine.state import State
+from sentrio.cluster.mode.routing import Redirector
+from sentrio.cluster.mode.slot_contents import SlotContents
+from sentrio.node.replication.sync.component import SyncReplication
+
+
+class ClusterContext(Protocol):
+    """A node's cluster state machine, its clock, and the objects that all parts share.
+
+    ``machine`` does not exist yet while its drivers are being constructed.
+    """
+
+    machine: Machine
+    state: State
+    redirector: Redirector
+    contents: SlotContents
+    sync: SyncReplication
+
+    def now(self) -> int:
+        """Return the machine's time, in Unix milliseconds."""
+
+    def settle(self) -> None:
+        """Run the machine's pending decisions. Call this after passing an event to the machine."""
+
+    def describe_shard(self) -> None:
+        """Tell synchronous replication the shard's ID, and whether the shard needs a record."""
