@@ -7,9 +7,10 @@ import os
 import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from pathlib import Path
 from typing import Any, Final
+from unittest.mock import patch
 
 import redis.cluster
 from click.testing import CliRunner
@@ -18,6 +19,7 @@ from redis.cluster import RedisCluster
 from redis.exceptions import ClusterError
 from redis.retry import Retry
 
+from sentrio.cluster.operator.tool.atomic_moves import AtomicMover
 from sentrio.cluster.operator.tool.commands import cluster as tool_command
 from sentrio.testing import Cluster, ClusterNode, ServerProcess, scale_timeout, wait_until
 from sentrio.testing.access import Access
@@ -151,13 +153,23 @@ class Outcome:
         return f"exit code {self.code}\n{self.stdout}\n{self.stderr}"
 
 
-def run_tool(*words: str, state: Path | None = None, input: str = "") -> Outcome:
+async def _decline_slots(
+    _mover: AtomicMover, _source: object, _target: object, slots: Sequence[int]
+) -> list[int]:
+    return list(slots)
+
+
+def run_tool(
+    *words: str, state: Path | None = None, input: str = "", key_by_key: bool = False
+) -> Outcome:
     """Run `sentrio cluster ...` in this process.
 
     ``state`` is the folder in which the tool may save its state. Without it, the tool saves none.
+    With ``key_by_key``, the tool acts as if the nodes could not move slots atomically.
     """
     environment = {"XDG_STATE_HOME": str(state) if state else os.devnull}
-    result = CliRunner().invoke(tool_command, words, input=input, env=environment)
+    with patch.object(AtomicMover, "move", _decline_slots) if key_by_key else nullcontext():
+        result = CliRunner().invoke(tool_command, words, input=input, env=environment)
     if result.exception is not None and not isinstance(result.exception, SystemExit):
         raise result.exception
     return Outcome(result.exit_code, result.stdout, result.stderr)

@@ -52,10 +52,11 @@ def promote(cluster: Cluster, replica: ClusterNode) -> None:
     cluster.wait_for_agreement()
 
 
-def move_slots(source: ClusterNode, target: ClusterNode, *options: str) -> None:
+def move_slots(source: ClusterNode, target: ClusterNode, *, key_by_key: bool = False) -> None:
     outcome = run_tool(
         *("reshard", f"127.0.0.1:{source.port}", "--from", source.id),
-        *("--to", target.id, "--slots", "1000", "--yes", *options),
+        *("--to", target.id, "--slots", "1000", "--yes"),
+        key_by_key=key_by_key,
     )
     assert outcome.code == 0, outcome
 
@@ -78,9 +79,9 @@ def test_planned_changes_cause_no_error(
 ) -> None:
     """Move slots, and let replicas take over, while clients work."""
     with Crowd(router.port, use) as crowd:
-        for how in ([], ["--key-by-key"]):
+        for key_by_key in (False, True):
             source, target = list_masters(cluster)[:2]
-            move_slots(source, target, *how)
+            move_slots(source, target, key_by_key=key_by_key)
             crowd.go_on()
             promote(cluster, next(node for node in cluster.nodes if not node.is_master))
             crowd.go_on()

@@ -55,8 +55,8 @@ def reshard(
         return await pipeline(self, requests, *args, **options)
 
     monkeypatch.setattr(AsyncConnection, "pipeline", watched)
-    words = ["--to", target.id, "--slots", "0-0", "--key-by-key", "--yes"]
-    outcome = run_tool("reshard", f"127.0.0.1:{source.port}", *words)
+    words = ["--to", target.id, "--slots", "0-0", "--yes"]
+    outcome = run_tool("reshard", f"127.0.0.1:{source.port}", *words, key_by_key=True)
     assert ask(target, "GET", KEY) == b"value"
     assert outcome.code == 0, outcome
     assert not steps

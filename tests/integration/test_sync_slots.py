@@ -36,8 +36,8 @@ def synchronous(cluster: Cluster) -> Iterator[None]:
         yield
 
 
-def tool(*words: str) -> None:
-    outcome = run_tool(*words)
+def tool(*words: str, key_by_key: bool = False) -> None:
+    outcome = run_tool(*words, key_by_key=key_by_key)
     assert outcome.code == 0, outcome
 
 
@@ -57,7 +57,7 @@ def test_the_tool_reshapes_a_cluster_under_load() -> None:
         reshard = ("reshard", entry, "--yes", "--from", first.id, "--to", second.id, "--slots")
         with Books(cluster.nodes) as books:
             tool(*reshard, "2000")
-            tool(*reshard, "300", "--key-by-key")
+            tool(*reshard, "300", key_by_key=True)
             slot = first.myself().slots.bit_length() - 1
             second.call("CLUSTER", "SETSLOT", slot, "IMPORTING", first.id)
             first.call("CLUSTER", "SETSLOT", slot, "MIGRATING", second.id)

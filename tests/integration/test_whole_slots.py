@@ -127,12 +127,12 @@ def started(words: Sequence[str], folder: Path) -> Iterator[subprocess.Popen[str
         process.communicate()
 
 
-@pytest.mark.parametrize("how", [[], ["--key-by-key"]], ids=["whole", "key by key"])
-def test_all_databases_move(kind: str, masters: list[ClusterNode], how: list[str]) -> None:
+@pytest.mark.parametrize("key_by_key", [False, True], ids=["whole", "key by key"])
+def test_all_databases_move(kind: str, masters: list[ClusterNode], key_by_key: bool) -> None:
     source, target, _ = masters
     slots = sorted(source.view().own.slot_set)[:20]
     data = fill(kind, source, slots)
-    outcome = run_tool(*reshard(source, target, slots), *how, "--json")
+    outcome = run_tool(*reshard(source, target, slots), "--json", key_by_key=key_by_key)
     assert outcome.code == 0, outcome
     assert outcome.document["moved"]["slots"] == 20
     assert outcome.document["moved"]["keys"] == len(data)
@@ -141,7 +141,7 @@ def test_all_databases_move(kind: str, masters: list[ClusterNode], how: list[str
     assert run_tool("check", source.endpoint).code == 0
     dialect = DIALECTS[kind]
     was_whole = set(slots) in [job.slots for job in dialect.parse(call(source, *dialect.listing))]
-    assert was_whole == (not how and kind != "valkey-16")
+    assert was_whole == (not key_by_key and kind != "valkey-16")
 
 
 def test_writes_stay_in_their_database(kind: str, masters: list[ClusterNode]) -> None:

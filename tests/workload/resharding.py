@@ -11,6 +11,8 @@ from rich.console import Console
 from sentrio.cluster.operator.cli.display import PLAIN_WIDTH, Display
 from sentrio.cluster.operator.deployment.errors import EXPECTED_ERRORS, find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.slot_jobs import SlotJob
+from sentrio.cluster.operator.deployment.topology import Member
 from sentrio.cluster.operator.tool.fixing import fix
 from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.reshaping import ReshardRequest, reshard
@@ -32,6 +34,18 @@ class _Lines(io.StringIO):
         return len(text)
 
 
+class _KeyByKeyPool(NodePool):
+    """Hides the nodes' support for atomic moves, so that the tool moves keys as redis-cli does."""
+
+    async def find_dialect(self, member: Member) -> None:
+        return None
+
+    async def list_jobs(self, member: Member) -> list[SlotJob]:
+        """List the atomic moves all the same, because `fix` must wait for those of other runs."""
+        dialect = await super().find_dialect(member)
+        return dialect.parse(await self.call(member.address, *dialect.listing)) if dialect else []
+
+
 async def _try(command: Awaitable[object], display: Display) -> str:
     """Run a command of the tool. Return the error that it reports, or "" if it has succeeded."""
     try:
@@ -51,14 +65,15 @@ async def move_slot(cluster: Cluster, slot: int, target: Shard, *, key_by_key: b
     display = Display(yes=True)
     display.terminal = False
     display.console = Console(file=_Lines(platform.note), width=PLAIN_WIDTH, color_system=None)
-    options = MoveOptions(max_keys=4, stall_timeout=5 * platform.timeout, key_by_key=key_by_key)
+    options = MoveOptions(max_keys=4, stall_timeout=5 * platform.timeout)
     timeout = 2 * platform.timeout
+    make_pool = _KeyByKeyPool if key_by_key else NodePool
 
     async def attempt() -> None:
         entry = Address(cluster.voter.host, platform.port)
         master = await cluster.identify(await cluster.find_master(target))
         request = ReshardRequest(sources="all", target=master, slots=(slot,))
-        with closing(NodePool(platform.connector, entry, cluster.credentials, timeout)) as pool:
+        with closing(make_pool(platform.connector, entry, cluster.credentials, timeout)) as pool:
             problem = await _try(reshard(pool, request, options, display), display)
             if "cluster fix" in problem:
                 await _try(fix(pool, options, False, display), display)

@@ -213,7 +213,7 @@ async def apply_repairs(
         )
         keys = total_keys(counts)
         with display.progress("Moving stray keys", sum(map(len, routes.values())), keys) as meter:
-            mover = Mover(pool, topology, options, display, meter)
+            mover = Mover(pool, topology, options, meter)
             for (holder, owner), slots in routes.items():
                 try:
                     await mover.collect(holder, owner, slots)

@@ -20,8 +20,7 @@ class MoveOptions:
     """The options for moving keys.
 
     ``timeout`` is passed to MIGRATE, in milliseconds. ``stall_timeout`` is in seconds. ``max_keys``
-    and ``round_bytes`` limit a round (see :mod:`.batches`). ``key_by_key`` disables atomic slot
-    migration.
+    and ``round_bytes`` limit a round (see :mod:`.batches`).
 
     ``conflicts`` applies to a key with different values on two nodes, in a slot that was not open
     the whole time: `report` changes neither copy, `stray` keeps the copy that is not on the owner
@@ -33,4 +32,3 @@ class MoveOptions:
     round_bytes: int = ROUND_BYTES
     conflicts: str = REPORT
     stall_timeout: float = STALL_TIMEOUT_SECONDS
-    key_by_key: bool = False

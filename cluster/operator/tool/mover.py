@@ -1,6 +1,9 @@
 """Moves slots and their keys between masters.
 
-The slots of a group go through these steps together. Each step is one pipeline to one node.
+Slots move atomically wherever the nodes can do that (:mod:`.atomic_moves`). This module moves the
+other slots key by key: those of nodes without a common protocol for atomic moves, open slots, and
+slots in which the target already has keys. The slots of a group go through these steps together.
+Each step is one pipeline to one node.
 
 1. IMPORTING on the target, then MIGRATING on the source. From here on the source redirects clients
    to the target for keys that it no longer has.
@@ -63,6 +66,7 @@ MAX_GROUP_KEYS: Final = 4000
 FETCH_KEYS: Final = 1000
 """Keys per slot in one CLUSTER GETKEYSINSLOT."""
 MAX_KEYS_SHOWN: Final = 10
+AGREEMENT_TIMEOUT_SECONDS: Final = 30.0
 
 
 @dataclass(slots=True)
@@ -124,7 +128,6 @@ class Mover:
         pool: NodePool,
         topology: Topology,
         options: MoveOptions,
-        display: Display,
         meter: ProgressMeter,
         atomic: AtomicMover | None = None,
     ) -> None:
@@ -136,7 +139,6 @@ class Mover:
         )  # IDs of masters that `await_claim` gave up on; awaited again only as a move's source
         self._topology = topology
         self._options = options
-        self._display = display
         self._meter = meter
 
     async def move(self, moves: Sequence[Move]) -> list[str]:
@@ -501,11 +503,11 @@ async def execute_moves(
     total = await _count(pool, topology, left)
     begin = trio.current_time()
     with display.progress(what, len(left), total) as meter:
-        atomic = None if options.key_by_key else AtomicMover(pool, display, meter)
+        atomic = AtomicMover(pool, display, meter)
         deadline = math.inf  # the stall timeout starts at the first failure, as in `Backoff`
         while left:
             before = (meter.keys_done, meter.slots_done)
-            problems = await Mover(pool, topology, options, display, meter, atomic).move(left)
+            problems = await Mover(pool, topology, options, meter, atomic).move(left)
             if not problems:
                 break
             if (meter.keys_done, meter.slots_done) != before:
@@ -535,14 +537,14 @@ async def execute_moves(
     return result
 
 
-async def await_agreement(pool: NodePool, slots: set[int], limit: float = 30.0) -> Topology:
+async def await_agreement(pool: NodePool, slots: set[int]) -> Topology:
     """Wait until all nodes agree on the owners and none of these slots is open. Raises Failed."""
 
     def settled(topology: Topology) -> bool:
         return topology.agreed() and not slots & set(topology.open_slots())
 
     try:
-        return await pool.wait_for(settled, "The nodes did not agree on the slots", limit)
+        return await pool.wait_for(settled, "The nodes did not agree on the slots", AGREEMENT_TIMEOUT_SECONDS)
     except Failed as error:
         found = [finding.text for finding in blocking(diagnose(await pool.survey()))]
         raise Failed(". ".join([str(error), *found[:3], "Run `sentrio cluster fix`."])) from None

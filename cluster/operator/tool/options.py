@@ -121,11 +121,6 @@ def migration_options(function: F) -> F:
             metavar="SECONDS",
             help="Give up after this time without progress.",
         ),
-        click.option(
-            "--key-by-key",
-            is_flag=True,
-            help="Move the slots key by key, even if the nodes can move them atomically.",
-        ),
     ]
     return add_options(function, options)
 
@@ -138,5 +133,4 @@ def take_move_options(options: dict[str, Any], conflicts: str) -> MoveOptions:
         round_bytes=options.pop("pipeline_bytes"),
         stall_timeout=options.pop("stall_timeout"),
         conflicts=conflicts,
-        key_by_key=options.pop("key_by_key"),
     )

@@ -104,7 +104,7 @@ async def move_all(machine: Machine) -> float:
     display = Display(as_json=True)
     begin = trio.current_time()
     with display.progress("Moving", SLOTS, TOTAL) as meter:
-        mover = Mover(LocalPool(machine), cluster, MoveOptions(), display, meter)
+        mover = Mover(LocalPool(machine), cluster, MoveOptions(), meter)
         moves = [Move(slot, node_id(1), node_id(2)) for slot in range(SLOTS)]
         assert await mover.move(moves) == []
     assert not any(machine.keys.values())
