@@ -54,7 +54,6 @@ ROUTER: Final[list[Directive]] = [
         INT64_MAX,
         "How many milliseconds requests wait for a shard without a master before they get "
         "CLUSTERDOWN.",
-        aliases=("router-patience",),  # retired: ok
     ),
 ]
 

@@ -30,12 +30,6 @@ DEPRECATED = (
 )
 """Directives that Redis or Valkey accepts with one argument and ignores."""
 
-REMOVED = {
-    "router-port": "Run `sentrio router --cluster HOST:PORT` as a process of its own.",
-    "router-split": "Delete it: a router needs Sentrio nodes, and never splits a request.",
-}
-"""Directives of earlier versions of Sentrio, each with what to do instead."""
-
 STATEMENTS = ("include", "loadmodule", "rename-command", "sentinel", "user")
 """What a config file may contain besides directives."""
 
@@ -527,8 +521,6 @@ class Config:
             self._locations[directive.name] = (statement.origin, len(self._statements))
         elif name in DEPRECATED and len(words) == 1:
             return
-        elif name in REMOVED:
-            raise ConfigError(f"'{name}' has been removed. {REMOVED[name]}")
         elif name == "include" and len(words) == 1:
             if depth == MAX_INCLUDE_DEPTH:
                 raise ConfigError("include files are nested too deeply")

@@ -43,7 +43,6 @@ OWN = {
     "protected-control",
     *("cluster", "router-timeout", "router-drain-timeout", "router-order"),
     *("router-colocation", "router-colocation-threshold"),
-    "router-patience",  # retired: ok
     *(
         "sync-replication",
         "min-sync-replicas",

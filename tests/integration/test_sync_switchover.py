@@ -37,22 +37,6 @@ from tests.wire import Client, info
 
 Group = Sentinels | Cluster
 
-ROOT: Final = Path(__file__).parents[2]
-FORMER_COMMIT: Final = "40bc2ec0"
-"""One of the last before synchronous replication."""
-
-
-@pytest.fixture(scope="module")
-def former(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
-    """Return the words before a command of ours that make it run the code of FORMER_COMMIT."""
-    command = ["git", "archive", FORMER_COMMIT]
-    archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
-    if archive.returncode:
-        pytest.skip(f"needs the history of the repository, back to {FORMER_COMMIT}")
-    folder = tmp_path_factory.mktemp("former")
-    subprocess.run(["tar", "-x"], cwd=folder, input=archive.stdout, check=True)
-    return ["env", f"PYTHONPATH={folder}", "SENTRIO_PURE=1"]
-
 
 class Writer(Background):
     """Adds numbers to a set, and remembers those that were acknowledged."""
@@ -104,14 +88,6 @@ def hand_over(group: Group) -> None:
     group.wait_until_whole()
 
 
-def remove_sync_lines(server: ServerProcess) -> None:
-    """Remove what an older version does not know from a stopped server's config file."""
-    file = server.configure()
-    lines = file.read_text().splitlines(keepends=True)
-    unknown = ("sync-", "min-sync-", "sentinel sync-")
-    file.write_text("".join(line for line in lines if not line.startswith(unknown)))
-
-
 @pytest.mark.parametrize(
     ("kind", "restarts"),
     [(Sentinels, True), long(Cluster, False), long(Sentinels, False), long(Cluster, True)],
@@ -144,65 +120,6 @@ def test_rolling_switchover_loses_no_writes(kind: type[Group], restarts: bool) -
             writer.wait_for_more()
         found = set(map(int, find_master(group).call("SMEMBERS", "numbers")))
         assert set(writer.acknowledged) - found == set()
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("kind", [Sentinels, Cluster])
-def test_upgrade_from_an_older_version_and_back(kind: type[Group], former: list[str]) -> None:
-    with kind.of([[*former, *NODE]] * 2, "--appendonly", "yes") as group:
-        if isinstance(group, Cluster):
-            group.form(1, {1: 0})
-        else:
-            group.form()
-        group.monitor([[*former, *SENTINEL]] * 3, periods=PERIODS)
-        old, new = group.nodes
-        assert old.call("CONFIG", "GET", "sync-replication") == []
-        with Writer(group.client()) as writer:
-            for server in (*group.sentinels, new, old):
-                writer.wait_for_more()
-                if server is old:
-                    hand_over(group)
-                server.terminate()
-                del server.command[: len(former)]
-                if server in group.nodes:
-                    edit_config(group, server)
-                server.start()
-                group.wait_until_whole()
-            assert new.info()["sync_guarantee"] == "replicas"
-            new.kill()
-            group.wait_until_whole()
-            writer.wait_for_more()
-            new.start()
-            group.wait_until_whole()
-
-            for node in (old, new):
-                node.call("CONFIG", "SET", "sync-replication", "no")
-            for server in (new, old, *group.sentinels):
-                writer.wait_for_more()
-                if server is old:
-                    hand_over(group)
-                server.terminate()
-                server.command[:0] = former
-                remove_sync_lines(server)
-                server.start()
-                group.wait_until_whole()
-            writer.wait_for_more()
-        assert set(writer.acknowledged) - set(map(int, new.call("SMEMBERS", "numbers"))) == set()
-
-
-@pytest.mark.long
-def test_up_switches_an_older_versions_folder_to_sync_replication(
-    former: list[str], tmp_path: Path
-) -> None:
-    port = free_port_range(2)
-    words = ("--shards", "1", "--router", "no")
-    for number, (before, guarantee) in enumerate([(former, None), ([], "replicas")]):
-        with up("", port, tmp_path / "cluster", *words, before=before) as run:
-            run.wait_for("The cluster is ready")
-            with Client(("127.0.0.1", port)) as master:
-                assert info(master, "replication").get("sync_guarantee") == guarantee
-                assert master("INCR", "starts") == number + 1
-            assert run.end(signal.SIGTERM) == 0
 
 
 def test_replaced_master_does_not_create_the_set_from_stale_files() -> None:

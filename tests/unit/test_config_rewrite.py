@@ -61,30 +61,6 @@ def test_duplicates_and_aliases_become_one_line(config: Config) -> None:
     ]
 
 
-@pytest.mark.parametrize(
-    ("name", "remedy"), [("router-port", "Run `sentrio router"), ("router-split", "Delete it")]
-)
-def test_a_removed_directive_is_refused_with_a_remedy(
-    config: Config, name: str, remedy: str
-) -> None:
-    with pytest.raises(ConfigFileError, match=f"'{name}' has been removed. {remedy}"):
-        config.read_options([f"--{name}".encode(), b"0"])
-
-
-def test_the_former_name_of_router_timeout_is_an_alias(config: Config) -> None:
-    alias = "router-patience"  # retired: ok
-    config.read_text(f"{alias} 1".encode(), "test")
-    assert config.integer("router-timeout") == 1
-    config.read_options([f"--{alias}".encode(), b"2"])
-    assert config.integer("router-timeout") == 2
-    seen: list[int] = []
-    config.on_change("router-timeout", lambda: seen.append(config.integer("router-timeout")))
-    config.set([(alias, "3")])
-    assert seen == [3]
-    assert config.get([alias.encode()], lambda pattern: pattern.__eq__) == {alias.encode(): b"3"}
-    assert rewritten(config, f"{alias} 1")[0] == "router-timeout 3"
-
-
 def test_repeated_directives(config: Config) -> None:
     before = "save 1 2\nsave 3 4\nport 1\nsave 5 6"
     config.read_text(before.encode(), "test")

@@ -3,8 +3,8 @@
 Each node tells the others which channels and patterns its clients are subscribed to
 (:mod:`.announcer`), and the others send it only matching messages (:mod:`.forwarder`). These
 updates (:mod:`.updates`) are exchanged on the link that carries the publisher's messages, and are
-valid only as long as that link. A new link therefore starts without any filter. A link to Redis,
-Valkey or an older version of Sentrio never gets a filter, because those servers send no updates.
+valid only as long as that link. A new link therefore starts without any filter. A link to Redis
+or Valkey never gets a filter, because those servers send no updates.
 
 A message that is published after SUBSCRIBE was confirmed must be delivered, but a node that has
 stalled must not hold up SUBSCRIBE. Leases satisfy both requirements:

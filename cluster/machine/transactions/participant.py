@@ -85,7 +85,6 @@ OUTCOME_BYTES: Final = 256  # the memory that an outcome takes, excluding its re
 PREPARE_RECORD: Final = b"prepare"
 END_RECORD: Final = b"end"
 OUTCOME_RECORD: Final = b"committed"
-UNTIMED_OUTCOME_RECORD: Final = b"outcome"  # in the logs of earlier versions
 FORGET_RECORD: Final = b"forget"
 DECISION_LSN_RECORD: Final = b"lsn"  # follows the outcome that it belongs to
 
@@ -613,8 +612,6 @@ class Participant:
         records: list[list[bytes]] = []
         take_requests(entry, MAX_LOGGED_BULK_BYTES, records)
         for record in records:
-            if record[0] == UNTIMED_OUTCOME_RECORD:
-                record[:2] = [OUTCOME_RECORD, *record[1:2], b"0"]
             kind = record[0]
             if kind == PREPARE_RECORD and len(record) >= 7 and (record[2] + record[3]).isdigit():
                 self.prepared[record[1]] = record

@@ -60,10 +60,9 @@ class Baseline:
             content = COMMENT_SEAL.check(read_file(self._path, server.files))
             for kind, name, stamp, was_edited, *checksums in json.loads(content):
                 key = kind, name.encode("latin-1")
-                if kind in (DIRECTIVE, USER):  # earlier versions wrote numeric kinds
-                    self._stamps[key] = int(stamp)
-                    if was_edited or self._checksum(self._started, key) not in checksums:
-                        self._overridden[key] = int(stamp)
+                self._stamps[key] = int(stamp)
+                if was_edited or self._checksum(self._started, key) not in checksums:
+                    self._overridden[key] = int(stamp)
             self._has_file = True
         except FileNotFoundError:
             pass

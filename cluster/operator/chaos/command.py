@@ -17,7 +17,6 @@ from sentrio.cluster.operator.chaos.schedule import KINDS, Fault, generate_sched
 from sentrio.cluster.operator.cli.options import (
     DEFAULT_FOLDER,
     auth_options,
-    make_context_settings,
     take_network,
     tls_options,
 )
@@ -36,7 +35,6 @@ if TYPE_CHECKING:
     from sentrio.cluster.operator.chaos.target import ChaosTarget
 
 MAX_SEED = 2**31 - 1
-OPTION_ALIASES = {"patience": "recovery-timeout"}  # retired: ok
 
 
 def parse_kinds(_context: click.Context, _option: click.Parameter, text: str) -> list[str]:
@@ -72,7 +70,7 @@ def parse_entries(_context: click.Context, _option: click.Parameter, text: str) 
         3: "No node can be reached.",
         4: "There is no cluster, or it was not healthy before the first fault.",
     },
-    context_settings=make_context_settings(OPTION_ALIASES),
+    context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.option(
     "--dir",

@@ -8,7 +8,7 @@ from __future__ import annotations
 import copy
 import re
 import shlex
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -107,18 +107,6 @@ def _lacks_path(error: click.BadParameter, entry: Address | None) -> bool:
 def describe_folder(folder: Path) -> str:
     """Return the --dir option that names ``folder``, or "" for the default folder."""
     return "" if folder == DEFAULT_FOLDER else f" --dir {shlex.quote(str(folder))}"
-
-
-def make_context_settings(aliases: Mapping[str, str]) -> dict[str, Any]:
-    """Return click's settings for a command and its subcommands.
-
-    ``aliases`` maps former option names to current ones, both without the leading dashes. A former
-    name is still accepted, but appears neither in the help nor in shell completion.
-    """
-    return {
-        "help_option_names": ["-h", "--help"],
-        "token_normalize_func": lambda name: aliases.get(name, name),
-    }
 
 
 def add_options(function: F, options: Sequence[Callable[[F], F]]) -> F:

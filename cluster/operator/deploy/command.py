@@ -365,7 +365,6 @@ def _draft_plan(request: DeployRequest, old: DeploymentPlan | None) -> Deploymen
         request.replicas,
         password=old.password if old else secrets.token_hex(SECRET_BYTES),
         cluster_secret=old.cluster_secret if old else secrets.token_hex(SECRET_BYTES),
-        protected_control=old.protected_control if old else True,
         tls=request.tls,
         client_names=old.client_names if old else (),
         image=request.image if request.compose else "",

@@ -53,7 +53,7 @@ def read_plan(folder: Path) -> DeploymentPlan | None:
     try:
         fields = json.loads(path.read_bytes())
         fields["hosts"] = tuple(Host(**host) for host in fields["hosts"])
-        fields["retired"] = tuple(Host(**host) for host in fields.get("retired", ()))
+        fields["retired"] = tuple(Host(**host) for host in fields["retired"])
         return DeploymentPlan(**fields)
     except FileNotFoundError:
         return None
@@ -96,7 +96,7 @@ def _format_admin(folder: Path, plan: DeploymentPlan) -> str:
     urls = [format_url(folder, plan, node) for node in plan.nodes if node.port == FIRST_NODE_PORT]
     return (
         "# Source this file, and `sentrio status`, `top` and `cluster` need no address.\n"
-        f"export SENTRIO_AUTH={plan.operator_password}\n"
+        f"export SENTRIO_AUTH={plan.cluster_secret}\n"
         "export REDISCLI_AUTH=$SENTRIO_AUTH\n"
         f"export SENTRIO_APP_PASSWORD={plan.password}\n"
         f"export SENTRIO_URL={shlex.quote(' '.join(urls))}\n"

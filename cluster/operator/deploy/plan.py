@@ -72,7 +72,6 @@ class DeploymentPlan:
     - ``image`` is the container image for Compose, or empty if systemd runs the servers.
     - ``maxmemory`` is the same on all nodes, since any node may have to hold any shard.
     - ``client_names`` are added to every certificate, besides the host's own names.
-    - ``protected_control`` is off in older plans, whose sentinels log in with the password.
     - ``archive`` is an absolute path on the first host or an s3:// URL, or empty.
     - ``address`` is the virtual IP address that moves between the routers' hosts, or empty.
     - ``retired`` are the hosts that were removed or replaced.
@@ -82,7 +81,6 @@ class DeploymentPlan:
     replicas: int
     password: str
     cluster_secret: str
-    protected_control: bool = False
     tls: bool = False
     client_names: Sequence[str] = ()
     image: str = ""
@@ -90,11 +88,6 @@ class DeploymentPlan:
     archive: str = ""
     address: str = ""
     retired: tuple[Host, ...] = ()
-
-    @property
-    def operator_password(self) -> str:
-        """The password for the operator's tools."""
-        return self.cluster_secret if self.protected_control else self.password
 
     @property
     def nodes(self) -> list[Address]:

@@ -204,7 +204,7 @@ class Rollout:
         plan = self._plan
         authority = str(self._folder / AUTHORITY_NAMES[0])
         network = open_network(cacert=authority) if plan.tls else SystemNetwork()
-        credentials = Credentials(password=plan.operator_password)
+        credentials = Credentials(password=plan.cluster_secret)
         return NodePool(network, plan.nodes[0], credentials, REPLY_TIMEOUT_SECONDS)
 
     async def _copy_to(self, host: Host) -> None:

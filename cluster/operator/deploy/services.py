@@ -101,7 +101,6 @@ def _describe_node(plan: DeploymentPlan, host: Host, number: int) -> Service:
         "# A node. CONFIG REWRITE saves changed settings in this file.",
         *_describe_access(plan, host, name, port, metrics_port),
         *(["tls-cluster yes"] if plan.tls else []),
-        *_describe_login(plan, "masterauth"),
         f"bind-source-addr {host.ip}",
         "",
         "cluster-enabled yes",
@@ -118,7 +117,6 @@ def _describe_node(plan: DeploymentPlan, host: Host, number: int) -> Service:
         "cluster-replica-no-failover yes",
         "sync-replication yes",
         f"sync-sentinels {' '.join(map(str, plan.sentinels))}",
-        *_describe_login(plan, "sync-sentinel-pass"),
         "repl-diskless-sync-delay 0",
         "appendonly yes",
         "",
@@ -143,7 +141,6 @@ def _describe_sentinel(plan: DeploymentPlan, host: Host) -> Service:
         "",
         f"sentinel announce-ip {host.ip}",
         f"sentinel monitor-cluster {CLUSTER_NAME} {entry.host} {entry.port} {quorum}",
-        *_describe_login(plan, f"sentinel auth-pass {CLUSTER_NAME}"),
         f"sentinel down-after-milliseconds {CLUSTER_NAME} {DOWN_AFTER_MS}",
         f"sentinel failover-timeout {CLUSTER_NAME} {FAILOVER_TIMEOUT_MS}",
     ]
@@ -203,7 +200,7 @@ def format_archiver_environment(plan: DeploymentPlan, variables: Mapping[str, st
     """Return the text of ARCHIVER_ENVIRONMENT, with the ARCHIVE_VARIABLES from ``variables``."""
     return _join(
         [
-            f"SENTRIO_AUTH={plan.operator_password}",
+            f"SENTRIO_AUTH={plan.cluster_secret}",
             FOLLOW_LINE,
             f"SENTRIO_URL={' '.join(map(str, plan.nodes))}",
             f"TMPDIR={DATA_FOLDER}/archiver",
@@ -216,7 +213,7 @@ def format_form_environment(plan: DeploymentPlan) -> str:
     """Return the file FORM_ENVIRONMENT, which keeps the password off the command line."""
     return _join(
         [
-            f"SENTRIO_AUTH={plan.operator_password}",
+            f"SENTRIO_AUTH={plan.cluster_secret}",
             FOLLOW_LINE,
             f"XDG_STATE_HOME={DATA_FOLDER}/form",
         ]
@@ -234,7 +231,7 @@ def _describe_access(
     yield f"port {0 if plan.tls else port}"
     yield f"requirepass {plan.password}"
     yield f"cluster-secret {plan.cluster_secret}"
-    yield f"protected-control {'yes' if plan.protected_control else 'no'}"
+    yield "protected-control yes"
     if plan.tls:
         yield f"tls-port {port}"
         yield f"tls-cert-file {TLS_FOLDER}/tls.crt"
@@ -243,10 +240,6 @@ def _describe_access(
         yield "tls-auth-clients optional"
         if name != "router":
             yield "tls-replication yes"
-
-
-def _describe_login(plan: DeploymentPlan, directive: str) -> list[str]:
-    return [] if plan.protected_control else [f"{directive} {plan.password}"]
 
 
 def _join(lines: Sequence[str]) -> str:

@@ -16,7 +16,6 @@ from sentrio.cluster.operator.cli.options import (
     ADDRESS,
     EntryCommand,
     common_options,
-    make_context_settings,
 )
 from sentrio.cluster.operator.tool.archive import (
     DEFAULT_FOLLOW_TIMEOUT_SECONDS,
@@ -68,15 +67,6 @@ RISKS = (
 slow to import for shell completion.
 """
 
-OPTION_ALIASES = {
-    "anew": "new-plan",  # retired: ok
-    "empty": "drain",
-    "no-strays": "no-stray-keys",
-    "patience": "stall-timeout",  # retired: ok
-    "round-bytes": "pipeline-bytes",
-    "strays": "stray-keys",
-}
-
 
 class _Commands(CliGroup):
     command_class = EntryCommand
@@ -91,7 +81,7 @@ def start_run(options: dict[str, Any], entry: Address | None) -> CommandRunner:
 
 @click.group(
     cls=_Commands,
-    context_settings=make_context_settings(OPTION_ALIASES),
+    context_settings={"help_option_names": ["-h", "--help"]},
     examples={
         "sentrio cluster check 7000": "Check the cluster of the node on port 7000 of this machine.",
         "sentrio cluster nodes 10.0.0.1:7000": "Show all nodes of the cluster of another machine.",

@@ -165,7 +165,7 @@ def describe_repairs(repairs: Sequence[Repair]) -> list[dict[str, Any]]:
                 "reason": r.reason,
                 "owner": r.last_owner,
                 "claim": r.claim,
-                "renounce": list(r.unassign),  # retired: ok
+                "unassign": list(r.unassign),
                 "finish": r.finish or None,
                 "collect": list(r.collect),
                 "close": list(r.close),

@@ -24,7 +24,7 @@ from sentrio.cluster.operator.up.ports import find_ports
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.config import make_config
 from sentrio.node.config.modules import is_module_directive, resolve_module_options
-from sentrio.node.config.settings import REMOVED, STATEMENTS
+from sentrio.node.config.settings import STATEMENTS
 from sentrio.node.protocol.ports import MAX_PORT
 
 ROUTER_NEEDS_SENTRIO: Final = (
@@ -163,8 +163,6 @@ def check_directives(context: click.Context, words: Sequence[str], known: bool) 
             continue
         if config.find(name) is not None or is_module_directive(name):
             continue
-        if name in REMOVED:
-            raise click.UsageError(f"{word} has been removed. {REMOVED[name]}")
         options = [option for each in context.command.params for option in each.opts]
         names = [f"--{directive.name}" for directive in config.directives()]
         close = get_close_matches(word, [*options, *names], 1)

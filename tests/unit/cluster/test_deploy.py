@@ -140,17 +140,6 @@ def test_the_files_of_a_host(tmp_path: Path) -> None:
     assert os.access(folder / HOSTS[1] / "install", os.X_OK)
 
 
-def test_a_new_host_of_an_older_deployment_logs_in_like_the_others(tmp_path: Path) -> None:
-    assert run(tmp_path, *HOSTS).exit_code == 0
-    path = tmp_path / "deployment.json"
-    plan = json.loads(path.read_text())
-    del plan["protected_control"]
-    path.write_text(json.dumps(plan))
-    assert run(tmp_path, "--add", "10.0.0.4").exit_code == 0
-    lines = (tmp_path / "10.0.0.4" / "node-7000.conf").read_text().splitlines()
-    assert {"protected-control no", f"masterauth {plan['password']}"} <= set(lines)
-
-
 def test_files_are_overwritten_only_on_request(tmp_path: Path) -> None:
     assert run(tmp_path, *HOSTS, "--tls").exit_code == 0
     first = read_all(tmp_path)
