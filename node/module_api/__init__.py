@@ -21,7 +21,6 @@ from sentrio.node.engine.cursor import ArgumentCursor as Arguments
 from sentrio.node.module_api.background import Handle
 from sentrio.node.module_api.context import Context
 from sentrio.node.module_api.database_view import DatabaseView
-from sentrio.node.module_api.lazy import lazy_import
 from sentrio.node.module_api.module import Module, ShardFunction
 from sentrio.node.module_api.observer import Observer
 from sentrio.node.module_api.server import Server
@@ -50,7 +49,6 @@ __all__ = [
     "ValueType",
     "format_double",
     "key_slot",
-    "lazy_import",
     "parse_float",
     "parse_integer",
 ]

@@ -16,6 +16,7 @@ import trio
 from sentrio.node.engine.session import Session
 from sentrio.node.module_api.invocation import Invocation
 from sentrio.node.module_api.metadata import Entries, Metadata
+from sentrio.node.module_api.packages import refuse_missing_package
 from sentrio.node.module_api.replies import make_reply
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 
@@ -99,6 +100,8 @@ class Execution:
             job = self._advance()
         except StopIteration as end:
             return make_reply(end.value)
+        except ModuleNotFoundError as error:
+            raise refuse_missing_package(error) from None
         except Exception:
             raise
         except BaseException as error:

@@ -10,6 +10,7 @@ from sentrio.node.engine.command import WRITE
 from sentrio.node.engine.session import MODULE_ADDRESS, Session
 from sentrio.node.module_api.context import Context
 from sentrio.node.module_api.invocation import Invocation, SessionPool
+from sentrio.node.module_api.packages import refuse_missing_package
 from sentrio.node.module_api.parser import Parser
 from sentrio.node.module_api.replies import make_reply
 from sentrio.node.protocol import refusals
@@ -105,6 +106,8 @@ class Handler:
             result = function(*values) if options is None else function(*values, **options)
             reply = make_reply(result)
             has_failed = False
+        except ModuleNotFoundError as error:
+            raise refuse_missing_package(error) from None
         except Exception:
             raise
         except BaseException as error:

@@ -1,31 +1,18 @@
-"""The data type and the commands of the JSON module. The rest is imported at its first use."""
+"""The data type and the commands of the JSON module.
+
+Each function imports its implementation itself, which saves a server without JSON documents 2 MB of
+memory and 30 ms at startup.
+"""
 
 from __future__ import annotations
 
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.module_api import (
-    OK,
-    Arguments,
-    Context,
-    Key,
-    Module,
-    Reply,
-    ValueType,
-    lazy_import,
-)
+from sentrio.node.module_api import OK, Arguments, Context, Key, Module, Reply, ValueType
 
 if TYPE_CHECKING:
-    from sentrio.node.modules.json import document
-    from sentrio.node.modules.json.commands import arrays, inspection, reading, scalars, writing
-else:
-    document = lazy_import("sentrio.node.modules.json.document")
-    arrays = lazy_import("sentrio.node.modules.json.commands.arrays")
-    inspection = lazy_import("sentrio.node.modules.json.commands.inspection")
-    reading = lazy_import("sentrio.node.modules.json.commands.reading")
-    scalars = lazy_import("sentrio.node.modules.json.commands.scalars")
-    writing = lazy_import("sentrio.node.modules.json.commands.writing")
+    from sentrio.node.modules.json.document import Document
 
 module: Final = Module("ReJSON", version=80800, category="json")
 
@@ -33,21 +20,44 @@ SMALL_OVERHEAD_BYTES: Final = 48
 LARGE_OVERHEAD_BYTES: Final = 200
 
 
-def measure(value: document.Document) -> int:
+def measure(value: Document) -> int:
     """Return a document's bytes of memory without its tree, which the cache accounts for."""
     return len(value) + (SMALL_OVERHEAD_BYTES if type(value) is bytes else LARGE_OVERHEAD_BYTES)
 
 
-# ruff: noqa: PLW0108 (the lambdas put off the import)
-DOCUMENT: Final[ValueType[document.Document]] = module.data_type(
+def _save(value: Document) -> bytes:
+    from sentrio.node.modules.json import document
+
+    return document.to_text(value)
+
+
+def _load_text(data: bytes) -> Document:
+    from sentrio.node.modules.json import document
+
+    return document.from_text(data)
+
+
+def _load_cbor(data: bytes) -> Document:
+    from sentrio.node.modules.json import document
+
+    return document.from_cbor(data)
+
+
+def _copy(value: Document) -> Document:
+    from sentrio.node.modules.json import document
+
+    return document.make_document(document.to_text(value))
+
+
+DOCUMENT: Final[ValueType[Document]] = module.data_type(
     "ReJSON-RL",
     version=3,
-    save=lambda value: document.to_text(value),
-    load=lambda data: document.from_text(data),
-    other_versions={4: lambda data: document.from_cbor(data)},
+    save=_save,
+    load=_load_text,
+    other_versions={4: _load_cbor},
     measure=measure,
-    copy=lambda value: document.make_document(document.to_text(value)),
-    rewrite=lambda key, value: [[b"JSON.SET", key, b"$", document.to_text(value)]],
+    copy=_copy,
+    rewrite=lambda key, value: [[b"JSON.SET", key, b"$", _save(value)]],
     reverts_edits=True,
 )
 
@@ -66,20 +76,26 @@ write: Final = partial(module.command, complexity=COMPLEXITY, write=True, determ
 def set_value(ctx: Context, key: Key, path: bytes, value: bytes, *options: bytes) -> Reply:
     """Set the JSON value at a path."""
     if not options and path in (b"$", b"."):  # by far the most common form
-        ctx.set(key, DOCUMENT, document.from_text(value))
+        ctx.set(key, DOCUMENT, _load_text(value))
         return OK
+    from sentrio.node.modules.json.commands import writing
+
     return writing.set_value(ctx, key, path, value, options)
 
 
 @write("json.mset", since="2.6.0", syntax="key path value [key path value ...]")
 def set_many(ctx: Context, triplets: list[tuple[Key, bytes, bytes]]) -> Reply:
     """Set JSON values in one or more keys, atomically."""
+    from sentrio.node.modules.json.commands import writing
+
     return writing.set_many(ctx, triplets)
 
 
 @write("json.merge", since="2.6.0", syntax="key path value")
 def merge(ctx: Context, key: Key, path: bytes, value: bytes, args: Arguments) -> Reply:
     """Apply a JSON merge patch to the values at a path."""
+    from sentrio.node.modules.json.commands import writing
+
     return writing.merge(ctx, key, path, value, args)
 
 
@@ -87,42 +103,56 @@ def merge(ctx: Context, key: Key, path: bytes, value: bytes, args: Arguments) ->
 @write("json.del", allow_oom=True)
 def delete(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Delete the values at a path, and the key if nothing is left."""
+    from sentrio.node.modules.json.commands import writing
+
     return writing.delete(ctx, key, path)
 
 
 @write("json.clear", since="2.0.0", allow_oom=True)
 def clear(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Empty the arrays and objects at a path, and set its numbers to zero."""
+    from sentrio.node.modules.json.commands import writing
+
     return writing.clear(ctx, key, path)
 
 
 @read("json.get", syntax="key [INDENT indent] [NEWLINE newline] [SPACE space] [path [path ...]]")
 def get(ctx: Context, key: Key, *words: bytes) -> Reply:
     """Return the values at one or more paths as JSON."""
+    from sentrio.node.modules.json.commands import reading
+
     return reading.get(ctx, key, words)
 
 
 @read("json.mget", syntax="key [key ...] path")
 def get_many(ctx: Context, keys: list[Key], path: bytes) -> Reply:
     """Return the values at a path in one or more keys."""
+    from sentrio.node.modules.json.commands import reading
+
     return reading.get_many(ctx, keys, path)
 
 
 @read("json.resp")
 def get_resp(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Return the values at a path as nested RESP arrays."""
+    from sentrio.node.modules.json.commands import reading
+
     return reading.get_resp(ctx, key, path)
 
 
 @read("json.type")
 def get_type(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Return the types of the values at a path."""
+    from sentrio.node.modules.json.commands import inspection
+
     return inspection.get_type(ctx, key, path)
 
 
 @read("json.debug memory")
 def get_memory(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Return the sizes in bytes of the values at a path."""
+    from sentrio.node.modules.json.commands import inspection
+
     return inspection.get_memory(ctx, key, path)
 
 
@@ -138,30 +168,40 @@ def get_help(ctx: Context) -> Reply:
 @write("json.numincrby", allow_oom=True)
 def increment(ctx: Context, key: Key, path: bytes, value: bytes) -> Reply:
     """Add to the numbers at a path."""
+    from sentrio.node.modules.json.commands import scalars
+
     return scalars.calculate(ctx, key, path, "+", value)
 
 
 @write("json.nummultby", allow_oom=True)
 def multiply(ctx: Context, key: Key, path: bytes, value: bytes) -> Reply:
     """Multiply the numbers at a path."""
+    from sentrio.node.modules.json.commands import scalars
+
     return scalars.calculate(ctx, key, path, "*", value)
 
 
 @write("json.numpowby", allow_oom=True)
 def raise_to_power(ctx: Context, key: Key, path: bytes, value: bytes) -> Reply:
     """Raise the numbers at a path to a power."""
+    from sentrio.node.modules.json.commands import scalars
+
     return scalars.calculate(ctx, key, path, "**", value)
 
 
 @write("json.toggle", since="2.0.0")
 def toggle(ctx: Context, key: Key, path: bytes) -> Reply:
     """Negate the booleans at a path."""
+    from sentrio.node.modules.json.commands import scalars
+
     return scalars.toggle(ctx, key, path)
 
 
 @write("json.strappend", syntax="key [path] value")
 def append_string(ctx: Context, key: Key, first: bytes, second: bytes | None = None) -> Reply:
     """Append to the strings at a path."""
+    from sentrio.node.modules.json.commands import scalars
+
     path, value = (b".", first) if second is None else (first, second)
     return scalars.append_string(ctx, key, path, value)
 
@@ -169,6 +209,8 @@ def append_string(ctx: Context, key: Key, first: bytes, second: bytes | None = N
 @read("json.strlen")
 def get_string_length(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Return the lengths in bytes of the strings at a path."""
+    from sentrio.node.modules.json.commands import inspection
+
     return inspection.get_string_length(ctx, key, path)
 
 
@@ -178,24 +220,32 @@ def get_string_length(ctx: Context, key: Key, path: bytes = b".") -> Reply:
 @write("json.arrappend", syntax="key path value [value ...]")
 def append(ctx: Context, key: Key, path: bytes, values: list[bytes]) -> Reply:
     """Append values to the arrays at a path."""
+    from sentrio.node.modules.json.commands import arrays
+
     return arrays.insert(ctx, key, path, None, values)
 
 
 @write("json.arrinsert", syntax="key path index:integer value [value ...]")
 def insert(ctx: Context, key: Key, path: bytes, index: int, values: list[bytes]) -> Reply:
     """Insert values before an index in the arrays at a path."""
+    from sentrio.node.modules.json.commands import arrays
+
     return arrays.insert(ctx, key, path, index, values)
 
 
 @write("json.arrpop", allow_oom=True, syntax="key [path [index:integer]]")
 def pop(ctx: Context, key: Key, args: Arguments) -> Reply:
     """Remove and return an element, by default the last, of the arrays at a path."""
+    from sentrio.node.modules.json.commands import arrays
+
     return arrays.pop(ctx, key, args)
 
 
 @write("json.arrtrim", allow_oom=True)
 def trim(ctx: Context, key: Key, path: bytes, start: int, stop: int) -> Reply:
     """Keep only an inclusive range of the arrays at a path."""
+    from sentrio.node.modules.json.commands import arrays
+
     return arrays.trim(ctx, key, path, start, stop)
 
 
@@ -204,22 +254,30 @@ def find_index(
     ctx: Context, key: Key, path: bytes, value: bytes, start: int = 0, stop: int = 0
 ) -> Reply:
     """Return the first index of a value in the arrays at a path."""
+    from sentrio.node.modules.json.commands import inspection
+
     return inspection.find_index(ctx, key, path, value, start, stop)
 
 
 @read("json.arrlen")
 def get_array_length(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Return the lengths of the arrays at a path."""
+    from sentrio.node.modules.json.commands import inspection
+
     return inspection.get_array_length(ctx, key, path)
 
 
 @read("json.objkeys")
 def get_object_names(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Return the names in the objects at a path."""
+    from sentrio.node.modules.json.commands import inspection
+
     return inspection.get_object_names(ctx, key, path)
 
 
 @read("json.objlen")
 def get_object_length(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Return the numbers of members in the objects at a path."""
+    from sentrio.node.modules.json.commands import inspection
+
     return inspection.get_object_length(ctx, key, path)

@@ -1,34 +1,14 @@
-"""The commands and directives of search. The rest of the package is imported on first use."""
+"""The commands and directives of search.
+
+Each function imports its implementation itself. A server without indexes therefore does not load
+numpy and faiss, and runs even if those packages are not installed.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from sentrio.node.module_api import (
-    Arguments,
-    Context,
-    Module,
-    Reply,
-    ReplyError,
-    Server,
-    lazy_import,
-)
-
-if TYPE_CHECKING:
-    from sentrio.node.modules.search import administration, catalog, inspection
-    from sentrio.node.modules.search.aggregation import command as aggregation
-    from sentrio.node.modules.search.aggregation import cursors, hybrid
-    from sentrio.node.modules.search.query import statistics
-    from sentrio.node.modules.search.searching import command as searching
-else:
-    administration = lazy_import(f"{__package__}.administration", extra="search")
-    aggregation = lazy_import(f"{__package__}.aggregation.command", extra="search")
-    catalog = lazy_import(f"{__package__}.catalog", extra="search")
-    cursors = lazy_import(f"{__package__}.aggregation.cursors", extra="search")
-    hybrid = lazy_import(f"{__package__}.aggregation.hybrid", extra="search")
-    inspection = lazy_import(f"{__package__}.inspection", extra="search")
-    searching = lazy_import(f"{__package__}.searching.command", extra="search")
-    statistics = lazy_import(f"{__package__}.query.statistics", extra="search")
+from sentrio.node.module_api import Arguments, Context, Module, Reply, ReplyError, Server
 
 module = Module("search", version=80800)
 
@@ -75,15 +55,23 @@ def apply_definitions(server: Server) -> None:
     usage = server.state(_Usage)
     if server.metadata or usage.has_catalog:
         try:
+            from sentrio.node.modules.search import catalog
+
             server.state(catalog.Catalog).apply_definitions()
             usage.has_catalog = True
+        except ModuleNotFoundError as error:
+            server.log(f"{error}. The indexes are kept. To build them, install sentrio[search].")
         except ReplyError as error:
             server.log(f"The indexes are kept, but cannot be built: {error.text.decode()}")
 
 
 @module.info("indexes")
 def report_indexes(server: Server) -> dict[str, object]:
-    memory = server.state(catalog.Catalog).memory if server.state(_Usage).has_catalog else 0
+    memory = 0
+    if server.state(_Usage).has_catalog:
+        from sentrio.node.modules.search import catalog
+
+        memory = server.state(catalog.Catalog).memory
     return {"number_of_indexes": len(_list_names(server)), "used_memory_indexes": memory}
 
 
@@ -102,6 +90,8 @@ def report_indexes(server: Server) -> dict[str, object]:
 )
 async def create(ctx: Context, index: bytes, args: Arguments) -> Reply:
     """Creates an index of hashes or JSON documents."""
+    from sentrio.node.modules.search import administration
+
     return await administration.create(ctx, index, args.take_rest())
 
 
@@ -114,6 +104,8 @@ async def create(ctx: Context, index: bytes, args: Arguments) -> Reply:
 )
 async def alter(ctx: Context, index: bytes, args: Arguments) -> Reply:
     """Adds fields to an index."""
+    from sentrio.node.modules.search import administration
+
     return await administration.alter(ctx, index, args)
 
 
@@ -127,29 +119,39 @@ async def alter(ctx: Context, index: bytes, args: Arguments) -> Reply:
 )
 async def drop_index(ctx: Context, index: bytes, option: bytes = b"") -> Reply:
     """Deletes an index, and optionally its documents."""
+    from sentrio.node.modules.search import administration
+
     return await administration.drop(ctx, index, option)
 
 
 @module.shard_function(write=True, unchanged_since=1)
 def delete_documents(ctx: Context, request: bytes) -> bytes:
+    from sentrio.node.modules.search import administration
+
     return administration.delete_documents(ctx, request)
 
 
 @module.command("ft.aliasadd", write=True, complexity="O(1)")
 async def add_alias(ctx: Context, alias: bytes, index: bytes) -> Reply:
     """Adds an alias to an index."""
+    from sentrio.node.modules.search import administration
+
     return await administration.set_alias(ctx, alias, index, may_exist=False)
 
 
 @module.command("ft.aliasupdate", write=True, complexity="O(1)")
 async def update_alias(ctx: Context, alias: bytes, index: bytes) -> Reply:
     """Adds an alias to an index, or moves it there."""
+    from sentrio.node.modules.search import administration
+
     return await administration.set_alias(ctx, alias, index, may_exist=True)
 
 
 @module.command("ft.aliasdel", write=True, allow_oom=True, complexity="O(1)")
 async def delete_alias(ctx: Context, alias: bytes) -> Reply:
     """Deletes an alias."""
+    from sentrio.node.modules.search import administration
+
     return await administration.delete_alias(ctx, alias)
 
 
@@ -165,22 +167,30 @@ def list_indexes(ctx: Context) -> Reply:
 @module.command("ft.info", complexity="O(1)")
 async def describe_index(ctx: Context, index: bytes) -> Reply:
     """Returns the definition and the statistics of an index."""
+    from sentrio.node.modules.search import inspection
+
     return await inspection.describe_index(ctx, index)
 
 
 @module.shard_function(unchanged_since=1)
 async def describe_shard(ctx: Context, request: bytes) -> bytes:
+    from sentrio.node.modules.search import inspection
+
     return await inspection.describe_shard(ctx, request)
 
 
 @module.command("ft.tagvals", complexity="O(N) for N tags")
 async def list_tags(ctx: Context, index: bytes, field: bytes) -> Reply:
     """Returns the distinct values of a TAG field."""
+    from sentrio.node.modules.search import inspection
+
     return await inspection.list_tags(ctx, index, field)
 
 
 @module.shard_function(unchanged_since=1)
 async def list_shard_tags(ctx: Context, request: bytes) -> bytes:
+    from sentrio.node.modules.search import inspection
+
     return await inspection.list_shard_tags(ctx, request)
 
 
@@ -191,6 +201,8 @@ async def list_shard_tags(ctx: Context, request: bytes) -> bytes:
 )
 def explain(ctx: Context, index: bytes, query: bytes, args: Arguments) -> Reply:
     """Returns how a query is parsed."""
+    from sentrio.node.modules.search import inspection
+
     return b"\n".join(inspection.explain_query(ctx, index, query, args))
 
 
@@ -201,18 +213,24 @@ def explain(ctx: Context, index: bytes, query: bytes, args: Arguments) -> Reply:
 )
 def explain_lines(ctx: Context, index: bytes, query: bytes, args: Arguments) -> Reply:
     """Returns how a query is parsed, as an array of lines."""
+    from sentrio.node.modules.search import inspection
+
     return inspection.explain_query(ctx, index, query, args)
 
 
 @module.command("ft.config get", complexity="O(1)")
 def get_options(ctx: Context, option: bytes) -> Reply:
     """Returns directives of search by their former names."""
+    from sentrio.node.modules.search import administration
+
     return administration.get_options(ctx, option)
 
 
 @module.command("ft.config set", complexity="O(1)")
 def set_option(ctx: Context, option: bytes, value: bytes) -> Reply:
     """Fails, and names the CONFIG SET that replaces it."""
+    from sentrio.node.modules.search import administration
+
     raise administration.refuse_option(option, value)
 
 
@@ -231,16 +249,22 @@ def set_option(ctx: Context, option: bytes, value: bytes) -> Reply:
 )
 async def search(ctx: Context, index: bytes, query: bytes, args: Arguments) -> Reply:
     """Returns the documents that match a query."""
+    from sentrio.node.modules.search.searching import command as searching
+
     return await searching.search(ctx, index, query, args)
 
 
 @module.shard_function(unchanged_since=1)
 async def search_shard(ctx: Context, request: bytes) -> bytes:
+    from sentrio.node.modules.search.searching import command as searching
+
     return await searching.search_shard(ctx, request)
 
 
 @module.shard_function(unchanged_since=1)
 async def measure_shard(ctx: Context, request: bytes) -> bytes:
+    from sentrio.node.modules.search.query import statistics
+
     return await statistics.measure_shard(ctx, request)
 
 
@@ -264,28 +288,38 @@ _STEPS_SYNTAX: Final = (
 )
 async def aggregate(ctx: Context, index: bytes, query: bytes, args: Arguments) -> Reply:
     """Groups, transforms and sorts the documents that match a query."""
+    from sentrio.node.modules.search.aggregation import command as aggregation
+
     return await aggregation.aggregate(ctx, index, query, args)
 
 
 @module.shard_function(unchanged_since=1)
 async def aggregate_shard(ctx: Context, request: bytes) -> bytes:
+    from sentrio.node.modules.search.aggregation import command as aggregation
+
     return await aggregation.aggregate_shard(ctx, request)
 
 
 @module.command("ft.cursor read", since="1.1.0", complexity="O(N) for N rows")
 async def read_cursor(ctx: Context, index: bytes, cursor_id: int, *, count: int = 0) -> Reply:
     """Returns the next rows of a cursor."""
+    from sentrio.node.modules.search.aggregation import cursors
+
     return await cursors.read(ctx, index, cursor_id, count)
 
 
 @module.command("ft.cursor del", since="1.1.0", complexity="O(N) for N unread rows")
 async def delete_cursor(ctx: Context, index: bytes, cursor_id: int) -> Reply:
     """Deletes a cursor."""
+    from sentrio.node.modules.search.aggregation import cursors
+
     return await cursors.delete(ctx, index, cursor_id)
 
 
 @module.shard_function(unchanged_since=1)
 def advance_cursor(ctx: Context, request: bytes) -> bytes:
+    from sentrio.node.modules.search.aggregation import cursors
+
     return cursors.advance_on_shard(ctx, request)
 
 
@@ -300,9 +334,13 @@ def advance_cursor(ctx: Context, request: bytes) -> bytes:
 )
 async def search_hybrid(ctx: Context, index: bytes, args: Arguments) -> Reply:
     """Combines the rankings of a text search and a vector search."""
+    from sentrio.node.modules.search.aggregation import hybrid
+
     return await hybrid.search(ctx, index, args)
 
 
 @module.shard_function(unchanged_since=1)
 async def rank_shard(ctx: Context, request: bytes) -> bytes:
+    from sentrio.node.modules.search.aggregation import hybrid
+
     return await hybrid.rank_shard(ctx, request)

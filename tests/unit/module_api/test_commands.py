@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator
+from importlib import import_module
 from pathlib import Path
 from typing import Literal
 
 import pytest
 
-from sentrio.modules import Arguments, Context, Key, Module, ReplyError, Status, lazy_import
+from sentrio.modules import Arguments, Context, Key, Module, Status
 from tests.inprocess import LocalClient
 from tests.modules import EXAMPLES, LIMITER, TALLY, serve
 from tests.wire import OK, Error
@@ -184,10 +186,29 @@ def test_invalid_declarations(function: Callable[..., object], error: str) -> No
         Module("bad").command("bad")(function)
 
 
-def test_missing_package_error_suggests_pip_install() -> None:
-    with pytest.raises(ReplyError, match="REFUSED") as raised:
-        lazy_import("no_such_package").run()
-    assert raised.value.text.endswith(b"-m pip install no_such_package")
+@pytest.mark.parametrize("command", ["import.sync", "import.async"])
+@pytest.mark.parametrize(
+    ("package", "requirement"), [("absent", b"absent"), ("faiss", b"'sentrio[search]'")]
+)
+def test_missing_package_error_suggests_pip_install(
+    monkeypatch: pytest.MonkeyPatch, command: str, package: str, requirement: bytes
+) -> None:
+    importer = Module("importer")
+
+    @importer.command("import.sync")
+    def import_package(ctx: Context, name: str) -> None:
+        import_module(name)
+
+    @importer.command("import.async")
+    async def import_in_coroutine(ctx: Context, name: str) -> None:
+        import_module(name)
+
+    monkeypatch.setitem(sys.modules, package, None)
+    with serve(importer) as server:
+        reply = server.connect()(command, package)
+    assert isinstance(reply, Error)
+    assert reply.text.startswith(b"REFUSED")
+    assert reply.text.endswith(b"-m pip install " + requirement)
 
 
 @pytest.mark.parametrize(("path", "max_lines"), [(LIMITER, 15), (TALLY, 40)])

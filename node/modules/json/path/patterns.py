@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from sentrio.node.module_api import ReplyError, lazy_import
+from sentrio.node.module_api import ReplyError
 from sentrio.node.modules.json.path.evaluation import Evaluation
-
-re2: Final = lazy_import("re2")
 
 MAX_PATTERN_LENGTH: Final = 4096
 MAX_PROGRAM_BYTES: Final = 1024 * 1024
@@ -30,6 +28,8 @@ def contains_pattern(text: str, pattern: str, evaluation: Evaluation) -> bool:
 
 
 def _compile(pattern: str) -> Any:
+    import re2  # few paths have a regular expression, and the others need not load the library
+
     if len(pattern) > MAX_PATTERN_LENGTH:
         raise ReplyError(TOO_LARGE)
     options = re2.Options()
