@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import re
-from binascii import crc_hqx
 from typing import Final
 
 from sentrio.node.protocol.resp import encode
-from sentrio.node.protocol.slots import SLOTS, key_slot
+from sentrio.node.protocol.slots import SLOTS, crc16, key_slot
 
 _WILDCARD: Final = re.compile(rb"[*?[\\]")
 
@@ -35,7 +34,7 @@ def pattern_slot(pattern: bytes) -> int | None:
 # The characters of a slot's tag, in the order of preference.
 _LETTERS: Final = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 # The CRC of each byte, and the reverse map from a CRC's low 14 bits (which are unique) to its byte.
-_CRCS: Final = [crc_hqx(bytes([byte]), 0) for byte in range(256)]
+_CRCS: Final = [crc16(bytes([byte])) for byte in range(256)]
 _BYTES: Final = {crc & (SLOTS - 1): byte for byte, crc in enumerate(_CRCS)}
 
 

@@ -10,14 +10,18 @@ A set of slots is an integer in which bit n stands for slot n.
 from __future__ import annotations
 
 import re
-from binascii import crc_hqx
 from collections.abc import Callable, Iterator
 from typing import Final
+
+from crcmod.predefined import mkPredefinedCrcFun
 
 from sentrio.node.protocol.resp import choose_version
 
 SLOTS: Final = 16384
 ALL_SLOTS: Final = int.from_bytes(b"\xff" * (SLOTS // 8))
+
+crc16: Final[Callable[[bytes], int]] = mkPredefinedCrcFun("xmodem")
+"""Return the checksum that defines the slots. The C version of `key_slot` is tested against it."""
 
 _ONES: Final = re.compile("1+")
 
@@ -35,7 +39,7 @@ def compute_slot(key: bytes) -> int:
         closing = key.find(b"}", opening + 1)
         if closing > opening + 1:
             key = key[opening + 1 : closing]
-    return crc_hqx(key, 0) & (SLOTS - 1)
+    return crc16(key) & (SLOTS - 1)
 
 
 key_slot: Final[Callable[[bytes], int]] = choose_version("key_slot", compute_slot)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import Final
+
+from sortedcontainers import SortedList
 
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.node.protocol.slots import SLOTS
@@ -194,7 +195,7 @@ def plan_by_load(
     slack = {node_id: expected[node_id] * threshold / 100 for node_id in involved}
     # Sorted by load, so that the slots that fit form a prefix.
     held = {
-        node_id: sorted((loads.get(slot, 0.0), slot) for slot in slots[node_id])
+        node_id: SortedList((loads.get(slot, 0.0), slot) for slot in slots[node_id])
         for node_id in involved
     }
     moves: list[Move] = []
@@ -213,11 +214,11 @@ def plan_by_load(
         if needed <= EPSILON:
             break
         max_load = min(surplus[source] + slack[source], slack[target] - surplus[target])
-        fit = bisect_right(held[source], (max_load, SLOTS))
+        fit = held[source].bisect_right((max_load, SLOTS))
         if not fit or not held[source][fit - 1][0]:
             heavy.remove(source)  # Its remaining slots are too heavy to move without overshooting.
             continue
-        enough = range(bisect_left(held[source], (needed, 0)), fit)
+        enough = range(held[source].bisect_left((needed, 0)), fit)
         best = min(enough, key=lambda at: keys.get(held[source][at][1], 0), default=fit - 1)
         move(best, source, target)
     for source in [node_id for node_id, weight in involved.items() if not weight]:

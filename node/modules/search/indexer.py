@@ -173,7 +173,7 @@ class Indexer:
         containers = self.index.list_containers() + self._deadlines.list_containers()
         for container in [self.pending, *containers]:
             while len(container) > MAX_FREED_OBJECTS:
-                remove_last = container.pop if isinstance(container, list) else container.popitem
+                remove_last = container.popitem if isinstance(container, dict) else container.pop
                 for _ in range(MAX_FREED_OBJECTS):
                     remove_last()
                 yield None

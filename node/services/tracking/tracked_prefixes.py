@@ -31,7 +31,9 @@ class TrackedPrefixes:
 
     def __init__(self) -> None:
         self._prefixes: dict[bytes, Prefix] = {}
-        self._lengths: list[int] = []  # the different lengths of prefixes, in ascending order
+        # The different lengths of prefixes, in ascending order. Every write iterates over them,
+        # which takes five times as long with a SortedDict.
+        self._lengths: list[int] = []
         self._counts: dict[int, int] = {}  # the number of prefixes of each length
         self._changed: list[Prefix] = []  # prefixes with changed keys
 

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import pytest
-from crcmod.predefined import mkPredefinedCrcFun
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -19,7 +18,7 @@ from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import make_table, set_tables_shared
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.keyspace.listing import index_keys
-from sentrio.node.protocol.slots import compute_slot, key_slot
+from sentrio.node.protocol.slots import compute_slot, crc16, key_slot
 from sentrio.node.structures.collection import Limits
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import PROLOGUE, steps
@@ -28,8 +27,6 @@ from tests.keyspaces import TYPES
 
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry
-
-crc16 = mkPredefinedCrcFun("xmodem")
 
 # --- the slot of a key ---------------------------------------------------------------------------
 

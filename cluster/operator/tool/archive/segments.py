@@ -12,11 +12,11 @@ from __future__ import annotations
 
 import hashlib
 import re
-from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 import msgspec
+from sortedcontainers import SortedSet
 
 LOG_FOLDER: Final = "log"
 SNAPSHOT_FOLDER: Final = "snapshots"
@@ -165,13 +165,13 @@ class Listing:
 
     def __init__(self, names: Iterable[str]) -> None:
         self.segments = sorted(filter(None, map(parse_segment_name, names)))
-        self._sequences = sorted({each.sequence for each in self.segments})
+        self._sequences = SortedSet(each.sequence for each in self.segments)
         self.restorable = [each for each in self.segments if each.last and self.is_complete(each)]
 
     def is_complete(self, segment: SegmentName) -> bool:
         """Return whether all sequences from a segment's base to the segment are present."""
-        present = bisect_right(self._sequences, segment.sequence)
-        present -= bisect_right(self._sequences, segment.base - 1)
+        present = self._sequences.bisect_right(segment.sequence)
+        present -= self._sequences.bisect_right(segment.base - 1)
         return present == segment.sequence - segment.base + 1
 
     def list_ranges(self) -> list[tuple[int, int]]:

@@ -5,7 +5,9 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import Any, TypeAlias
 
-Container: TypeAlias = list[Any] | dict[Any, Any]
+from sortedcontainers import SortedList
+
+Container: TypeAlias = "list[Any] | dict[Any, Any] | SortedList[Any]"
 
 
 class FieldIndex(ABC):
