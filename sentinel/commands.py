@@ -135,7 +135,6 @@ class SentinelCommands(Component):
         super().__init__(driver.engine)
         self._driver = driver
         self._machine = driver.machine
-        self._config = driver.engine.config
         self._nursery: trio.Nursery | None = None
 
     def groups(self) -> Sequence[Group]:

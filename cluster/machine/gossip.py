@@ -464,7 +464,6 @@ class GossipProtocol:
         try:
             update = decode_update(payload)
         except message.Malformed:
-            machine.counts.malformed += 1
             machine.drop_link(link)  # without this update, the link's filter would be wrong
             return
         if _is_identified(link):

@@ -206,7 +206,6 @@ class MessageCounts:
     def __init__(self) -> None:
         self.sent = [0] * 11
         self.received = [0] * 11
-        self.malformed = 0  # malformed packets received
 
 
 class Machine:

@@ -318,7 +318,6 @@ class Bus:
                 try:
                     packet = decode(raw)
                 except Malformed as error:
-                    machine.counts.malformed += 1
                     self._log.verbose(f"Dropped a cluster bus packet: {error}")
                     continue
                 try:
@@ -342,7 +341,6 @@ class Bus:
         elif link.splitter.starts_with(HANDSHAKE_SIGNATURE):
             self.authenticator.note_failure(link.peer, "it has a cluster-secret, unlike this node")
         else:
-            self.machine.counts.malformed += 1
             self._log.warning(str(error))
 
     async def _write(self, link: BusLink, stream: trio.abc.Stream) -> None:

@@ -84,7 +84,7 @@ class Router(Component):
         auth_gate = AuthGate(dispatcher, connections)
         self._claims = Claims(dispatcher)
         self.recoveries = Recoveries(dispatcher, self._wake)
-        self.discovery = Discovery(dispatcher, network, server.log, seeds, auth_gate)
+        self.discovery = Discovery(dispatcher, network, server.log, seeds, auth_gate, self._start)
         self._connector = Connector(dispatcher, self.discovery, network)
         self._watchdog = Watchdog(dispatcher, self.discovery, self._start)
         self._isolation = IsolationDetector(self.discovery, server.network, server.log, self._start)
@@ -262,7 +262,6 @@ class Router(Component):
     async def run(self) -> None:
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self.discovery.run)
-            self._nursery.start_soon(self.discovery.successors.run)
             self._start(self._peers.run)
             self._nursery.start_soon(self._identify_masters)
             self._nursery.start_soon(self._drain.run)

@@ -29,10 +29,9 @@ KEY: Final = 3
 CHANNEL: Final = 4
 
 # Strategies for checking a command against a user's first selector. A bare access mask (READ,
-# WRITE) checks the first argument as a key. Adding _EACH checks every argument, and adding _PAIRS
-# every second one.
+# WRITE) checks the first argument as a key. Adding _EACH checks every argument, and adding it twice
+# checks every second one.
 _EACH: Final = 1 << 2
-_PAIRS: Final = 2 << 2
 _ALWAYS: Final = 3 << 2  # allowed with any arguments
 _FULL_CHECK: Final = _ALWAYS + 1  # no shortcut: check all selectors
 

@@ -323,7 +323,6 @@ PROCESS: Final[list[Directive]] = [
         "How many times per second background work (expiry, timeouts) runs.",
         clamp=(1, 500),
     ),
-    Bool("dynamic-hz", True, "Raise `hz` while a large number of clients are connected."),
     Flags(
         "shutdown-on-sigint",
         "default",
@@ -578,8 +577,16 @@ MEMORY: Final[list[Directive]] = [
         False,
         "When a command such as RENAME overwrites a value, free it in the background.",
     ),
-    Bool("lazyfree-lazy-user-del", False, "Let DEL free values in the background, like UNLINK."),
-    Bool("lazyfree-lazy-user-flush", False, "Make ASYNC the default for FLUSHDB and FLUSHALL."),
+    Bool(
+        "lazyfree-lazy-user-del",
+        False,
+        "Let DEL free large values in the background. It always does here, whatever the value.",
+    ),
+    Bool(
+        "lazyfree-lazy-user-flush",
+        False,
+        "Make ASYNC the default for FLUSHDB and FLUSHALL. Here it always is, whatever the value.",
+    ),
 ]
 
 # The default size thresholds of the compact encodings.

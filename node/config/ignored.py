@@ -30,7 +30,6 @@ def _bool(
     default: bool,
     help: str,
     *,
-    alias: str = "",
     mutable: bool = True,
     hidden: bool = False,
 ) -> Directive:
@@ -38,7 +37,6 @@ def _bool(
         name,
         default,
         help,
-        aliases=(alias,) if alias else (),
         mutable=mutable,
         hidden=hidden,
         has_effect=False,
@@ -52,7 +50,6 @@ def _int(
     upper: int,
     help: str,
     *,
-    alias: str = "",
     mutable: bool = True,
     hidden: bool = False,
 ) -> Directive:
@@ -62,7 +59,6 @@ def _int(
         lower,
         upper,
         help,
-        aliases=(alias,) if alias else (),
         mutable=mutable,
         hidden=hidden,
         has_effect=False,
@@ -101,15 +97,8 @@ def _text(
     )
 
 
-def _enum(
-    name: str,
-    default: str,
-    choices: tuple[str, ...],
-    help: str,
-    *,
-    mutable: bool = True,
-) -> Directive:
-    return Enum(name, default, choices, help, mutable=mutable, has_effect=False)
+def _enum(name: str, default: str, choices: tuple[str, ...], help: str) -> Directive:
+    return Enum(name, default, choices, help, has_effect=False)
 
 
 SNAPSHOTS: Final[list[Directive]] = [
@@ -303,6 +292,7 @@ TYPES_AND_SCRIPTS: Final[list[Directive]] = [
 ]
 
 PROCESS: Final[list[Directive]] = [
+    _bool("dynamic-hz", True, "Raise `hz` while a large number of clients are connected."),
     _int("socket-mark-id", 0, 0, UINT_MAX, "Mark of listening sockets.", mutable=False),
     _int("io-threads", 1, 1, 128, "Threads for network I/O.", mutable=False),
     _bool("io-threads-do-reads", False, "Use these threads for reading, too.", mutable=False),

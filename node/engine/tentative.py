@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from sentrio.node.engine.proxies import DISTRIBUTED, note_refusal
-from sentrio.node.engine.undo import UndoLog
+from sentrio.node.keyspace.undo_records import UndoLog
 
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Command

@@ -21,11 +21,6 @@ if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry, KeyInfo, KeyTable, Row
 
 
-MAX_RESERVED_SLOTS: Final = 1 << 20
-"""The maximum number of slots that `reserve` allocates in advance. Allocating this many takes a
-millisecond and a few megabytes.
-"""
-
 ENTRY_MEMORY: Final = 57
 """The bytes that a key takes in the compiled table, besides its name and its value."""
 

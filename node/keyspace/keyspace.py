@@ -20,7 +20,7 @@ from sentrio.node.keyspace.logged_state import LoggedState
 from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.keyspace.replacement import DatabaseContents, Swap, clear, exchange
 from sentrio.node.keyspace.trash import Trash
-from sentrio.node.keyspace.undo_records import UndoRecords
+from sentrio.node.keyspace.undo_records import UndoLog
 from sentrio.node.structures.collection import Limits
 
 
@@ -143,7 +143,7 @@ class Keyspace:
         # Keys that were created while clients are blocked on them, in the order of their creation.
         self.ready: list[tuple[Database, bytes]] = []
         # Set while changes are recorded for a rollback, and their side effects are held back.
-        self.undo_log: UndoRecords | None = None
+        self.undo_log: UndoLog | None = None
 
         # Observers. The lists are replaced, never changed, so an observer may leave during a call.
         self.observers: list[KeyspaceObserver] = []

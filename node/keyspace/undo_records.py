@@ -1,9 +1,10 @@
-"""What the keyspace records while its changes may have to be rolled back.
+"""The undo log, which lets commands change the data in place and roll the changes back.
 
 Commands change the data in place. While ``Keyspace.undo_log`` is set, the keyspace first records
 the old state (:mod:`.kept_keys`), and holds back the effects that cannot be taken back: keyspace
-events, WATCH failures and the waking of blocked clients. :mod:`sentrio.node.engine.undo` describes
-how a log is used.
+events, WATCH failures and the waking of blocked clients. The cost of recording and of a rollback
+is proportional to what the commands touch, not to the size of the keys. docs/internals/undo.md
+describes what is recorded for each type.
 """
 
 from __future__ import annotations
@@ -50,8 +51,25 @@ class HeldEvent:
         self.event = event
 
 
-class UndoRecords:
-    """The old state of a keyspace, and the side effects that wait for the commit."""
+class UndoLog:
+    """The changes of one transaction, until it commits or rolls back.
+
+    Example::
+
+        undo = UndoLog(keyspace)
+        undo.resume()
+        keep_written_keys(session.db, command, argv)
+        engine.call(session, command, argv)
+        undo.suspend()      # other clients run
+        undo.roll_back()    # or undo.commit()
+
+    From the first change of a key until the end, the caller must keep other clients away from the
+    key, pin it (``Keyspace.is_pinned``), and allow no snapshot. A flush or a swap needs the same
+    for all keys. The command log and published messages are the caller's matter, too.
+
+    Every deletion of a key is recorded while the log is resumed, including expiry and eviction.
+    After a rollback, the caller must therefore drop the deletions from the command log as well.
+    """
 
     __slots__ = ("kept", "_keyspace", "_earlier", "_events", "_on_commit", "_on_roll_back")
 

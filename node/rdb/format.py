@@ -49,7 +49,6 @@ SET: Final = 2
 ZSET: Final = 3
 HASH: Final = 4
 ZSET_2: Final = 5  # scores as binary doubles
-MODULE_PRE_GA: Final = 6
 MODULE: Final = 7
 HASH_ZIPMAP: Final = 9
 LIST_ZIPLIST: Final = 10

@@ -204,7 +204,6 @@ class Server:
                 "hash-max-listpack-value",
                 "hll-sparse-max-bytes",
                 "list-max-listpack-size",
-                "list-compress-depth",
                 "set-max-intset-entries",
                 "set-max-listpack-entries",
                 "set-max-listpack-value",
@@ -243,7 +242,6 @@ class Server:
         values.hll_sparse_max_bytes = config.integer("hll-sparse-max-bytes")
         values.proto_max_bulk_len = config.integer("proto-max-bulk-len")
         values.list_max_listpack_size = config.integer("list-max-listpack-size")
-        values.list_compress_depth = config.integer("list-compress-depth")
         values.set_max_intset_entries = config.integer("set-max-intset-entries")
         values.set_max_listpack_entries = config.integer("set-max-listpack-entries")
         values.set_max_listpack_value = config.integer("set-max-listpack-value")

@@ -79,7 +79,6 @@ class Limits:
         "hash_max_listpack_entries",
         "hash_max_listpack_value",
         "hll_sparse_max_bytes",
-        "list_compress_depth",
         "list_max_listpack_size",
         "proto_max_bulk_len",
         "set_max_intset_entries",
@@ -97,7 +96,6 @@ class Limits:
         self.hash_max_listpack_entries = 512
         self.hash_max_listpack_value = 64
         self.hll_sparse_max_bytes = 3000
-        self.list_compress_depth = 0
         self.list_max_listpack_size = -2
         self.proto_max_bulk_len = 512 * 1024 * 1024
         self.set_max_intset_entries = 512

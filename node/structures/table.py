@@ -90,16 +90,7 @@ def scan_bucket(bucket: Collection[bytes], cursor: int, count: int) -> tuple[int
     Keys of equal position stay together, so there may be more than `count`. The first item of the
     result is the position of the next key, or -1 if there is none.
     """
-    entries = [
-        (
-            int.from_bytes(
-                (hash(key) & POSITION_MASK).to_bytes(4, "little").translate(REVERSED), "big"
-            ),
-            key,
-        )
-        for key in bucket
-    ]
-    entries.sort()
+    entries = sorted([(find_position(key), key) for key in bucket])
     total = len(entries)
     start = 0
     while start < total and entries[start][0] < cursor:

@@ -6,10 +6,9 @@ The steps are those of `docs/how-to/sync-replication.md`.
 from __future__ import annotations
 
 import signal
-import subprocess
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import pytest
 import redis
@@ -28,7 +27,6 @@ from sentrio.testing import (
     free_port_range,
     wait_until,
 )
-from sentrio.testing.group import PERIODS
 from sentrio.testing.in_sync import make_directives
 from tests.background import Background
 from tests.local_clusters import up

@@ -67,7 +67,7 @@ def test_defaults_can_be_read_back(config: Config) -> None:
 def test_thresholds_of_encodings_are_those_of_values(config: Config) -> None:
     limits = Limits()
     names = [name for name in dir(limits) if not name.startswith("_")]
-    assert len(names) == 15
+    assert len(names) == 14
     assert {name: config.integer(name.replace("_", "-")) for name in names} == {
         name: getattr(limits, name) for name in names
     }

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.node.config import Config, ConfigFileError, make_config
+from sentrio.node.config import Config, make_config
 from sentrio.node.config.rewriting import rewrite_file, rewrite_text
 from sentrio.node.system.files import SYSTEM_FILES
 

@@ -11,7 +11,6 @@ import pytest
 from sentrio.node.keyspace.database import EVENT_EXPIRED, EVENT_GENERIC, EVENT_STRING, Database
 from sentrio.node.keyspace.key_table import (
     DEADLINE_MEMORY,
-    MAX_RESERVED_SLOTS,
     PlainTable,
 )
 from sentrio.node.keyspace.keyspace import Keyspace
@@ -312,7 +311,7 @@ def test_reserved_table_acts_like_a_grown_one(count: int, implementation: Implem
     assert all(db.delete(key) for key in keys)
     assert db.table.size < 10
     db.table.reserve(1 << 40)
-    assert db.table.size == (MAX_RESERVED_SLOTS if implementation.is_c else 1)
+    assert db.table.size == (1 << 20 if implementation.is_c else 1)  # TABLE_MAX_RESERVED_SLOTS
 
 
 def test_random_key_works_in_a_sparse_reserved_table(implementation: Implementation) -> None:

@@ -108,7 +108,6 @@ class Forwarder:
             elif topic in subscriber.topics:
                 self._remove(subscriber, topic)
         if subscriber.size > MAX_ANNOUNCED_BYTES + measure(EVERYTHING):
-            self._machine.counts.malformed += 1
             self._machine.drop_link(link)
             return
         if 0 < update.lease <= subscriber.asked_at:

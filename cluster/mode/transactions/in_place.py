@@ -19,8 +19,9 @@ from sentrio.node.engine.command import Command
 from sentrio.node.engine.command_log import FILE_ONLY, MESSAGE, REPLICAS_ONLY
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
-from sentrio.node.engine.undo import UndoLog, keep_written_keys
+from sentrio.node.engine.undo import keep_written_keys
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM, Database
+from sentrio.node.keyspace.undo_records import UndoLog
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
 from sentrio.node.structures.collection import Collection
 

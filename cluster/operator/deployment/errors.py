@@ -10,8 +10,7 @@ from sentrio.node.client.errors import Unreachable
 EXIT_DONE: Final = 0
 EXIT_PROBLEMS: Final = 1
 """The cluster has problems, or the work was interrupted (a second run continues it)."""
-EXIT_USAGE: Final = 2
-"""Wrong usage, as reported by click."""
+# The exit code 2 means wrong usage, and comes from click.
 EXIT_UNREACHABLE: Final = 3
 """No node can be used: connection refused, timed out, or authentication failed."""
 EXIT_REFUSED: Final = 4

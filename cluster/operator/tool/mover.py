@@ -544,7 +544,9 @@ async def await_agreement(pool: NodePool, slots: set[int]) -> Topology:
         return topology.agreed() and not slots & set(topology.open_slots())
 
     try:
-        return await pool.wait_for(settled, "The nodes did not agree on the slots", AGREEMENT_TIMEOUT_SECONDS)
+        return await pool.wait_for(
+            settled, "The nodes did not agree on the slots", AGREEMENT_TIMEOUT_SECONDS
+        )
     except Failed as error:
         found = [finding.text for finding in blocking(diagnose(await pool.survey()))]
         raise Failed(". ".join([str(error), *found[:3], "Run `sentrio cluster fix`."])) from None

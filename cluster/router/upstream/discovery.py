@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
@@ -81,6 +81,7 @@ class Discovery:
         log: Log,
         seeds: Iterable[Address],
         password_listener: PasswordListener,
+        start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
         self._dispatcher = dispatcher
         self._network = network
@@ -101,12 +102,12 @@ class Discovery:
         self.known = trio.Event()  # set once the cluster has answered
         self._password_listener = password_listener
         self._auth_check_due = -math.inf
-        self.successors = Successors(dispatcher, self.find_probe)
+        self._successors = Successors(dispatcher, self.find_probe, start)
 
     def refresh_soon(self) -> None:
         """Schedule an early refresh, because a redirect or failure suggests a stale slot map."""
         self._refresh_requested.set()
-        self.successors.search()
+        self._successors.search()
 
     def log_in(self, credentials: Credentials, default_password: str | None) -> None:
         """Use new credentials for all probe connections from now on.
@@ -338,10 +339,10 @@ class Discovery:
                 self.find_probe(target)
                 if address is nodes[0]:
                     ranges.append((first, last, target))
-        self.successors.note_view(lines, found)
+        self._successors.note_view(lines, found)
         owners: list[UpstreamNode | None] = [None] * SLOTS
         for first, last, target in ranges:
-            owners[first : last + 1] = [self.successors.resolve(target)] * (last + 1 - first)
+            owners[first : last + 1] = [self._successors.resolve(target)] * (last + 1 - first)
         unlisted = self._find_unlisted(asked, view, found, failed)
         dispatcher.slotless_masters = {
             target: dispatcher.slotless_masters.get(target, False)

@@ -7,7 +7,8 @@ takes several times as long as the promotion.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 import trio
@@ -28,24 +29,19 @@ class Successors:
     """Tracks replica promotions that the router's last view of the cluster does not show yet."""
 
     def __init__(
-        self, dispatcher: Dispatcher, find_probe: Callable[[UpstreamNode], UpstreamProbe]
+        self,
+        dispatcher: Dispatcher,
+        find_probe: Callable[[UpstreamNode], UpstreamProbe],
+        start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
         self._dispatcher = dispatcher
         self._find_probe = find_probe
+        self._start = start
         # For each master in the last view: its CLUSTER NODES line, and its replicas.
         self._shards: dict[UpstreamNode, tuple[NodeLine, list[UpstreamNode]]] = {}
         # By former master: its successor, and the config epoch of the successor.
         self._found: dict[UpstreamNode, tuple[UpstreamNode, int]] = {}
         self._asked: set[UpstreamNode] = set()  # the replicas that are being polled
-        self._nursery: trio.Nursery | None = None
-
-    async def run(self) -> None:
-        """Run the tasks that :meth:`search` starts."""
-        async with trio.open_nursery() as self._nursery:
-            try:
-                await trio.sleep_forever()
-            finally:
-                self._nursery = None
 
     def note_view(self, lines: Sequence[NodeLine], nodes: Mapping[str, UpstreamNode]) -> None:
         """Record a new view, and forget the promotions that it shows.
@@ -74,9 +70,9 @@ class Successors:
         """Begin to poll the replicas of the masters that cannot be reached."""
         for master, (_, replicas) in self._shards.items():
             for replica in replicas if self._lacks_successor(master) else ():
-                if replica not in self._asked and self._nursery is not None:
+                if replica not in self._asked:
                     self._asked.add(replica)
-                    self._nursery.start_soon(self._poll, master, replica)
+                    self._start(partial(self._poll, master, replica))
 
     def _lacks_successor(self, master: UpstreamNode) -> bool:
         return _is_unreachable(master) and master in self._shards and master not in self._found

@@ -50,14 +50,6 @@ class Recorder:
     def link_lost(self, link: BusLink, now: int) -> None:
         self.told.append("lost")
 
-    @property
-    def counts(self) -> Any:
-        """The counts of packets. The bus reads them only to count a malformed one."""
-        self.told.append("malformed")
-        return self
-
-    malformed = 0
-
 
 class Scene:
     """A bus and the node that it has links to."""
@@ -91,7 +83,7 @@ async def test_malformed_input_closes_the_link(scene: Scene) -> None:
     assert scene.machine.told == ["opened"]
     scene.network.incoming[-1].put_data(b"nonsense" * 1000)
     await trio.testing.wait_all_tasks_blocked()
-    assert scene.machine.told == ["opened", "malformed", "lost"]
+    assert scene.machine.told == ["opened", "lost"]
     assert not scene.bus.links
 
 

@@ -86,7 +86,7 @@ class Corroboration(Generic[D]):
             return None
         if len({each.voter for each in claims if each.vote.epoch == self.unverified}) > 1:
             return None  # two sentinels contradict each other
-        # A sentinel of an earlier version answers without `unverified`.
+        # After the timeout, responses that do not mention the claim count toward the majority too.
         is_overdue = now - self._claimed_at >= MAX_UNVERIFIED_MS and 2 * len(responses) > len(
             sentinels
         )
