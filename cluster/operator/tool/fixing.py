@@ -165,7 +165,7 @@ def describe_repairs(repairs: Sequence[Repair]) -> list[dict[str, Any]]:
                 "reason": r.reason,
                 "owner": r.last_owner,
                 "claim": r.claim,
-                "renounce": list(r.unassign),  # retired: ok
+                "unassign": list(r.unassign),
                 "finish": r.finish or None,
                 "collect": list(r.collect),
                 "close": list(r.close),
@@ -213,7 +213,7 @@ async def apply_repairs(
         )
         keys = total_keys(counts)
         with display.progress("Moving stray keys", sum(map(len, routes.values())), keys) as meter:
-            mover = Mover(pool, topology, options, display, meter)
+            mover = Mover(pool, topology, options, meter)
             for (holder, owner), slots in routes.items():
                 try:
                     await mover.collect(holder, owner, slots)
