@@ -28,7 +28,7 @@ from sentrio.node.config.syntax import decode, encode
 from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
-from sentrio.node.engine.information import Section
+from sentrio.node.engine.information import Fields, Section
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.server.process import CannotStart
@@ -83,7 +83,7 @@ class CredentialRotation(Component):
     def sections(self) -> Sequence[Section]:
         return (Section(self.section, self._list_pending),)
 
-    def _list_pending(self) -> list[tuple[str, str]]:
+    def _list_pending(self) -> Fields:
         """Return the INFO field that names the credentials whose old value is still valid."""
         changes = {kind: self._find_change(kind) for kind in (PASSWORD, SECRET)}
         kinds = [kind for kind, change in changes.items() if change and change.stage != RETIRE]
