@@ -117,16 +117,6 @@ NETWORK: Final[list[Directive]] = [
         "timeout", 0, 0, INT_MAX, "Seconds after which an idle client is disconnected; 0 for never."
     ),
     Integer(
-        "busy-poll-us",
-        0,
-        0,
-        1000,
-        "How many microseconds to poll for the next request before sleeping, as long as requests "
-        "keep arriving that fast; 0 for never. A server that works more than it waits, and has a "
-        "core to itself, polls up to six times as long, but at most 1 ms. That serves fast "
-        "clients sooner, and takes more processor time. Try 50. Only on Linux.",
-    ),
-    Integer(
         "slow-read-threshold",
         10000,
         -1,

@@ -17,7 +17,6 @@ class Wire:
 class Epoll:
     """Waits for the sockets of an epoll descriptor. Only on Linux."""
 
-    busy_ns: int  # how long `poll` spins before it sleeps; see Poller.set_busy_poll
     def __init__(self, fd: int) -> None: ...
     def poll(self, milliseconds: int, /) -> list[tuple[int, int]]:
         """Wait up to ``milliseconds``. Return the ready descriptors as (fd, events).

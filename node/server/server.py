@@ -220,7 +220,6 @@ class Server:
                 "client-output-buffer-limit",
                 "repl-backlog-size",
                 "tcp-keepalive",
-                "busy-poll-us",
             ),
             self._copy_limits,
         )
@@ -260,7 +259,6 @@ class Server:
         for connection in self.hub.connections.values():
             connection.parser.bulk_limit = limits.bulk_size
         limits.keep_alive = config.integer("tcp-keepalive")
-        self.hub.poller.set_busy_poll(config.integer("busy-poll-us"))
         self.engine.output_limits.limit_buffers(list(config.output_buffer_limits().values()))
 
     # Listening.

@@ -37,15 +37,6 @@ class Poller(Protocol):
         """
         ...
 
-    def set_busy_poll(self, microseconds: int) -> None:
-        """Let :meth:`poll` spin this long before it sleeps, as long as spinning finds events.
-
-        Sleeping and waking take longer than a fast client. If the caller works more than it waits,
-        and has a processor to itself, the poller may spin six times as long, but at most 1 ms.
-        Pollers may ignore this.
-        """
-        ...
-
     def close(self) -> None: ...
 
 
@@ -63,9 +54,6 @@ if sys.platform == "linux":
             self.close: Callable[[], None] = epoll.close
             self.poll: Callable[[int], list[tuple[int, int]]] = partial(_poll, epoll)
 
-        def set_busy_poll(self, microseconds: int) -> None:
-            """Do nothing, because busy polling from Python is too slow to help."""
-
     def _poll(epoll: select.epoll, timeout: int) -> list[tuple[int, int]]:
         return epoll.poll(timeout / 1000)
 
@@ -78,11 +66,7 @@ if sys.platform == "linux":
 
             def __init__(self) -> None:
                 super().__init__()
-                self._fast = Epoll(self.fileno())
-                self.poll = self._fast.poll
-
-            def set_busy_poll(self, microseconds: int) -> None:
-                self._fast.busy_ns = microseconds * 1000
+                self.poll = Epoll(self.fileno()).poll
 
         open_poller = _FastEpoll
 
@@ -127,9 +111,6 @@ else:
                 bit = READABLE if event.filter == select.KQ_FILTER_READ else WRITABLE
                 ready[event.ident] = ready.get(event.ident, 0) | bit
             return list(ready.items())
-
-        def set_busy_poll(self, microseconds: int) -> None:
-            """Do nothing, because busy polling has not been measured on systems with kqueue."""
 
         def close(self) -> None:
             self._queue.close()

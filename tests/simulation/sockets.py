@@ -175,9 +175,6 @@ class _Poller:
         self._spend()
         return found
 
-    def set_busy_poll(self, microseconds: int) -> None:
-        """Do nothing: simulated time does not pass while the server polls."""
-
     def _find(self) -> list[tuple[int, int]]:
         found: list[tuple[int, int]] = []
         descriptors = self._descriptors.all

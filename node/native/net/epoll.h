@@ -1,9 +1,8 @@
-/* Epoll: epoll_wait() with adaptive busy polling. It exists only on Linux. system/poller.py has the
-   fallback.
+/* Epoll: epoll_wait() with less overhead than Python's `select.epoll`. It exists only on Linux.
+   system/poller.py has the fallback.
 
-   Spinning for a few microseconds is cheaper than sleeping and waking if the next request comes
-   that soon. Polling is the hub's only call that releases the GIL. The hub polls between any two
-   batches, so other threads get to run. */
+   Polling is the hub's only call that releases the GIL. The hub polls between any two batches, so
+   other threads get to run. */
 
 #ifndef SENTRIO_NET_EPOLL_H
 #define SENTRIO_NET_EPOLL_H
@@ -12,7 +11,6 @@
 
 #ifdef __linux__
 #include <sys/epoll.h>
-#include <sys/resource.h>
 
 extern PyTypeObject epoll_type;
 #endif
