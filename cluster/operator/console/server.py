@@ -8,16 +8,11 @@ import socket
 import ssl
 from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Final
 
 import trio
 from hypercorn.config import Config
-from hypercorn.trio.tcp_server import TCPServer
-from hypercorn.trio.worker_context import WorkerContext
-from hypercorn.typing import ConnectionState
-from hypercorn.utils import wrap_app
 from starlette.applications import Starlette
 from starlette.middleware import Middleware
 from starlette.routing import Mount
@@ -28,6 +23,7 @@ from sentrio.cluster.operator.console.pages import ROUTES
 from sentrio.cluster.operator.console.pages.handling import show_http_error
 from sentrio.cluster.operator.console.settings import Settings
 from sentrio.cluster.operator.console.state import Console
+from sentrio.cluster.operator.console.web_server import serve_clients
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
@@ -60,45 +56,13 @@ async def serve(
     config, tls = _configure(settings)
     listener = _listen(settings.address)
     settings = replace(settings, address=Address(settings.address.host, listener.getsockname()[1]))
-    listeners = [trio.SocketListener(trio.socket.from_stdlib_socket(listener))]
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async with trio.open_nursery() as nursery:
             console = Console(settings, observer, processes, nursery)
-            handler = partial(_serve_client, make_application(console), config, tls)
-            nursery.start_soon(trio.serve_listeners, handler, listeners)
+            nursery.start_soon(serve_clients, make_application(console), config, tls, listener)
             on_listening(settings)
             await anext(signals)
             nursery.cancel_scope.cancel()
-
-
-async def _serve_client(
-    application: Starlette, config: Config, tls: ssl.SSLContext | None, stream: trio.SocketStream
-) -> None:
-    """Serve one connection with Hypercorn, so that its errors cannot affect other connections.
-
-    With Hypercorn 0.18's own `serve`, one connection can end the whole server or delay its exit.
-    """
-
-    async def close_at_end() -> None:
-        try:
-            await trio.sleep_forever()
-        finally:
-            stream.socket.close()
-
-    server = TCPServer(
-        wrap_app(application, 0, "asgi"),  # type: ignore[arg-type]
-        config,
-        WorkerContext(None),
-        ConnectionState({}),
-        trio.SSLStream(stream, tls, server_side=True, https_compatible=True) if tls else stream,  # type: ignore[arg-type]
-    )
-    try:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(close_at_end)
-            await server.run()
-            nursery.cancel_scope.cancel()
-    except* Exception as errors:
-        logging.getLogger("console").warning("Closed a connection: %r", errors.exceptions[0])
 
 
 def _configure(settings: Settings) -> tuple[Config, ssl.SSLContext | None]:
