@@ -25,7 +25,7 @@ from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.system.heap import copy_on_read
 from sentrio.node.system.log import NOTICE, VERBOSE
-from sentrio.node.system.scheduling import Scheduling
+from sentrio.node.system.scheduling import take_batch_policy
 from sentrio.node.system.usage import avoid_huge_pages, private_dirty
 
 if TYPE_CHECKING:
@@ -241,7 +241,7 @@ class ForkChild(Component):
             # Sleep before touching much memory, which the kernel must copy. On a busy machine, the
             # child could otherwise take the processor from the parent.
             time.sleep(HEAD_START_SECONDS)
-            Scheduling().set_batch_policy(True)
+            take_batch_policy()
             log.enter_child()
             self.kind = kind
             self.cow_peak = 0

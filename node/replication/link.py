@@ -69,7 +69,6 @@ from sentrio.node.system.network import (
     limit_retransmit_interval,
     socket_of,
 )
-from sentrio.node.system.scheduling import Scheduling
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
@@ -177,7 +176,6 @@ class MasterLink:
         # The executor and the reader are set and reset together with `session`.
         self._executor: StreamExecutor | None = None
         self._reader: MasterReader | None = None
-        self._scheduling = Scheduling()
         self._ack_sender = AckSender(self, history, aof, membership)
         # Set when the link's task should check whether a connection attempt is due.
         self._wake = trio.Event()
@@ -648,7 +646,6 @@ class MasterLink:
         reader = self._reader = MasterReader(
             self._server.hub,
             executor,
-            self._scheduling,
             sock,
             self._on_receive,
             self._feed_replicas,

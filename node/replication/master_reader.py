@@ -10,11 +10,9 @@ times more than executing it. So while chunks arrive in quick succession, the hu
 read by up to a millisecond. There is no delay while this server's own clients are active, since
 they may read what the master has just written, or after REPLCONF GETACK, since a client is then
 blocked in WAIT.
-
-While this server's own clients are idle, the process also avoids preempting other processes on the
-same machine, especially its master (:mod:`sentrio.node.system.scheduling`).
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import socket
@@ -24,7 +22,6 @@ from typing import Final
 from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.replication.executor import StreamExecutor
 from sentrio.node.server.hub import Hub
-from sentrio.node.system.scheduling import Scheduling
 
 READ_BYTES: Final = 16 * 1024
 LARGE_READ_BYTES: Final = 1024 * 1024
@@ -32,7 +29,7 @@ LARGE_READ_BYTES: Final = 1024 * 1024
 MAX_BURST_GAP_NS: Final = 500_000
 # Reads are not delayed for this long after the master has requested an acknowledgement.
 GETACK_WINDOW_NS: Final = 100_000_000
-# The process has ordinary priority for this long after a client's last request.
+# Reads are not delayed for this long after a client's last request.
 CLIENT_ACTIVITY_WINDOW_NS: Final = 100_000_000
 
 
@@ -61,7 +58,6 @@ class MasterReader:
         "_hub",
         "_engine",
         "_executor",
-        "_scheduling",
         "_sock",
         "_receive",
         "_on_receive",
@@ -79,7 +75,6 @@ class MasterReader:
         self,
         hub: Hub,
         executor: StreamExecutor,
-        scheduling: Scheduling,
         sock: socket.socket | None,
         on_receive: Callable[[int], None],
         feed: Callable[[bytes], None],
@@ -100,7 +95,6 @@ class MasterReader:
         self._hub = hub
         self._engine = hub.engine
         self._executor = executor
-        self._scheduling = scheduling
         self._sock = sock
         # The bound method is cached, because it is called for each chunk.
         self._receive: Callable[[int], bytes] = _receive_nothing if sock is None else sock.recv
@@ -151,14 +145,11 @@ class MasterReader:
             assert self._sock is not None
             self._listening = False
             self._hub.read_handlers.remove(self._sock.fileno())
-            self._scheduling.set_batch_policy(False)
 
     def on_readable(self) -> bool:
         """Read a chunk. Called by the hub; return whether to delay the next read."""
-        delays = self._delaying = self._read() and not self._has_active_clients()
-        if self._listening:
-            self._scheduling.set_batch_policy(delays)
-        return delays
+        self._delaying = self._read() and not self._has_active_clients()
+        return self._delaying
 
     def _has_active_clients(self) -> bool:
         """Return whether clients have sent requests recently."""

@@ -7,7 +7,7 @@ import os
 import pytest
 
 from sentrio.node.system import scheduling
-from sentrio.node.system.scheduling import Scheduling, take_short_slices
+from sentrio.node.system.scheduling import take_batch_policy, take_short_slices
 
 
 def read_slice() -> int:
@@ -16,20 +16,16 @@ def read_slice() -> int:
     return attributes.slice_ns if attributes else 0
 
 
-def test_server_has_short_slices_except_under_batch_policy() -> None:
+def test_server_has_short_slices_and_its_child_has_the_batch_policy() -> None:
     usual = read_slice()
     if not usual or os.sched_getscheduler(0) != os.SCHED_OTHER:
         pytest.skip("this system has no slices of different lengths, or the policy is another one")
-    nice = os.getpriority(os.PRIO_PROCESS, 0)
     server = os.fork()
     if not server:
-        take_short_slices()
-        scheduling = Scheduling()
         seen = []
-        for on in (True, False):
-            scheduling.set_batch_policy(on)
+        # The last call finds a policy other than the default, as after chrt, and must keep it.
+        for change in (take_short_slices, take_batch_policy, take_short_slices):
+            change()
             seen.append((os.sched_getscheduler(0), read_slice()))
-            os.nice(1)  # as an operator might meanwhile
-        is_nice = os.getpriority(os.PRIO_PROCESS, 0) == min(nice + 2, 19)
-        os._exit(is_nice and seen == [(os.SCHED_BATCH, usual), (os.SCHED_OTHER, 100_000)])
+        os._exit(seen == [(os.SCHED_OTHER, 100_000), *[(os.SCHED_BATCH, usual)] * 2])
     assert os.waitstatus_to_exitcode(os.waitpid(server, 0)[1]) == 1

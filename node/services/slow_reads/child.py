@@ -25,7 +25,7 @@ from sentrio.node.system.files import PIPE_SIZE, SYSTEM_FILES, find_descriptor_l
 from sentrio.node.system.heap import copy_on_read
 from sentrio.node.system.parent import die_with_parent
 from sentrio.node.system.poller import READABLE
-from sentrio.node.system.scheduling import Scheduling
+from sentrio.node.system.scheduling import take_batch_policy
 from sentrio.node.system.usage import private_dirty
 
 if TYPE_CHECKING:
@@ -134,7 +134,7 @@ def _run(work: Work, parent: int, reply: int, report: int) -> NoReturn:
         os.closerange(0, low)
         os.closerange(low + 1, high)
         os.closerange(high + 1, find_descriptor_limit())
-        Scheduling().set_batch_policy(True)
+        take_batch_policy()
         with contextlib.suppress(OSError):  # make the OOM killer choose the child first
             Path("/proc/self/oom_score_adj").write_bytes(b"%d" % MAX_SCORE)
         copy_on_read()

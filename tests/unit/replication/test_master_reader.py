@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import os
 import socket
-import sys
 from collections.abc import Iterator
-from threading import get_native_id
 
 import pytest
 
@@ -18,18 +15,10 @@ from sentrio.node.replication.master_reader import (
     MAX_BURST_GAP_NS,
     MasterReader,
 )
-from sentrio.node.system.scheduling import Scheduling
 from tests.inprocess import LocalServer
 
 CHUNK = encode_request([b"INCR", b"number"])
 STEP_NS = MAX_BURST_GAP_NS // 5
-
-
-class Policy(Scheduling):
-    """Records whether the thread gives way, but does not change its policy."""
-
-    def set_batch_policy(self, on: bool) -> None:
-        self.has_batch_policy = on
 
 
 class Stream:
@@ -37,7 +26,6 @@ class Stream:
 
     def __init__(self) -> None:
         self.server = LocalServer()
-        self.policy = Policy()
         self.master, sock = self.server.server.network.pair()
         self.sock = sock
         session = self.server.engine.open_session()
@@ -49,7 +37,6 @@ class Stream:
         self.reader = MasterReader(
             self.server.server.hub,
             execution,
-            self.policy,
             sock,
             self._hear,
             self._feed,
@@ -78,10 +65,10 @@ class Stream:
         return self.reader.on_readable()
 
     def flow(self, nanoseconds: int) -> bool:
-        """Send chunks for this long. Return whether the server gives way at the end."""
-        for _ in range(nanoseconds // STEP_NS + 3):
+        """Send chunks for this long. Return whether the next read is to be delayed."""
+        for _ in range(nanoseconds // STEP_NS + 2):
             self.pass_chunk()
-        return self.policy.has_batch_policy
+        return self.pass_chunk()
 
 
 @pytest.fixture
@@ -94,12 +81,10 @@ def stream() -> Iterator[Stream]:
 def test_sustained_stream_delays_reads_until_it_ends(stream: Stream) -> None:
     assert not stream.pass_chunk()
     assert not stream.pass_chunk()  # only after clients have sent nothing for a while
-    assert not stream.policy.has_batch_policy
     assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
     assert stream.pass_chunk()
     stream.server.clock.ns += STEP_NS
     assert not stream.reader.on_readable()  # no data have arrived
-    assert not stream.policy.has_batch_policy
     assert stream.heard == len(stream.grown)
     assert stream.server.connect()("GET", "number") == b"%d" % (stream.heard // len(CHUNK))
 
@@ -107,64 +92,29 @@ def test_sustained_stream_delays_reads_until_it_ends(stream: Stream) -> None:
 def test_sporadic_chunks_are_executed_immediately(stream: Stream) -> None:
     for _ in range(3000):
         assert not stream.pass_chunk(2 * MAX_BURST_GAP_NS)
-    assert not stream.policy.has_batch_policy
 
 
-def test_client_activity_disables_read_delay_and_batch_policy(stream: Stream) -> None:
+def test_client_activity_disables_the_read_delay(stream: Stream) -> None:
     statistics = stream.server.server.hub.statistics
     assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
     statistics.reads += 1
     assert not stream.pass_chunk()
-    assert not stream.policy.has_batch_policy
     assert not stream.flow(CLIENT_ACTIVITY_WINDOW_NS // 3)
     statistics.reads = 0  # CONFIG RESETSTAT
     assert not stream.flow(CLIENT_ACTIVITY_WINDOW_NS // 3)
     assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
 
 
-def test_getack_disables_the_batch_policy(stream: Stream) -> None:
+def test_getack_disables_the_read_delay(stream: Stream) -> None:
     assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
     stream.reader.ack_requested = True
     assert not stream.pass_chunk()
-    assert not stream.policy.has_batch_policy
     assert not stream.flow(GETACK_WINDOW_NS // 3)
     assert stream.flow(GETACK_WINDOW_NS)
 
 
-@pytest.mark.parametrize("breaks", [True, False])
-def test_losing_the_master_disables_the_batch_policy(stream: Stream, breaks: bool) -> None:
+def test_losing_the_master_ends_the_read_delay(stream: Stream) -> None:
     assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
-    if breaks:
-        stream.master.shutdown(socket.SHUT_WR)
-        assert not stream.reader.on_readable()
-        assert isinstance(stream.reader.failure, EOFError)
-    else:
-        stream.reader.end()
-    assert not stream.policy.has_batch_policy
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the policy")
-def test_batch_policy_toggles_sched_batch() -> None:
-    me = get_native_id()
-    scheduling = Scheduling()
-    assert os.sched_getscheduler(me) == os.SCHED_OTHER
-    for _ in range(2):
-        for on, policy in ((True, os.SCHED_BATCH), (False, os.SCHED_OTHER)):
-            scheduling.set_batch_policy(on)
-            scheduling.set_batch_policy(on)
-            assert scheduling.has_batch_policy == on
-            assert os.sched_getscheduler(me) == policy
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the policy")
-def test_policy_set_by_the_operator_is_kept() -> None:
-    me = get_native_id()
-    scheduling = Scheduling()
-    os.sched_setscheduler(me, os.SCHED_BATCH, os.sched_param(0))
-    try:
-        for on in (True, False):
-            scheduling.set_batch_policy(on)
-            assert not scheduling.has_batch_policy
-            assert os.sched_getscheduler(me) == os.SCHED_BATCH
-    finally:
-        os.sched_setscheduler(me, os.SCHED_OTHER, os.sched_param(0))
+    stream.master.shutdown(socket.SHUT_WR)
+    assert not stream.reader.on_readable()
+    assert isinstance(stream.reader.failure, EOFError)
