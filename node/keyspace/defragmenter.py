@@ -1,7 +1,7 @@
 """One pass of defragmentation: moves all data out of sparse slabs, in small steps.
 
 The key table and the containers move their own blocks. The Python objects that connect them are
-traversed by their class layouts (:mod:`sentrio.node.services.memory.layouts`). Only an object with
+traversed by their class layouts (:func:`sentrio.node.system.heap.find_layout`). Only an object with
 a single reference is moved, so whatever a command or a task still holds stays valid. A class whose
 parts have several references must have a method ``defragment(cursor)``, as the containers do
 (native/containers.pyi).
@@ -10,13 +10,15 @@ The data may change between two steps. Some objects are then visited twice, or n
 pass.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.system.compilation import USE_C
+from sentrio.node.system.heap import CAN_MOVE, find_layout
 
 if USE_C:
     from sentrio.node.native import heap
@@ -46,18 +48,20 @@ class ClassLayout:
 _layouts: Final[dict[type, ClassLayout]] = {}
 
 
-def has_layout(cls: type) -> bool:
-    """Return whether instances of exactly this class can be moved."""
-    return cls in _layouts
+def register_layouts(samples: Iterable[object]) -> None:
+    """Allow the instances of each sample's class to be moved and copied, if this Python can.
 
-
-def add_layout(cls: type, offsets: dict[str, int]) -> None:
-    """Allow instances of a class to be moved and copied.
-
-    ``offsets`` must have the offset of every reference in an instance, by attribute name.
+    The samples come from `DataType.make_samples`. Raises TypeError as `find_layout` does.
     """
-    heap.layouts[cls] = bytes(offsets.values())
-    _layouts[cls] = ClassLayout(list(offsets), getattr(cls, "defragment", None))
+    if not CAN_MOVE:
+        return
+    builtins: list[object] = [0, [], {}, bytearray()]
+    for sample in [*builtins, *samples]:
+        cls = type(sample)
+        if cls not in _layouts:
+            offsets = find_layout(sample)
+            heap.layouts[cls] = bytes(offsets.values())
+            _layouts[cls] = ClassLayout(list(offsets), getattr(cls, "defragment", None))
 
 
 class Defragmenter:

@@ -11,7 +11,7 @@ layouts: dict[type, bytes]
 A layout has the offset of every reference in an instance. For an int attribute of a compiled class,
 which is a reference only if its lowest bit is set, it has the offset plus 1. Built-in types and
 the containers have empty layouts. A wrong layout corrupts memory.
-See node/services/memory/layouts.py.
+`find_layout` in node/system/heap.py finds the offsets.
 """
 
 def install() -> bool:

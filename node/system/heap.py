@@ -1,17 +1,22 @@
-"""The process's allocator (native/heap.pyi), and its fallback without the C extensions.
+"""The process's allocator, and all Python code that relies on the memory layout of objects.
 
-Without the extensions, Python's own allocator is used, no object can be moved, and all sizes that
-this module reports are 0.
+The C side is native/heap.pyi, and docs/internals/tricks.md lists the gains and the checks. Without
+the C extensions, or on an untested Python, Python's own allocator is used, no object can be moved,
+and all sizes that this module reports are 0.
 """
 
 from __future__ import annotations
 
+import contextlib
+import ctypes
 import os
+import struct
 import sys
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple, TypeVar
 
 from sentrio.node.system.compilation import USE_C
+from sentrio.node.system.version import IS_TESTED_PYTHON
 
 if USE_C:
     from sentrio.node.native import heap
@@ -20,20 +25,27 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 _ALLOCATOR: Final = os.environ.get("PYTHONMALLOC", "")
-
-# Defragmentation relies on the internal layout of bytes, bytearray, int, list and dict, which any
-# Python version may change. Raise this limit once tests/*/test_defragmentation.py pass on the new
-# version, both compiled and interpreted.
-MAX_PYTHON_VERSION: Final = (3, 14)
+_WORD_BYTES: Final = struct.calcsize("P")
+# The sizes of the built-in objects whose fields heap.c copies or changes, without their contents.
+_BUILTIN_BYTES: Final = {
+    bytes: 4 * _WORD_BYTES + 1,
+    bytearray: 7 * _WORD_BYTES,
+    list: 5 * _WORD_BYTES,
+    dict: 6 * _WORD_BYTES,
+}
+# Compiled code stores an int of this size as a reference with the lowest bit set.
+_LARGE_INT: Final = 1 << 100
 
 CAN_MOVE: Final = (
     USE_C
-    and sys.version_info[:2] <= MAX_PYTHON_VERSION
-    and not sys.abiflags
+    and IS_TESTED_PYTHON
+    and all(cls.__basicsize__ == size for cls, size in _BUILTIN_BYTES.items())
     and not sys.flags.dev_mode
     and "debug" not in _ALLOCATOR
 )
-"""Whether data can be moved. Debug hooks and free-threaded builds keep a state per block."""
+"""Whether objects can be moved. The allocator's debug hooks, which keep a state for each block,
+prevent that.
+"""
 
 _is_child = False
 
@@ -76,6 +88,49 @@ def free_spare_slabs() -> None:
     """Free the spare empty slab of each size class, which turns it into dirty pages."""
     if USE_C:
         heap.release(True)
+
+
+def find_layout(sample: object) -> dict[str, int]:
+    """Return the offsets of an object's references by attribute, as `heap.layouts` defines them.
+
+    Defragmentation replaces a reference without calling any code, and a snapshot's child follows a
+    reference without writing to a reference count. Both need the reference's offset. Compiled
+    classes do not publish their offsets, so this function searches the sample's bytes for the
+    address of each attribute.
+
+    The sample's attributes must all be set, to different objects or to None, and are overwritten.
+    Raises TypeError if instances may have references that cannot be found.
+    """
+    cls = type(sample)
+    if cls.__dictoffset__ or cls.__weakrefoffset__:
+        raise TypeError(f"{cls.__name__} cannot be moved: give it and its bases __slots__")
+    names: Iterable[str] = getattr(cls, "__mypyc_attrs__", None) or [
+        name for base in cls.__mro__ for name in vars(base).get("__slots__", ())
+    ]
+    layout: dict[str, int] = {}
+    for at, name in enumerate(names):
+        if getattr(sample, name) is None:
+            # Python sorts slots by name, so two slots that hold None could be confused. A compiled
+            # class may refuse the object, but stores its attributes in the order of `names`.
+            with contextlib.suppress(TypeError):
+                setattr(sample, name, object())
+        elif type(getattr(sample, name)) is int:
+            try:
+                setattr(sample, name, _LARGE_INT + at)
+            except (OverflowError, TypeError, ValueError):
+                continue  # the attribute is a native i64, not a reference
+        value = getattr(sample, name)
+        words = memoryview(ctypes.string_at(id(sample), cls.__basicsize__)).cast("P")
+        offsets = [
+            index * _WORD_BYTES + word % 2
+            for index, word in enumerate(words)
+            if word & ~1 == id(value) and index * _WORD_BYTES not in layout.values()
+        ]
+        if offsets:
+            layout[name] = offsets[0]
+        elif type(value) not in (bool, float):
+            raise TypeError(f"{cls.__name__} cannot be moved: its {name} is not an object")
+    return layout
 
 
 def copy_on_read() -> None:

@@ -1,7 +1,8 @@
 """TLS contexts and encrypted streams.
 
 Redis's TLS directives are named after OpenSSL's options. Python's `ssl` exposes most of these
-options. The others are set by direct calls into the OpenSSL library that Python has loaded.
+options. The others are set by direct calls into the OpenSSL library that Python has loaded
+(docs/internals/tricks.md).
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from typing import Any, Final, NamedTuple
 import trio
 
 from sentrio.node.system.tls_wire import TlsWire, describe_tls_error
+from sentrio.node.system.version import IS_TESTED_PYTHON
 from sentrio.node.system.wire import DescriptorWire
 
 PROTOCOLS: Final = {
@@ -168,12 +170,24 @@ def configure_session_cache(
 class _Library:
     """Direct calls into Python's OpenSSL, for settings that `ssl` does not expose.
 
-    Raises TlsConfigError if this build of Python does not export the symbols.
+    Raises TlsConfigError if this build of Python is untested, does not export OpenSSL's symbols, or
+    keeps its pointer to OpenSSL's context in an unexpected place.
     """
 
     def __init__(self, context: ssl.SSLContext) -> None:
         # The first field of the SSLContext object is the pointer to OpenSSL's SSL_CTX.
         self._context = ctypes.c_void_p.from_address(id(context) + object.__basicsize__)
+        if not (IS_TESTED_PYTHON and self._belongs_to(context)):
+            raise TlsConfigError(
+                "This build of Python cannot set TLS 1.3 cipher suites or the TLS session cache. "
+                "Keep their defaults, or use a Python version that Sentrio supports."
+            )
+
+    def _belongs_to(self, context: ssl.SSLContext) -> bool:
+        """Return whether OpenSSL finds the options of ``context`` behind the pointer."""
+        get_options = _find("SSL_CTX_get_options")
+        get_options.restype = ctypes.c_uint64
+        return bool(get_options(self._context) == context.options)
 
     def call(self, name: str, value: Any) -> int:
         return int(_find(name)(self._context, value))

@@ -17,10 +17,9 @@ from sentrio.node.engine.component import MAX_IDLE_SECONDS, find_component
 from sentrio.node.keyspace.defragmenter import Defragmenter
 from sentrio.node.services.memory import defragmentation, page_release
 from sentrio.node.services.memory.defragmentation import Defragmentation
-from sentrio.node.services.memory.layouts import find_layout
 from sentrio.node.services.memory.page_release import PageRelease
 from sentrio.node.system.compilation import USE_C
-from sentrio.node.system.heap import CAN_MOVE, HeapUsage, copy_on_read, measure_heap
+from sentrio.node.system.heap import CAN_MOVE, HeapUsage, copy_on_read, find_layout, measure_heap
 from sentrio.node.types.stream.value import Stream
 from tests.inprocess import LocalClient, LocalServer
 from tests.wire import OK, Argument, Error, Reply
@@ -210,15 +209,19 @@ def test_a_class_with_unknown_references_is_refused() -> None:
     class Loose:
         pass
 
+    with pytest.raises(TypeError, match="Loose cannot be moved: give it and its bases __slots__"):
+        find_layout(Loose())
+
+
+def test_layout_tells_attributes_that_are_none_apart() -> None:
     class Tight:
-        __slots__ = ("first", "second")
+        __slots__ = ("second", "first")  # Python stores them in alphabetical order
 
         def __init__(self) -> None:
             self.first = self.second = None
 
-    with pytest.raises(TypeError, match="Loose cannot be moved: give it and its bases __slots__"):
-        find_layout(Loose())
-    assert sorted(find_layout(Tight()).values()) == [sys.getsizeof(object()) + n for n in (0, 8)]
+    start = sys.getsizeof(object())
+    assert find_layout(Tight()) == {"first": start, "second": start + 8}
 
 
 class Scene:

@@ -66,6 +66,17 @@ async def test_tls_without_openssl_symbols(tmp_path: Path, monkeypatch: pytest.M
             server.config.set([("tls-session-cache-size", "10")])
 
 
+def test_pointer_to_another_openssl_context_is_detected() -> None:
+    context, other = (
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER),
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER),
+    )
+    other.options |= ssl.OP_NO_TICKET
+    library = tls._Library(context)
+    assert library._belongs_to(context)
+    assert not library._belongs_to(other)
+
+
 async def test_large_replies_to_a_full_socket(tmp_path: Path) -> None:
     """TLS has encrypted the beginning of a reply already when the socket refuses it."""
     certificates = Certificates(tmp_path / "certificates")

@@ -14,9 +14,9 @@ import trio
 
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.keyspace.data_type import DataType
-from sentrio.node.keyspace.defragmenter import Defragmenter
+from sentrio.node.keyspace.defragmenter import Defragmenter, register_layouts
 from sentrio.node.server.waiting import wait_for_script
-from sentrio.node.services.memory.layouts import register_layouts
+from sentrio.node.structures.collection import Limits
 from sentrio.node.system.heap import CAN_MOVE, HeapUsage, free_spare_slabs, measure_heap
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ class Defragmentation(Component):
         self._futile_waste = 0
         self._futile_used = 0
         self._retry_ns = 0
-        register_layouts(types)
+        register_layouts(sample for each in types for sample in each.make_samples(Limits()))
 
     def request(self) -> None:
         """Run a pass at the maximum effort, whatever `activedefrag` and the thresholds say."""

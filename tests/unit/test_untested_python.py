@@ -1,0 +1,49 @@
+"""Code that relies on CPython's internals turns itself off on an untested version."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from sentrio.node.system.heap import CAN_MOVE
+
+PROBE = """
+import ssl, sys
+
+actual = sys.version_info
+if sys.argv[1] == "untested":
+    sys.version_info = (3, 99, 0, "final", 0)
+import sentrio.node.system.version
+sys.version_info = actual
+
+from sentrio.node.keyspace.defragmenter import register_layouts
+from sentrio.node.native import heap
+from sentrio.node.system import tls
+from sentrio.node.system.heap import install_allocator
+
+if install_allocator():
+    print("allocator")
+register_layouts([])
+if heap.layouts:
+    print("layouts")
+try:
+    tls.configure_session_cache(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), True, 10, 10)
+    print("openssl")
+except tls.TlsConfigError:
+    pass
+"""
+
+
+def list_active_tricks(version: str) -> list[str]:
+    command = [sys.executable, "-P", "-c", PROBE, version]
+    variables = os.environ | {"PYTHONMALLOC": "default"}  # the sanitizers choose another allocator
+    return subprocess.check_output(command, text=True, env=variables).split()
+
+
+@pytest.mark.skipif(not CAN_MOVE, reason="the tricks are off already")
+def test_tricks_are_off_on_an_untested_python() -> None:
+    assert list_active_tricks("tested") == ["allocator", "layouts", "openssl"]
+    assert list_active_tricks("untested") == []
