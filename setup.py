@@ -11,12 +11,17 @@ The package's metadata is in pyproject.toml. What is built depends on the instal
 - ``SENTRIO_PURE=1`` builds nothing.
 
 If there is a compiler and the build fails, so does the installation.
+
+mypyc compiles the modules that have the line ``# Compiled by mypyc.`` below their docstring. The C
+compiler optimizes them with -O1, unless the line names a level: ``# Compiled by mypyc with -O2.``
+docs/internals/runtime.md says when to use which.
 """
 
 from __future__ import annotations
 
 import os
 import re
+import runpy
 import shlex
 import subprocess
 import sysconfig
@@ -28,262 +33,56 @@ from pathlib import Path
 from setuptools import Distribution, Extension, setup
 from setuptools.command.build_ext import build_ext
 
-CORE = [
-    "sentrio/cluster/machine/checking.py",
-    "sentrio/cluster/machine/completions.py",
-    "sentrio/cluster/machine/message.py",
-    "sentrio/cluster/machine/slots.py",
-    "sentrio/cluster/machine/state.py",
-    "sentrio/cluster/machine/transactions/*.py",
-    "sentrio/cluster/mode/commands/topology.py",
-    "sentrio/cluster/mode/endpoints.py",
-    "sentrio/cluster/mode/description.py",
-    "sentrio/cluster/mode/node_view.py",
-    "sentrio/cluster/mode/restrictions.py",
-    "sentrio/cluster/mode/routing.py",
-    "sentrio/cluster/mode/slot_keys.py",
-    "sentrio/cluster/mode/slot_stats.py",
-    "sentrio/cluster/mode/transactions/*.py",
-    "sentrio/cluster/operator/tool/backup/batching.py",
-    "sentrio/cluster/router/call.py",
-    "sentrio/cluster/router/client.py",
-    "sentrio/cluster/router/encoded.py",
-    "sentrio/cluster/router/execution/*.py",
-    "sentrio/cluster/router/planning/*.py",
-    "sentrio/cluster/router/sessions/blocking/arguments.py",
-    "sentrio/cluster/router/sessions/blocking/private_pools.py",
-    "sentrio/cluster/router/sessions/blocking/queues.py",
-    "sentrio/cluster/router/sessions/blocking/routing.py",
-    "sentrio/cluster/router/sessions/blocking/waiter.py",
-    "sentrio/cluster/router/sessions/cross_slot.py",
-    "sentrio/cluster/router/sessions/guard.py",
-    "sentrio/cluster/router/sessions/transactions.py",
-    "sentrio/cluster/router/upstream/connection.py",
-    "sentrio/cluster/router/upstream/dispatcher.py",
-    "sentrio/cluster/router/upstream/errors.py",
-    "sentrio/cluster/router/upstream/identity.py",
-    "sentrio/cluster/router/upstream/node.py",
-    "sentrio/cluster/router/upstream/overtaking.py",
-    "sentrio/cluster/router/upstream/pool.py",
-    "sentrio/cluster/router/upstream/request.py",
-    "sentrio/cluster/router/upstream/sequence.py",
-    "sentrio/node/acl/*.py",
-    "sentrio/node/client/lines.py",
-    "sentrio/node/client/topology.py",
-    "sentrio/node/engine/admission.py",
-    "sentrio/node/engine/arguments.py",
-    "sentrio/node/engine/blocking.py",
-    "sentrio/node/engine/client_stats.py",
-    "sentrio/node/engine/command.py",
-    "sentrio/node/engine/command_log.py",
-    "sentrio/node/engine/command_table.py",
-    "sentrio/node/engine/cursor.py",
-    "sentrio/node/engine/engine.py",
-    "sentrio/node/engine/guards.py",
-    "sentrio/node/engine/information.py",
-    "sentrio/node/engine/meter.py",
-    "sentrio/node/engine/observers.py",
-    "sentrio/node/engine/offloading.py",
-    "sentrio/node/engine/options.py",
-    "sentrio/node/engine/output_limits.py",
-    "sentrio/node/engine/promises.py",
-    "sentrio/node/engine/propagation.py",
-    "sentrio/node/engine/proxies.py",
-    "sentrio/node/engine/recording.py",
-    "sentrio/node/engine/reply_marks.py",
-    "sentrio/node/engine/session.py",
-    "sentrio/node/engine/session_parts.py",
-    "sentrio/node/engine/statistics.py",
-    "sentrio/node/engine/suspension.py",
-    "sentrio/node/engine/tentative.py",
-    "sentrio/node/engine/tracker.py",
-    "sentrio/node/engine/transaction.py",
-    "sentrio/node/engine/undo.py",
-    "sentrio/node/keyspace/*.py",
-    "sentrio/node/lua/conversion.py",
-    "sentrio/node/migration/key_transfer.py",
-    "sentrio/node/module_api/changes.py",
-    "sentrio/node/module_api/context.py",
-    "sentrio/node/module_api/database_view.py",
-    "sentrio/node/module_api/handler.py",
-    "sentrio/node/module_api/invocation.py",
-    "sentrio/node/module_api/parser.py",
-    "sentrio/node/module_api/replies.py",
-    "sentrio/node/module_api/value_type.py",
-    "sentrio/node/modules/json/document.py",
-    "sentrio/node/modules/json/path/evaluation.py",
-    "sentrio/node/modules/json/path/filters.py",
-    "sentrio/node/modules/json/path/query.py",
-    "sentrio/node/modules/json/path/selectors.py",
-    "sentrio/node/modules/json/scanner.py",
-    "sentrio/node/modules/json/text.py",
-    "sentrio/node/modules/json/tree.py",
-    "sentrio/node/modules/search/budget.py",
-    "sentrio/node/modules/search/deadlines.py",
-    "sentrio/node/modules/search/fields/*.py",
-    "sentrio/node/modules/search/index.py",
-    "sentrio/node/modules/search/indexer.py",
-    "sentrio/node/modules/search/query/cache.py",
-    "sentrio/node/modules/search/query/conditions.py",
-    "sentrio/node/modules/search/query/lexer.py",
-    "sentrio/node/modules/search/query/matching.py",
-    "sentrio/node/modules/search/query/nodes.py",
-    "sentrio/node/modules/search/query/parser.py",
-    "sentrio/node/modules/search/query/scoring.py",
-    "sentrio/node/modules/search/query/terms.py",
-    "sentrio/node/modules/search/searching/page.py",
-    "sentrio/node/modules/search/searching/ranking.py",
-    "sentrio/node/modules/search/searching/reply.py",
-    "sentrio/node/modules/search/source.py",
-    "sentrio/node/modules/search/words.py",
-    "sentrio/node/persistence/aof_checksums.py",
-    "sentrio/node/persistence/aof_parser.py",
-    "sentrio/node/persistence/aof_replay.py",
-    "sentrio/node/persistence/aof_writer.py",
-    "sentrio/node/persistence/dataset.py",
-    "sentrio/node/persistence/dump.py",
-    "sentrio/node/persistence/key_writer.py",
-    "sentrio/node/protocol/*.py",
-    "sentrio/node/rdb/*.py",
-    "sentrio/node/replication/backlog.py",
-    "sentrio/node/replication/executor.py",
-    "sentrio/node/replication/feed.py",
-    "sentrio/node/replication/history.py",
-    "sentrio/node/replication/master_reader.py",
-    "sentrio/node/replication/replica.py",
-    "sentrio/node/replication/role.py",
-    "sentrio/node/replication/stream.py",
-    "sentrio/node/replication/sync/machine/codec.py",
-    "sentrio/node/replication/sync/machine/commit.py",
-    "sentrio/node/replication/sync/replies.py",
-    "sentrio/node/scripting/functions.py",
-    "sentrio/node/scripting/runner.py",
-    "sentrio/node/scripting/shard_view.py",
-    "sentrio/node/scripting/scripts.py",
-    "sentrio/node/server/barriers.py",
-    "sentrio/node/server/confirmer.py",
-    "sentrio/node/server/connection.py",
-    "sentrio/node/server/hub.py",
-    "sentrio/node/server/read_handlers.py",
-    "sentrio/node/server/limits.py",
-    "sentrio/node/services/clients/connection.py",
-    "sentrio/node/services/clients/description.py",
-    "sentrio/node/services/diagnostics/core_stats.py",
-    "sentrio/node/services/diagnostics/key_costs.py",
-    "sentrio/node/services/diagnostics/statistics.py",
-    "sentrio/node/services/keys/commands.py",
-    "sentrio/node/services/keys/expiry_commands.py",
-    "sentrio/node/services/keys/sort.py",
-    "sentrio/node/services/memory/candidates.py",
-    "sentrio/node/services/memory/eviction.py",
-    "sentrio/node/services/pubsub.py",
-    "sentrio/node/services/tracking/invalidations.py",
-    "sentrio/node/services/tracking/tracked_keys.py",
-    "sentrio/node/services/tracking/tracked_prefixes.py",
-    "sentrio/node/services/transactions.py",
-    "sentrio/node/structures/*.py",
-    "sentrio/node/system/tls_wire.py",
-    "sentrio/node/types/*/*.py",
-    "sentrio/sentinel/machine/*.py",
-]
-# Exceptions from CORE. A component derives from an interpreted class.
-INTERPRETED = ["sentrio/*/*/*/component.py", "sentrio/node/types/*/registration.py"]
-# The modules that a profile of a busy server shows. The compiler optimizes them for speed, and
-# hardly optimizes the others, which takes half the time.
-HOT = (
-    "cluster/machine/transactions/",
-    "cluster/mode/routing",
-    "cluster/mode/transactions/",
-    "cluster/router/",
-    "node/acl/selector",
-    "node/acl/user",
-    "node/engine/admission",
-    "node/engine/command_log",
-    "node/engine/cursor",
-    "node/engine/engine",
-    "node/engine/guards",
-    "node/engine/observers",
-    "node/engine/offloading",
-    "node/engine/output_limits",
-    "node/engine/promises",
-    "node/engine/propagation",
-    "node/engine/recording",
-    "node/engine/reply_marks",
-    "node/keyspace/",
-    "node/module_api/",
-    "node/protocol/number",
-    "node/protocol/replies",
-    "node/protocol/resp",
-    "node/server/barriers",
-    "node/server/connection",
-    "node/server/hub",
-    "node/services/tracking/invalidations",
-    "node/services/tracking/tracked_keys",
-    "node/structures/collection",
-    "node/structures/elements",
-    "node/structures/listpack",
-    "node/structures/table",
-    "node/system/tls_wire",
-    "node/types/hash/value",
-    "node/types/list/elements",
-    "node/types/list/value",
-    "node/types/set/value",
-    "node/types/stream/entry_block",
-    "node/types/string/hyperloglog.",
-    "node/types/zset/geohash",
-    "node/types/zset/large_scores",
-    "node/types/zset/value",
-)
-# Loops over single bytes or numbers. Compiled alone and with all optimizations, they are twice as
-# fast. Their `i64` arithmetic wraps around.
-KERNELS = ("node/modules/json/scanner", "node/modules/search/fields/columns")
-# The other modules of common commands. They get enough optimization to inline Python's macros.
-WARM = (
-    "cluster/mode/routing",
-    "cluster/mode/slot_keys",
-    "cluster/operator/tool/backup/",
-    "node/engine/",
-    "node/lua/",
-    "node/modules/",
-    "node/replication/backlog",
-    "node/replication/feed",
-    "node/scripting/",
-    "node/services/keys/",
-    "node/services/memory/",
-    "node/services/transactions",
-    "node/structures/",
-    "node/types/",
-)
+MARKER = re.compile(r"^# Compiled by mypyc(.*)$", re.MULTILINE)
+LEVELS = {".": "-O1", " with -O2.": "-O2", " with -O3.": "-O3"}
 # Calls need no detour through a table: neither those between modules, whose functions no other
 # library can see, nor those to Python.
 DIRECT_CALLS = ["-fvisibility=hidden", "-fno-plt"]
-# The functions of Python's API that core/calls.c replaces.
-SHORTCUTS = [
-    "-DPyObject_GetAttr=calls_get_attribute",
-    "-DPyObject_Vectorcall=calls_call",
-    "-DPyObject_VectorcallMethod=calls_call_method",
-]
 NATIVE = Path("sentrio/node/native")
-COMMON = [
-    *("-w", *DIRECT_CALLS, *SHORTCUTS, "-fno-asynchronous-unwind-tables"),
-    *(f"-I{NATIVE}", "-include", "core/trashcan.h"),
-    "-ffp-contract=off",  # Distances must equal those of the interpreter on every processor.
-]
-FAST = [*COMMON, "-O2"]
 # Partial redundancies are rare in code that mypyc writes, and looking for them takes long. Clang
 # refuses these options.
-FAST_GCC = [*FAST, "-fno-tree-pre", "-fno-gcse"]
-MODERATE = [*COMMON, "-O1"]
-QUICK = [*COMMON, "-Og"]
+GCC_O2 = ["-fno-tree-pre", "-fno-gcse"]
 LIBRARY = "sentrio__mypyc"
 # Says why nothing was compiled, in the installed package.
 REASON = "sentrio/node/system/uncompiled.txt"
 
 
-def core_modules() -> list[str]:
-    """Return the files to compile."""
-    found = {path for pattern in CORE for path in Path().glob(pattern) if path.stem != "__init__"}
-    return sorted(str(path) for path in found if not any(map(path.match, INTERPRETED)))
+def find_core_modules() -> dict[str, str]:
+    """Return the optimization level of each module that mypyc compiles, by the module's path.
+
+    Raises ValueError if a module's marker is malformed.
+    """
+    levels = {}
+    for folder, _, names in os.walk("sentrio", followlinks=True):
+        for path in (Path(folder, name) for name in names if name.endswith(".py")):
+            marker = MARKER.search(path.read_text(encoding="utf-8"))
+            if marker is None:
+                continue
+            if marker[1] not in LEVELS:
+                valid = " or ".join(f"'# Compiled by mypyc{ending}'" for ending in LEVELS)
+                raise ValueError(f"{path} has the line {marker[0]!r}. Write {valid}")
+            levels[str(path)] = LEVELS[marker[1]]
+    return dict(sorted(levels.items()))
+
+
+def list_core_options() -> list[str]:
+    """Return the C compiler's options for the code that mypyc writes, without the level.
+
+    They apply the two tricks in native/core/ (docs/internals/tricks.md).
+    """
+    options = [
+        *("-w", *DIRECT_CALLS, "-fno-asynchronous-unwind-tables"),
+        "-fwrapv",  # Arithmetic on `i64` must wrap around.
+        "-ffp-contract=off",  # Distances must equal those of the interpreter on every processor.
+        *(f"-I{NATIVE}", "-include", "core/trashcan.h"),
+    ]
+    if runpy.run_path("sentrio/node/system/version.py")["IS_TESTED_PYTHON"]:
+        options += [
+            "-DPyObject_GetAttr=calls_get_attribute",
+            "-DPyObject_Vectorcall=calls_call",
+            "-DPyObject_VectorcallMethod=calls_call_method",
+        ]
+    return options
 
 
 def find_compiler() -> list[str]:
@@ -360,6 +159,24 @@ def bundle(sources: list[str], name: str) -> list[str]:
     ]
 
 
+def plan_core(sources: list[str]) -> list[tuple[str, list[str]]]:
+    """Bundle the C files that mypyc has written by level. Return each bundle with its options."""
+    levels = find_core_modules()
+    groups: dict[str, list[str]] = {"-O2": [], "-O3": [], "-O1": []}  # the slowest to compile first
+    for source in sources:
+        # mypyc writes sentrio/node/acl/user.py to __native_sentrio___node___acl___user.c. The other
+        # files are its runtime library, which every request uses.
+        module = Path(source).stem.removeprefix("__native_").replace("___", "/")
+        groups[levels.get(f"{module}.py", "-O2")].append(source)
+    macros = subprocess.check_output([*find_compiler(), "-dM", "-E", "-x", "c", os.devnull])
+    common = list_core_options()
+    jobs = []
+    for level, group in groups.items():
+        extra = GCC_O2 if level == "-O2" and b"__clang__" not in macros else []
+        jobs += [(path, [*common, level, *extra]) for path in bundle(group, f"core{level}")]
+    return [*jobs, (str(NATIVE / "core/calls.c"), [*DIRECT_CALLS, f"-I{NATIVE}", "-O2"])]
+
+
 def find_units(source: Path) -> list[Path]:
     """Return a C file and those whose headers it includes, directly or indirectly."""
     files = [source]
@@ -418,25 +235,10 @@ class ParallelBuild(build_ext):
                 depends=ext.depends,
             )
 
-        jobs = [(source, ["-O3"]) for source in ext.sources]
         if ext.name == LIBRARY:
-            kernels, hot, warm, cold = [], [], [], []
-            for source in ext.sources:
-                # mypyc writes node/engine/engine.py to __native_sentrio___node___engine___engine.c.
-                # The other files are its runtime library, which is hot.
-                _, is_module, name = source.replace("___", "/").partition("__native_sentrio/")
-                if name.startswith(KERNELS):
-                    kernels.append(source)
-                    continue
-                is_hot = not is_module or name.startswith(HOT)
-                (hot if is_hot else warm if name.startswith(WARM) else cold).append(source)
-            macros = subprocess.check_output([*find_compiler(), "-dM", "-E", "-x", "c", os.devnull])
-            fast = FAST if b"__clang__" in macros else FAST_GCC
-            jobs = [(path, fast) for path in bundle(hot, "hot")]
-            jobs += [(path, [*COMMON, "-O3", "-fwrapv"]) for path in kernels]
-            jobs += [(path, MODERATE) for path in bundle(warm, "warm")]
-            jobs += [(path, QUICK) for path in bundle(cold, "cold")]
-            jobs.append((str(NATIVE / "core/calls.c"), [*DIRECT_CALLS, f"-I{NATIVE}", "-O2"]))
+            jobs = plan_core(ext.sources)
+        else:
+            jobs = [(source, ["-O3"]) for source in ext.sources]
         with ThreadPoolExecutor(os.cpu_count()) as pool:
             for objects in pool.map(compile_one, jobs):
                 ext.extra_objects += objects
@@ -486,7 +288,7 @@ class BuildCore(build_ext):
                 mypycify,
                 # The build may lack trio and the other dependencies, which are then untyped. So
                 # errors in the interpreted modules that the core imports must not count.
-                ["--strict", "--follow-imports=silent", *core_modules()],
+                ["--strict", "--follow-imports=silent", *find_core_modules()],
                 debug_level="0",
                 multi_file=True,  # one C file for each module, which are bundled later
                 group_name="sentrio",
@@ -508,4 +310,5 @@ class BuildCore(build_ext):
         command.run()
 
 
-setup(distclass=CoreDistribution, cmdclass={"build_ext": BuildCore})
+if __name__ == "__main__":
+    setup(distclass=CoreDistribution, cmdclass={"build_ext": BuildCore})

@@ -5,6 +5,7 @@ and the simulation set that variable for all their processes. A failed check is 
 process: no input from a peer or a client may cause one.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import os

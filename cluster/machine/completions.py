@@ -19,6 +19,7 @@ and its serial is at most the *horizon*, or it belongs to another *epoch*. So ea
 records independently.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections import deque

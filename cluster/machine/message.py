@@ -22,6 +22,7 @@ also skips gossip entries and extensions whose texts the cluster configuration f
 rather than rejecting the packet, because a correct node may be relaying bad data.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import struct

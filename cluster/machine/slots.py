@@ -1,5 +1,6 @@
 """Hash slots: the slot of a key pattern, a hash tag for each slot, and slot ranges for replies."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import re

@@ -12,6 +12,7 @@ Two invariants hold between calls, and :meth:`State.check` asserts them:
 All times are Unix milliseconds of the machine's clock, 0 for never.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Iterator

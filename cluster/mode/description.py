@@ -6,6 +6,7 @@ the link, slots. Ranges of slots are ``first-last``. This node's line also has i
 ``[slot->-node]`` is migrating to a node, and ``[slot-<-node]`` is being imported from one.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from sentrio.cluster.machine.slots import SlotRanges

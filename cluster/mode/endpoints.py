@@ -5,6 +5,7 @@ different addresses for some or all clients (:mod:`sentrio.node.protocol.client_
 *audience* is a subnet of clients that get the same addresses.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

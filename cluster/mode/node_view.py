@@ -1,5 +1,6 @@
 """Answers the questions that a node's other components have about the cluster."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING

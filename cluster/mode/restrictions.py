@@ -4,6 +4,7 @@ With one database, which is the default, errors are those of Redis. With several
 Valkey, where SWAPDB is the only command on databases that is refused.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

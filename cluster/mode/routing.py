@@ -11,6 +11,7 @@ Otherwise they get DISTRIBUTED, and the router executes them as a transaction ov
 Follows ``getNodeByQuery`` and ``clusterRedirectClient`` in cluster.c of Redis 7.2.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

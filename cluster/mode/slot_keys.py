@@ -4,6 +4,7 @@ Counting a slot's keys takes constant time. Listing and removing them takes time
 their number.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable

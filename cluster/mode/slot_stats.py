@@ -3,6 +3,7 @@
 This runs for every command while it is enabled, so it is compiled.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -1,5 +1,6 @@
 """A client's request, with the routing facts that are worked out once for it."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

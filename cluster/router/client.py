@@ -1,5 +1,6 @@
 """The routing state of one client, and the ways to forward or postpone its requests."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -1,5 +1,6 @@
 """Reads and writes encoded replies, without decoding more of them than necessary."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

@@ -1,5 +1,6 @@
 """The categories of commands, for ACL rules such as ``+@read``."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Mapping

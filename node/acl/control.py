@@ -8,6 +8,7 @@ The administrative commands that stay available are listed explicitly, so a new 
 command is reserved by default.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

@@ -5,6 +5,7 @@ selector allows all of it. The rule syntax is that of ACL SETUSER. The behavior 
 ``ACLSetSelector`` and ``ACLSelectorCheckCmd`` (acl.c) in Redis 7.2, and Valkey 9.1 for ``db=``.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence

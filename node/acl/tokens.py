@@ -14,6 +14,7 @@ user's name. Hashes are written in hexadecimal.
 (True, False)
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import hmac

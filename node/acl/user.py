@@ -8,6 +8,7 @@ The rule syntax and the error messages follow ``ACLSetUser``, ``ACLDescribeUser`
 ``ACLCheckAllUserPerm`` (acl.c) in Redis 7.2.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 import hashlib

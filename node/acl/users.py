@@ -3,6 +3,7 @@
 The error messages are those of ``ACLLoadFromFile`` and ``ACLSetUser`` (acl.c) in Redis 7.2.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence

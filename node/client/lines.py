@@ -4,6 +4,7 @@ Like Redis, these exchanges judge a line by its first byte, and are not strict R
 empty lines to keep the connection alive, and a snapshot may follow the last reply.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from sentrio.node.client.errors import InvalidReply

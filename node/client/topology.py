@@ -4,6 +4,7 @@ The text of CLUSTER NODES is accepted as Redis 3.0 and later, Valkey and Sentrio
 nodes.conf has the same lines.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Mapping

@@ -8,6 +8,7 @@ Most requests skip these checks. They run only if ``Session.gate`` is not 0, a g
 installed, or the command is protected.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

@@ -4,6 +4,7 @@ All functions raise ReplyError with the text of Redis 7.2 (``object.c``'s ``getâ
 ``db.c``, ``timeout.c``).
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Sequence

@@ -11,6 +11,7 @@ key (XREADGROUP needs a group) also runs again when the key is deleted or replac
 an error. A command can also ask to run again after some time (:meth:`Blocking.resume_after`).
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

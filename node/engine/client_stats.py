@@ -9,6 +9,7 @@ The periodic work counts a few clients at a time, as ``clientsCron`` in Redis's 
 ``stat_clients_type_memory``. Each INFO counts a few more. With few clients, the totals are exact.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

@@ -19,6 +19,7 @@ component when it is installed.
 The declarations follow Redis's ``src/commands/*.json`` and the replies of ``COMMAND INFO``.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence

@@ -6,6 +6,7 @@ database differs from that of the previous one, and MULTI and EXEC enclose comma
 effect together.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -1,5 +1,6 @@
 """The command table: the commands of an engine, by name."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence

@@ -3,6 +3,7 @@
 The idea is that of Kvrocks's ``command_parser.h``.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final, TypeVar

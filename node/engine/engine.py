@@ -13,6 +13,7 @@ The engine does no I/O. The owner of a connection passes requests in, and takes 
 ``Session.out``. The clock is passed in, too.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 import traceback

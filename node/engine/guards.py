@@ -5,6 +5,7 @@ belongs to another node. Without guards, which is the usual case, requests skip 
 entirely.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

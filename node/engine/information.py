@@ -4,6 +4,7 @@ Many clients may send INFO at once, so its text is cached line by line. Only lin
 changed are formatted again.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence

@@ -13,6 +13,7 @@ as does the request of a command that a script calls. A command in a transaction
 EXEC's request, and the size of EXEC's reply up to and including its own.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

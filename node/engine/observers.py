@@ -1,5 +1,6 @@
 """Observers: callbacks that see the commands that the engine executes, but cannot change them."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -16,6 +16,7 @@ the result at once. The exception is a router's read of several slots: it is exe
 each step may be offloaded (:meth:`Offloading.run_step`).
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator

@@ -3,6 +3,7 @@
 All functions raise ReplyError with Redis's text, and check for errors in the same order as Redis.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import re

@@ -5,6 +5,7 @@ replies count as soon as they are queued (``closeClientOnOutputBufferLimitReache
 networking.c).
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

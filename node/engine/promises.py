@@ -8,6 +8,7 @@ placeholder. The hub calls :meth:`Promises.settle` before sending, which leaves 
 Synchronous replication holds replies in the same way, until they are confirmed.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections import deque

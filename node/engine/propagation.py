@@ -6,6 +6,7 @@ precede the command that caused them. The changes of a transaction or a script f
 is logged as a whole when it ends. Behaviour follows ``propagatePendingCommands`` in Redis.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 import traceback

@@ -21,6 +21,7 @@ read is refused.
 connection. It is an option of HELLO because every user may send HELLO. Redis has no such option.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import re

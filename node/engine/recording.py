@@ -14,6 +14,7 @@ A request that has changed nothing may safely run again, as long as no later req
 anything. So its record is logged only with the stream's next change.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -6,6 +6,7 @@ or written data. Before the hub sends marked replies, it has them confirmed
 replace by errors. Replies to PING, INFO and the like are never marked.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

@@ -4,6 +4,7 @@ A session has no socket. The connection's owner (the hub, or the link to a maste
 to the engine and takes the replies from ``Session.out``.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -1,5 +1,6 @@
 """The parts of a session that ordinary requests do not use, by subject."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 

@@ -1,5 +1,6 @@
 """The engine's counters, which INFO reports."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

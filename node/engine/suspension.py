@@ -19,6 +19,7 @@ The handler, in turn, continues with the time and the other state that it was su
 change that breaks the rule is reported as a bug (``Propagation.settle_background``).
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -6,6 +6,7 @@ shard owns or a transaction has locked, everything is rolled back. The reply is 
 and the router runs the request again as a transaction over several shards.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

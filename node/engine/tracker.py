@@ -3,6 +3,7 @@
 The invalidation messages are sent by :mod:`sentrio.node.services.tracking.invalidations`.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

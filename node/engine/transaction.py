@@ -1,5 +1,6 @@
 """The commands that a client has queued since MULTI."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

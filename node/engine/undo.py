@@ -4,6 +4,7 @@ The cost of recording and of a rollback is proportional to what the commands tou
 of the keys. docs/internals/undo.md describes what is recorded for each type.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from sentrio.node.engine.command import WRITE, Command

@@ -4,6 +4,7 @@ Code outside ``node/types`` never refers to a specific type: it looks up a value
 in the server's :class:`TypeRegistry` (``Keyspace.types``). CONTRIBUTING.md shows how to add a type.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -13,6 +13,7 @@ and :mod:`.listing`, WATCH is in :mod:`.watches`, and per-type indexes are in
 :mod:`.value_index`.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Iterator

@@ -1,5 +1,6 @@
 """The old state of the keys that have changed under an undo log, and its restoration."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

@@ -3,6 +3,7 @@
 Cluster mode uses one to find the keys of a hash slot.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING

@@ -6,6 +6,7 @@ recently are packed like strings. The fallback, :class:`PlainTable`, wraps a :cl
 ``native/key_table.pyi`` documents the methods of both.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -1,5 +1,6 @@
 """The databases of a server, and the state that they share."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 import random

@@ -1,5 +1,6 @@
 """Builds a database's key index, and counts, selects and draws the keys that it does not hide."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from itertools import filterfalse

@@ -5,6 +5,7 @@ command without effect, whether it comes from a master or from an append-only fi
 the whole state as one entry, in the auxiliary field ``<name>``, which Redis and Valkey ignore.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Protocol

@@ -1,5 +1,6 @@
 """How other parts of a server learn about changes of the data."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING

@@ -4,6 +4,7 @@ Watches and blocked clients stay with the database's number, and do not move wit
 calling `Keyspace` notifies the observers.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from sentrio.node.keyspace.database import Database

@@ -3,6 +3,7 @@
 A task of the server (:mod:`sentrio.node.services.memory.lazy_free`) calls :meth:`Trash.drain`.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections import deque

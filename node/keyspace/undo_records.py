@@ -6,6 +6,7 @@ events, WATCH failures and the waking of blocked clients. :mod:`sentrio.node.eng
 how a log is used.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -1,5 +1,6 @@
 """The state that a data type keeps in each database."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

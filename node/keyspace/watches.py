@@ -4,6 +4,7 @@ A database lists the watches on its keys, and fails them when a key changes. EXE
 :class:`WatchedKeys`. Behaviour follows Redis's ``multi.c``.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from functools import partial

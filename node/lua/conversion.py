@@ -4,6 +4,7 @@ Values for Lua are ``bytes``, ``int``, ``float``, ``bool``, ``None`` (nil), and 
 dictionaries of these. An error is a dictionary with the field ``err``.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -20,6 +20,7 @@ RESTORE for each key. :meth:`KeyTransfer.next_batch` returns the next batch to s
 (``migrateCommand`` in Redis's cluster.c.)
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Iterator

@@ -8,6 +8,7 @@ ways to replicate that:
   of loading it again, so this server has exactly what its replicas have, whatever the module did.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Any

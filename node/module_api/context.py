@@ -1,5 +1,6 @@
 """The context through which a module's commands and timers access the data."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,5 +1,6 @@
 """Reads a database without any side effect, for modules that keep an index of it."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import TypeVar, cast

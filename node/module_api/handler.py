@@ -1,5 +1,6 @@
 """The engine's handler for a command of a module."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -5,6 +5,7 @@ routing, locks), and no other keys are copied for a request that spans shards. A
 declared keys, such as a timer, may use any key, and each use is checked like a command in a script.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Any, Final

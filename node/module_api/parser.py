@@ -1,5 +1,6 @@
 """Turns the words of a request into the arguments of a module's function."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Any, Final

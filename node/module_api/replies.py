@@ -1,5 +1,6 @@
 """Converts between the plain Python values of modules and the engine's requests and replies."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Any, Final

@@ -1,5 +1,6 @@
 """A data type that a module has declared, and its registration with the keyspace."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping

@@ -13,6 +13,7 @@ those commands have no checksum.
 This module does no I/O.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import re

@@ -6,6 +6,7 @@ as strict as redis-check-aof. The format is that of ``loadSingleAppendOnlyFile``
 This module does no I/O.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import re

@@ -4,6 +4,7 @@ Commands go straight to their handlers: they pass no guards, are not counted, lo
 and never block. The commands of a transaction are executed once its EXEC has been read.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import traceback

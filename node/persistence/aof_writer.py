@@ -20,6 +20,7 @@ into a new base, since the kernel may have dropped the pages that it could not w
 report that again.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import errno

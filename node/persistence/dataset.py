@@ -1,5 +1,6 @@
 """Connects the keyspace with the RDB codec: writes all keys, and inserts keys that were read."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence

@@ -1,5 +1,6 @@
 """DUMP and RESTORE: serialized values. Semantics follow cluster.c of Redis."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -4,6 +4,7 @@ A key takes one or more requests of at most 64 elements each, followed by PEXPIR
 expires (``rewriteAppendOnlyFileRio`` in aof.c of Redis).
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -1,5 +1,6 @@
 """The names of keyspace event channels. Only the node that owns a key publishes its events."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -9,6 +9,7 @@ subnets for which any server has a route, the most specific subnet that contains
 identifies that client's audience (:class:`Audiences`).
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import contextlib

@@ -9,6 +9,7 @@ signed integer. Infinities are (1, INFINITE) and (-1, INFINITE). The sign of zer
 the output never shows it.
 """
 
+# Compiled by mypyc.
 import re
 from collections.abc import Callable
 from typing import Final

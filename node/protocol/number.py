@@ -4,6 +4,7 @@ Parsing is stricter than Python's, since a number that Redis refuses must be ref
 must print exactly as Redis 7.2 prints it. See `long_double` for the arithmetic of INCRBYFLOAT.
 """
 
+# Compiled by mypyc with -O2.
 import re
 from math import inf, nan
 from typing import Final

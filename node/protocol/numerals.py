@@ -1,5 +1,6 @@
 """Formatting of numbers as text."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from librt.strings import BytesWriter

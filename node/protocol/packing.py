@@ -1,5 +1,6 @@
 """Packs several strings into one string, each with a length prefix."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Iterable

@@ -12,6 +12,7 @@ sufficient. The time is therefore at most proportional to the product of both le
 pattern.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import re

@@ -1,5 +1,6 @@
 """TCP port numbers."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -15,6 +15,7 @@ Redis's own error codes, such as CLUSTERDOWN, on which libraries do retry.
 Messages with ``%`` are templates. `docs/reference/errors.md` describes the codes for users.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -4,6 +4,7 @@ An aggregate's header gives the number of elements that follow. So one counter o
 elements is enough to find the end of a reply, at any nesting depth.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

@@ -12,6 +12,7 @@ Replies
     :func:`encode` encodes it for protocol 2 or 3.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

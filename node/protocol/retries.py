@@ -4,6 +4,7 @@ No other module makes this decision. Most constants are tuples of prefixes of en
 ``wire.startswith(...)``. Programs that decode their replies use :func:`list_codes`.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import re

@@ -7,6 +7,7 @@ Redis, "Key distribution model" and "Hash tags".)
 A set of slots is an integer in which bit n stands for slot n.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import re

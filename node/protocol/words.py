@@ -10,6 +10,7 @@ A closing quote ends the word, so a blank or the end of the line must follow. Be
 `sdssplitargs` and `sdscatrepr` in Redis (sds.c).
 """
 
+# Compiled by mypyc.
 import re
 from typing import Final
 

@@ -1,5 +1,6 @@
 """How the values of a data type are saved and loaded, in RDB files and payloads of DUMP."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence

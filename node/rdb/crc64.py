@@ -3,6 +3,7 @@
 The C extension (``formats/crc64.h``) is four times as fast as the fallback, crcmod.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

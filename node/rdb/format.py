@@ -5,6 +5,7 @@ since version 5, a checksum of everything before it. The first byte of a record 
 type of a value; a type is followed by the key and the value.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -1,5 +1,6 @@
 """Reads the lengths, strings and numbers of RDB data that may be incomplete."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import struct

@@ -8,6 +8,7 @@ reference, which copies bytes that have already been decompressed:
 - Its lower five bits and the following byte are the distance to the copied bytes, less one.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

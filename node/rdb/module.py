@@ -5,6 +5,7 @@ END. Each field begins with a tag that says what it holds, so programs that do n
 such as redis-check-rdb, can skip the value. Our modules save one string, as RedisJSON does.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator

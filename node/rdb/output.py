@@ -1,5 +1,6 @@
 """The strings of an RDB file, in their shortest encoding."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

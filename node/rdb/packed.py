@@ -5,6 +5,7 @@ redundant lengths against each other. They raise ValueError with a description o
 Integers are returned as their decimal texts, except by `decode_intset`.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import struct

@@ -1,5 +1,6 @@
 """The payload of DUMP: a value as in an RDB file, the version (2 bytes), the checksum (8 bytes)."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence

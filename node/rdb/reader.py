@@ -20,6 +20,7 @@ Some contents are treated specially:
 - Empty collections, which older versions could write, are skipped and counted.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

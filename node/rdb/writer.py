@@ -1,5 +1,6 @@
 """Writes RDB files: the header, the opcodes around the values, and the checksum."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

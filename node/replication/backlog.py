@@ -6,6 +6,7 @@ A position is the number of bytes of the stream before it. So ``end`` is Redis's
 (like the shared replication buffer of Redis 7).
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from bisect import bisect_right

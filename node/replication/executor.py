@@ -10,6 +10,7 @@ of the offset. Behaviour follows ``processCommandAndResetClient`` and
 ``replicationFeedStreamFromMasterStream`` in Redis 7.2.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

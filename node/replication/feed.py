@@ -9,6 +9,7 @@ its output buffer is empty. So the data that several lagging replicas need are i
 An archiver is always served in this way, a few times per second, so it adds no work to a batch.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

@@ -9,6 +9,7 @@ offset at which the new history branches off. Up to that offset both are the sam
 replicas of its old master can continue with a partial resync.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

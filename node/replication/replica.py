@@ -1,5 +1,6 @@
 """A replica, as its master sees it."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

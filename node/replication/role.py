@@ -1,5 +1,6 @@
 """The server's role, master or replica, which all parts of replication consult."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

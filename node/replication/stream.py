@@ -8,6 +8,7 @@ and their ends are computed from their lengths. If a chunk contains anything els
 command, an empty line), all of its requests are parsed one by one, as Redis does.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -5,6 +5,7 @@ and replicated. They are compiled when a function is first needed after the text
 Behaviour and texts follow Redis's functions.c and function_lua.c.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import contextlib

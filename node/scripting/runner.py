@@ -3,6 +3,7 @@
 EVAL and FCALL share this. The checks and their texts follow Redis's script.c.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -5,6 +5,7 @@ Of the scripts that came by EVAL, the most recently used :data:`MAX_EVAL_SCRIPTS
 Redis 7.4.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import hashlib

@@ -4,6 +4,7 @@ A router's client sees the cluster as one server. A script that is forwarded to 
 the KEYS or DBSIZE of a single shard, or flush only that shard, and the client would not notice.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import re

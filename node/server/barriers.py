@@ -4,6 +4,7 @@ A barrier does once for a whole batch what would be too slow for each request, s
 append-only file. Barriers run in the order of their stages, regardless of when they were added.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -1,5 +1,6 @@
 """The hub's interface to synchronous replication."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from sentrio.node.engine.session import Session

@@ -1,5 +1,6 @@
 """A client's connection, as the hub sees it."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 import contextlib

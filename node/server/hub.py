@@ -23,6 +23,7 @@ A connection is closed only when its work is done. Requests that a client sent b
 side are executed unless a pause holds them, and replies are sent as long as the client reads them.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 import contextlib

@@ -1,5 +1,6 @@
 """The hub's connection limits and network statistics."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 

@@ -7,6 +7,7 @@ ignores its socket, and the hub calls the handler after its next wait for client
 millisecond later at most. One wake-up then covers all the data that has arrived meanwhile.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -4,6 +4,7 @@ A message is encoded once for all subscribers: its encodings in RESP2 and RESP3 
 first byte. Behaviour follows Redis's pubsub.c and notify.c.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import hashlib

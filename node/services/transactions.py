@@ -5,6 +5,7 @@ rejected one. Each database knows which clients watch its keys and marks them wh
 (``Database.watches``). Behaviour follows Redis's multi.c.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Sequence

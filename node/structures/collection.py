@@ -9,6 +9,7 @@ The *memory* of a value is what it costs this process, in bytes: the sizes of it
 Each method updates it incrementally, so reading it is free.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

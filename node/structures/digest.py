@@ -5,6 +5,7 @@ unordered elements are combined by XOR, so the order of iteration does not matte
 During the computation a digest is kept as an integer, which makes XOR cheap.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import hashlib

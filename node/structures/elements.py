@@ -4,6 +4,7 @@ A dict is the smallest and fastest choice, but above MAX_SMALL_ELEMENTS both res
 a random element cause noticeable pauses.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final, TypeVar

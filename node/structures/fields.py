@@ -8,6 +8,7 @@ Each field is in one of ``size`` buckets, addressed as in :mod:`sentrio.node.str
 small hash has a single bucket, which keeps insertion order.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import sys

@@ -1,5 +1,6 @@
 """The base class of journals, which record the changes to one collection for a rollback."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

@@ -9,6 +9,7 @@ and this module write an extra leading zero byte; Redis 8.8 and Valkey 9.1 do no
 both encodings.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

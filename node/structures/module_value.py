@@ -1,5 +1,6 @@
 """The holder in which a key stores a value of a module's data type."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Any, Final, cast

@@ -12,6 +12,7 @@ To pack the values of another type:
 3. Let ``formats/rdb_packed.c`` and ``keyspace/dump.c`` there write it to RDB and append-only files.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -1,5 +1,6 @@
 """A part of a value, of bounded size, that a master and its replica compare."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

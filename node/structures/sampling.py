@@ -1,5 +1,6 @@
 """Random elements of packed collections: fields of a hash, or members of a set or sorted set."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from random import Random

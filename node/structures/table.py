@@ -23,6 +23,7 @@ Python keys the hash of bytes with a secret of the process (SipHash), so clients
 colliding keys. Positions differ between two runs of the process, which SCAN permits.
 """
 
+# Compiled by mypyc with -O2.
 from collections.abc import Callable, Collection, Iterator
 from itertools import chain
 from math import sqrt

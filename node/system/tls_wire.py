@@ -8,6 +8,7 @@ OpenSSL's memory buffers never shrink, so they are fed one record at a time. An 
 holds no more than one record's worth of memory, however large its requests and replies were.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 import contextlib

@@ -21,6 +21,7 @@ As soon as a sentinel can reach a shard's new master, it reports the new master 
 are identified by their IDs: a node that returns at another address is the same node.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

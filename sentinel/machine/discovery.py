@@ -5,6 +5,7 @@ and its records for all masters get the new address. If a new sentinel announces
 known sentinel, the new sentinel replaces the old one.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING

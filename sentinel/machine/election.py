@@ -19,6 +19,7 @@ What differs from Redis is when a sentinel becomes a candidate:
   each other if several shards fail together.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

@@ -18,6 +18,7 @@ With an in-sync set, the promotion is complete when the replica reports that the
 names it as the master. :mod:`.records` then takes the place of step 5.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

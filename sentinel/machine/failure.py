@@ -21,6 +21,7 @@ sentinel then asks its peers at once, and retries at short, growing intervals un
 reached. Redis asks them once a second.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from functools import partial

@@ -12,6 +12,7 @@ caught up, and then the two swap roles. Possible outcomes:
 Valkey's sentinels use a handover only for COORDINATED, and Redis's sentinels never do.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from functools import partial

@@ -14,6 +14,7 @@ shards. This hello is also sent directly to the other sentinels. The nodes of a 
 forward hellos, so they are sent a hello only while a sentinel is missing.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from functools import partial

@@ -17,6 +17,7 @@ group, or was published at a server with known IDs.
 Redis's sentinels trust every address and every hello.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

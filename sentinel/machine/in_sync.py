@@ -5,6 +5,7 @@ Either may be stale, so the greatest epoch wins. A wrong conclusion costs time b
 node is promoted only by a compare-and-set on the record.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from sentrio.sentinel.machine.state import (

@@ -1,5 +1,6 @@
 """What a sentinel learns from the reply to INFO."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Mapping

@@ -12,6 +12,7 @@ The connection to a master with an in-sync set is retried within milliseconds, a
 backoff, because a refused connection shows that the master is dead (:mod:`.failure`).
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

@@ -38,6 +38,7 @@ The parts:
 Behaviour follows ``sentinel.c`` of Redis 7.2 and the documentation of Redis Sentinel.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence

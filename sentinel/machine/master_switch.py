@@ -1,5 +1,6 @@
 """Switches a master to a new address, and resets its replicas and other state accordingly."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Collection

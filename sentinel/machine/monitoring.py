@@ -13,6 +13,7 @@ A master with an in-sync set gets it once per ``down-after-milliseconds``, since
 that it has stalled.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from functools import partial

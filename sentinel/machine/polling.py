@@ -20,6 +20,7 @@ node (the node named in SENTINEL MONITOR-CLUSTER) while no monitored node can be
 the nodes of shards that have no name yet.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import re

@@ -1,5 +1,6 @@
 """The promotion of a replica outside of a cluster. For cluster shards, see :mod:`.takeover`."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from functools import partial

@@ -26,6 +26,7 @@ time to complete. Paxos allows an acceptor to ignore ballots. Before a sentinel 
 its last replica, it requires a reply on a new connection.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

@@ -12,6 +12,7 @@ With an in-sync set there is no need to wait, and :mod:`.records` corrects the r
 (``sentinelRefreshInstanceInfo``.)
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

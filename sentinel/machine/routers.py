@@ -5,6 +5,7 @@ of them every second. It keeps its choice while that router is up, because some 
 connections when the address changes. Sentinels need not agree, since every router serves all keys.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from functools import partial

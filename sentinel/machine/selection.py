@@ -1,5 +1,6 @@
 """The selection of the replica to promote."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

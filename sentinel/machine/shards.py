@@ -17,6 +17,7 @@ the smaller ID keeps it. Both rules depend only on what both sentinels know, so 
 result.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping

@@ -6,6 +6,7 @@ milliseconds, 0 means never, and a duration is in milliseconds, too. Fields and 
 in ``sentinel.c`` of Redis 7.2, since SENTINEL MASTERS, REPLICAS and SENTINELS report them.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator

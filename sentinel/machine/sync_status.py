@@ -1,5 +1,6 @@
 """What INFO reports about synchronous replication (`docs/reference/sync-replication.md`)."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Mapping

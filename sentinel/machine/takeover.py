@@ -21,6 +21,7 @@ failover, which loses no writes. Only if that has no effect, it sends TAKEOVER, 
 it aborts the failover.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from functools import partial

@@ -18,6 +18,7 @@ Nodes are identified by their IDs. A node's address is the one that it reports i
 one that the other nodes report.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections import Counter

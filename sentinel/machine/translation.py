@@ -5,6 +5,7 @@ need a different address. A translation maps the address of one server, or of al
 clients in one network.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Sequence

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import ast
 import random
 import sys
 from collections import Counter
+from functools import cache
 from pathlib import Path
 from types import FrameType
 
@@ -20,16 +20,11 @@ from tests.wire import Error
 REPETITIONS = 4
 
 
-def list_compiled_modules() -> set[str]:
-    """Return the paths of the modules that `setup.py` has mypyc compile."""
-    tree = ast.parse((ROOT / "setup.py").read_text())
-    lists = {
-        ast.unparse(each.targets[0]): ast.literal_eval(each.value)
-        for each in tree.body
-        if isinstance(each, ast.Assign) and ast.unparse(each.targets[0]) in ("CORE", "INTERPRETED")
-    }
-    paths = [path.relative_to(ROOT) for pattern in lists["CORE"] for path in ROOT.glob(pattern)]
-    return {str(path) for path in paths if not any(map(path.match, lists["INTERPRETED"]))}
+@cache
+def is_compiled(module: str) -> bool:
+    """Return whether the named module has the marker that `setup.py` looks for."""
+    path = ROOT / f"{module.replace('.', '/')}.py"
+    return path.exists() and "\n# Compiled by mypyc" in path.read_text()
 
 
 @pytest.mark.skipif(not USE_C, reason="the fallbacks for C are not compiled either")
@@ -49,9 +44,8 @@ def test_requests_run_in_compiled_modules(directives: tuple[str, ...], tmp_path:
     def note(frame: FrameType, event: str, argument: object) -> None:
         module = frame.f_globals.get("__name__", "")
         if event == "call" and module.startswith("sentrio."):
-            calls[module.replace(".", "/") + ".py", frame.f_code.co_name] += 1
+            calls[module, frame.f_code.co_name] += 1
 
-    compiled = list_compiled_modules()
     draw = random.Random(1)
     found = {}
     with LocalServer("--dir", str(tmp_path), *directives) as server:
@@ -77,7 +71,7 @@ def test_requests_run_in_compiled_modules(directives: tuple[str, ...], tmp_path:
                         sys.setprofile(None)
                     assert not isinstance(reply, Error), (request, reply)
             for (module, function), count in calls.items():
-                is_clock = module.endswith("system/clock.py")  # real ones are functions in C
-                if count >= REPETITIONS and module not in compiled and not is_clock:
+                is_clock = module.endswith("system.clock")  # real ones are functions in C
+                if count >= REPETITIONS and not is_clock and not is_compiled(module):
                     found[f"{module}: {function}"] = row.name
     assert not found, "\n".join(f"{place} ({row})" for place, row in found.items())

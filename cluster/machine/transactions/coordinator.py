@@ -24,6 +24,7 @@ The child has a snapshot of the data, so the reply can be claimed after the lock
 released.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

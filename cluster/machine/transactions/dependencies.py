@@ -10,6 +10,7 @@ master that may have lost the end of its log records a :class:`Gap` in its numbe
 names an LSN in a gap is incomplete, and :mod:`.rollback` undoes it.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

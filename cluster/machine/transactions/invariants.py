@@ -6,6 +6,7 @@ The coordinator checks its own invariants in its ``_assert_`` methods. :mod:`..c
 the checks run.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING

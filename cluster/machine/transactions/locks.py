@@ -7,6 +7,7 @@ while a lock conflicts with it. Transactions and ordinary requests do not starve
 - A waiting request *reserves* its slot, which keeps new transactions out until the request has run.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

@@ -6,6 +6,7 @@ is locked, so the prefetched elements stay valid until the transaction itself ch
 another way.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

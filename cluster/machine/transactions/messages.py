@@ -13,6 +13,7 @@ to a COMMIT also has the replies of all deferred steps. With the status UNAVAILA
 step replies, but there may be an error that gives the reason.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Sequence

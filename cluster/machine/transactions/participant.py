@@ -26,6 +26,7 @@ Invariants:
 :mod:`.invariants` asserts what one participant can see of these rules.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -10,6 +10,7 @@ further than the lost records. What is left is a serial history: each remaining 
 same values as it would have without the void writes.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

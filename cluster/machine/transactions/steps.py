@@ -14,6 +14,7 @@ replies. A plan may be started several times, so it must have no other effects::
         return lambda: second.reply
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod

@@ -6,6 +6,7 @@ plan creates a step after a later plan has created a conflicting step. This is t
 (Bernstein and Goodman, 1981), with turns as the timestamps.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

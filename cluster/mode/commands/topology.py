@@ -8,6 +8,7 @@ after each change, and not for each client. Where clients of different networks 
 addresses, there is a reply for each audience (:mod:`sentrio.node.protocol.client_addresses`).
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -4,6 +4,7 @@ A transaction sees the data as of one time. If it locks a further slot later, a 
 at that time may have expired and been deleted meanwhile. The transaction must then start again.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks

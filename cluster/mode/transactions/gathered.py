@@ -6,6 +6,7 @@ reads them. Large values of other shards arrive beforehand, and large results ar
 (:mod:`.transfers`).
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Sequence

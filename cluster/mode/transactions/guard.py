@@ -1,5 +1,6 @@
 """Makes ordinary requests wait while a transaction has locked their slots."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

@@ -9,6 +9,7 @@ before the part is prepared or committed, and whenever something needs the commi
 whole shard, as a snapshot does. The part's next step then applies its changes again.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

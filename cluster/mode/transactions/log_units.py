@@ -3,6 +3,7 @@
 A *unit* is the commands that take effect together: one request, or one MULTI.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

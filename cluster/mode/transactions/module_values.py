@@ -1,5 +1,6 @@
 """Refuses a value from another shard that this shard's release of a module cannot read."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from sentrio.cluster.machine.transactions.messages import StepRefused

@@ -1,5 +1,6 @@
 """A private engine in which commands run on keys from several shards, invisible to clients."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Sequence

@@ -13,6 +13,7 @@ Without that lock, it disappears like any expired key, so no failure can leave i
 other expired keys, it is not counted (:mod:`sentrio.node.keyspace.listing`).
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Iterator

@@ -8,6 +8,7 @@ All commands of a part see the transaction's time, as those of a Redis transacti
 locked keys neither expire nor are evicted. So the commit finds the data that the steps have seen.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence

@@ -1,5 +1,6 @@
 """Finds the hot slots that transactions keep using together, from a sample of the requests."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

@@ -9,6 +9,7 @@ lock conflict, the batch is *dissolved*: nothing has changed, and each of its jo
 alone.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable

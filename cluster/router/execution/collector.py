@@ -1,5 +1,6 @@
 """Collects the replies to the parts of a request."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

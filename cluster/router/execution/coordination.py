@@ -7,6 +7,7 @@ that need its locks, because they would otherwise queue up at a node as many sma
 make each other time out.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections import deque

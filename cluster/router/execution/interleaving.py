@@ -7,6 +7,7 @@ order. A script that has broken that order waits for conflicting plans for a whi
 requests do. No plan waits for a script that only has its predictions left to verify.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

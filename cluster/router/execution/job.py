@@ -1,5 +1,6 @@
 """A client's request that is executed by a transaction, alone or together with others."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

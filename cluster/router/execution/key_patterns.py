@@ -4,6 +4,7 @@ Requests are sampled, so the counts are estimates. The table keeps the frequent 
 memory, by the Space-Saving algorithm (Metwally, Agrawal and El Abbadi, 2005).
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 import re

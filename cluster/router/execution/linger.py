@@ -5,6 +5,7 @@ one group they need half as many commits, and wait only for each other's request
 PostgreSQL's ``commit_delay`` and Kafka's ``linger.ms`` have the same purpose.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

@@ -5,6 +5,7 @@ credentials. A node never blocks on this connection, so a request that waits for
 the request that releases the lock.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

@@ -7,6 +7,7 @@ A change of settings, users or libraries goes to just one node if that node reco
 the shared catalog (`cluster/mode/sharing/`). A node that is down then misses nothing.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -5,6 +5,7 @@ Each master says which slots its reply covers, and which slots it leaves to othe
 two masters cover it or none does. A slot is also left uncovered if its master was not asked.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

@@ -12,6 +12,7 @@ slot come last.
 Cursors are stateless, so they are valid at every router of the cluster.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

@@ -5,6 +5,7 @@ Instead, these commands are split into reads and single-key writes, which cost a
 command does on one server.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -7,6 +7,7 @@ Whatever the command changes in other shards' keys is sent back to them. Large v
 travel in chunks (:mod:`.transfers`).
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Generator

@@ -1,5 +1,6 @@
 """Plans for commands that can be split by key, such as MGET and MSET."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from sentrio.cluster.machine.transactions.messages import (

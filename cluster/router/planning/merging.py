@@ -1,5 +1,6 @@
 """Merges the nodes' replies to the parts of a request into the reply of a single server."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 import random

@@ -1,5 +1,6 @@
 """Chooses the plan of a command, on its own or within a transaction or a script."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -1,5 +1,6 @@
 """Runs Lua in the router, as a coroutine that stops at each call of a command."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 import hashlib

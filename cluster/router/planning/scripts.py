@@ -5,6 +5,7 @@ restarted, none of its effects have become visible. As in Redis, a script that f
 earlier writes.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator

@@ -10,6 +10,7 @@ replies. The replay must make exactly the calls that have been executed, or the 
 This is speculative execution as in Speculator (Nightingale, Chen and Flinn, 2005).
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

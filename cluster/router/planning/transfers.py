@@ -1,5 +1,6 @@
 """Passes a large value from one shard to another, with at most two of its chunks in memory."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Generator

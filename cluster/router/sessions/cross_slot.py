@@ -1,5 +1,6 @@
 """Decides whether one node can execute a request with several keys, or a transaction must."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from functools import partial

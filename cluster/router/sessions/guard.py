@@ -4,6 +4,7 @@ The guard runs at the routing stage. Where a node would reply MOVED, it forwards
 slot's owner, and reserves a place for the reply in the client's output.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

@@ -8,6 +8,7 @@ first locks all slots, including the watched ones. It then asks over these conne
 watched key has changed.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from functools import partial

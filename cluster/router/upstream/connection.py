@@ -12,6 +12,7 @@ A node with synchronous replication records the replies to writes
 replies.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 import contextlib

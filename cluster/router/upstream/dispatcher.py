@@ -27,6 +27,7 @@ dropped if its client disconnects while it waits for a shard without a master. T
 requests are dropped, too.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections import deque

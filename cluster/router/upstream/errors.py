@@ -1,5 +1,6 @@
 """The encoded errors with which the router answers a request that no node has answered."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

@@ -1,5 +1,6 @@
 """The login and the settings of a connection to a node."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from sentrio.node.engine.proxies import ROUTER_NAME

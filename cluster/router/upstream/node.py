@@ -1,5 +1,6 @@
 """What the router knows about a node, and about the process at its address."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

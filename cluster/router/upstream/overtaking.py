@@ -5,6 +5,7 @@ has been *overtaken*. It then fails, because retrying it would reverse the order
 completion records avoids this by also recording the replies to such reads (:mod:`.connection`).
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

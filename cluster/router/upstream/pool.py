@@ -1,5 +1,6 @@
 """The connections of one identity, and the requests that are held back to keep their order."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 import socket

@@ -1,5 +1,6 @@
 """A request on its way to a node, and the receivers of its reply."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 import re

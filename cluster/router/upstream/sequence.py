@@ -10,6 +10,7 @@ A pipeline that keeps changing shards would then take a round trip per request. 
 requests are executed as one transaction, which takes three round trips.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

@@ -4,6 +4,7 @@ A small document is plain `bytes`, and is parsed whenever a command accesses a p
 large document also has a parsed tree for as long as the :mod:`.cache` considers it hot.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final, TypeAlias

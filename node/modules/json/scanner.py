@@ -11,6 +11,7 @@ UNSURE (-1) is the index of the last NUL, so neither the end of the text nor a f
 separate check.
 """
 
+# Compiled by mypyc with -O3.
 from __future__ import annotations
 
 from string import hexdigits

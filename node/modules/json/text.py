@@ -4,6 +4,7 @@
 necessary escapes, and floats in their shortest form, with a point or an exponent.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import re

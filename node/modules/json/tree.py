@@ -4,6 +4,7 @@ No container appears twice in a tree, and none is nested more than MAX_DEPTH lev
 functions may recurse. Types are compared exactly, because Python considers True an integer.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Any, Final, TypeAlias

@@ -1,5 +1,6 @@
 """Keeps a query from stalling other clients, and from running past its timeout."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from math import inf

@@ -1,5 +1,6 @@
 """The times at which documents must be reindexed, because their keys or hash fields expire."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from heapq import heapify, heappop, heappush

@@ -1,5 +1,6 @@
 """The documents of one index on one server, and the indexes of their fields."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Sequence

@@ -5,6 +5,7 @@ if that comes first. An index is *current* when its scan of the existing keys ha
 pending, and no expiry deadline is due.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections import OrderedDict

@@ -1,5 +1,6 @@
 """Reads the fields of a hash or a JSON document, for indexing and for replies."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Any, Final, TypeAlias

@@ -1,5 +1,6 @@
 """Splits text into words, and finds their stems, by the rules of Redis."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import re

@@ -3,8 +3,8 @@
    mypyc calls the methods of such types through the generic functions of Python's API, which cost
    more than most of the methods themselves. The interpreter avoids that cost with inline caches,
    and this unit does the same for the core: setup.py has the compiler substitute these functions
-   for Python's. Each function has the contract of the Python function that it replaces, and falls
-   back to the Python function for all but the simplest cases. */
+   for Python's, on tested versions of Python. Each function has the contract of the Python function
+   that it replaces, and falls back to the Python function for all but the simplest cases. */
 
 #ifndef SENTRIO_CORE_CALLS_H
 #define SENTRIO_CORE_CALLS_H

@@ -14,6 +14,9 @@
 
 #if __has_include(<CPy.h>)
 #include <CPy.h>
+#ifndef CPy_TRASHCAN_BEGIN
+#error "mypyc no longer defines CPy_TRASHCAN_BEGIN. Adapt core/trashcan.h to this mypyc."
+#endif
 #endif
 
 /* CPython defers an object only if its type has the given deallocator, so NULL disables

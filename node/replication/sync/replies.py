@@ -9,6 +9,7 @@ UNCONFIRMED, which no client library takes as a reason to send a request again. 
 the error that makes clients look for another master (:mod:`.refusals`).
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections import deque

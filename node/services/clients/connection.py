@@ -4,6 +4,7 @@ Behaviour follows Redis's ``acceptCommonHandler``, ``helloCommand``, ``resetComm
 ``quitCommand`` (networking.c), ``authCommand`` (acl.c) and ``pingCommand`` (server.c).
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

@@ -1,5 +1,6 @@
 """The description of a client in CLIENT LIST, CLIENT INFO and the log (``catClientInfoString``)."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, cast

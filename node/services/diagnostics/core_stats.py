@@ -5,6 +5,7 @@ seldom changes. If a (field, value) tuple is the same object as last time, its f
 reused (:class:`sentrio.node.engine.information.MergedSection`).
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import os

@@ -3,6 +3,7 @@
 This module runs for every command while HOTKEYS is active, so it is compiled.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

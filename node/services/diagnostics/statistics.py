@@ -4,6 +4,7 @@ The histogram of a :class:`~sentrio.node.engine.command.Command` counts calls by
 buckets bounded by powers of two nanoseconds. Calls within a bucket are assumed to be evenly spread.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Sequence

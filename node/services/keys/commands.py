@@ -4,6 +4,7 @@ Semantics follow Redis's ``db.c`` and ``object.c``. Every deletion is lazy here:
 at once, but a large value is freed in steps afterwards. So DEL and UNLINK differ only in name.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Iterator

@@ -4,6 +4,7 @@ Semantics follow Redis's ``expire.c``. The command log never contains a relative
 EXPIRE is logged as PEXPIREAT, or as a deletion if the time is in the past.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -3,6 +3,7 @@
 Semantics follow Redis's ``sort.c``. Strings are compared byte by byte, as in the C locale.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import struct

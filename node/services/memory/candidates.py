@@ -6,6 +6,7 @@ continues in the key table where the previous sample ended. This causes fewer CP
 no key is overlooked for long.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

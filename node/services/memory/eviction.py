@@ -9,6 +9,7 @@ Usage counts what grows: the data, as accounted by the keyspace, and clients' bu
 the interpreter and values that are already being freed.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Sequence

@@ -9,6 +9,7 @@ An invalidation caused by the client's own command follows that command's reply 
 Behaviour follows Redis's tracking.c.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

@@ -8,6 +8,7 @@ A disconnected client stays in the table until the key changes or :meth:`Tracked
 it.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

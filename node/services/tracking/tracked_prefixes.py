@@ -4,6 +4,7 @@ A key's prefixes are found by their lengths: one look-up for each length that an
 cost of a change does not grow with the number of clients, nor with the number of prefixes.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from sentrio.node.engine.tracker import TrackingClient

@@ -4,6 +4,7 @@ Hashes are saved in Redis 7.0's format and get Redis 7.2's encodings when loaded
 TTL, Redis 7.4 and Valkey 9 use mutually incompatible formats; both are supported.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Iterator

@@ -1,5 +1,6 @@
 """Hash commands (Redis's ``t_hash.c``)."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Iterator

@@ -1,5 +1,6 @@
 """Deletion of expired hash fields, and the index that drives their active expiry."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -4,6 +4,7 @@ Semantics follow ``t_hash.c`` of Redis 8.8, which also accepts options after the
 expiry, relative times are propagated as absolute ones.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence

@@ -1,5 +1,6 @@
 """The index of a hash's expiring fields, ordered by deadline."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Iterator

@@ -1,5 +1,6 @@
 """The hash: a map from fields to values (Redis's `t_hash.c`)."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Iterator

@@ -4,6 +4,7 @@ When one of its keys becomes ready, a blocked command is re-executed from the st
 finds an element or blocks again. It is propagated as its non-blocking equivalent.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -3,6 +3,7 @@
 The blocking variants in :mod:`.blocking` reuse the pop and move helpers defined here.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Iterator

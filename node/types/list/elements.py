@@ -8,6 +8,7 @@ the pure-Python fallback.
 Indexes and ranges must be valid, except in :meth:`PlainElements.get` and :meth:`PlainElements.set`.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 import sys

@@ -1,5 +1,6 @@
 """The undo journal of a list."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast

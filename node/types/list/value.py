@@ -1,5 +1,6 @@
 """The list (Redis's `t_list.c`)."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence

@@ -4,6 +4,7 @@ Union, intersection and difference are implemented in :mod:`sentrio.node.types.s
 random, so it is propagated as the removal of the members that it popped.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Sequence

@@ -5,6 +5,7 @@ large set. This module selects it if available, documents the interface, and pro
 pure-Python fallback. Buckets work as in :mod:`sentrio.node.structures.fields`.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

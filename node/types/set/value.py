@@ -1,5 +1,6 @@
 """The set (Redis's `t_set.c`)."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator

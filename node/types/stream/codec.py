@@ -1,5 +1,6 @@
 """RDB encoding and DEBUG DIGEST for streams. :mod:`.reader` describes the RDB types."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Iterator

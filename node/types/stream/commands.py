@@ -4,6 +4,7 @@ XADD is propagated with the ID that it generated, and approximate trimming with 
 A replica therefore keeps the same entries even if its block boundaries differ.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Iterator

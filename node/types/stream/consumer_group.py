@@ -5,6 +5,7 @@ stores its owner's name rather than a reference, to avoid reference cycles. An e
 XNACK has no owner and is only in the group's list.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right

@@ -4,6 +4,7 @@
 servers also understand.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

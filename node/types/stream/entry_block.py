@@ -11,6 +11,7 @@ tombstone, with the flag DELETED. Block boundaries therefore match Redis's, whic
 they determine what an approximate XTRIM keeps.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

@@ -9,6 +9,7 @@ b'1700-6'
 b'1701-0'
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import re

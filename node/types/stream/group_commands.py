@@ -1,5 +1,6 @@
 """Consumer groups: XGROUP, XACK, XNACK, XPENDING, XCLAIM, XAUTOCLAIM (Redis's ``t_stream.c``)."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -1,5 +1,6 @@
 """The undo journal of a consumer group, which is part of its stream's journal (:mod:`.undo`)."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING

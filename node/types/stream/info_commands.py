@@ -1,5 +1,6 @@
 """XINFO: the state of a stream and of its consumer groups (Redis's ``t_stream.c``)."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -3,6 +3,7 @@
 They support XADD's IDMP and IDMPAUTO options; see :mod:`.producers`.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

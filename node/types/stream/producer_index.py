@@ -1,5 +1,6 @@
 """The streams of a database that have idempotent producers."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from sentrio.node.keyspace.database import Database

@@ -4,6 +4,7 @@ A producer tags each entry with an idempotent ID (IID). If it retries after a lo
 recognizes the IID and returns the original entry's ID instead of adding a duplicate.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from itertools import islice

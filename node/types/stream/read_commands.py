@@ -6,6 +6,7 @@ re-executed when the first entry reaches that idle time. XREADGROUP is propagate
 the new owners of the entries and the group's position.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -5,6 +5,7 @@ RDB types add fields: type 2 the counters behind XINFO's `lag`, type 3 the consu
 type 4 the idempotent IDs, and type 5 the entries released by XNACK.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -3,6 +3,7 @@
 A group *references* an entry that it has not yet delivered, or that is pending in it.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

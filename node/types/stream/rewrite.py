@@ -1,5 +1,6 @@
 """AOF rewrite for streams (``rewriteStreamObject`` in Redis's aof.c)."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from bisect import bisect_left

@@ -4,6 +4,7 @@ Entries are stored in blocks that mirror Redis's stream nodes. Approximate trimm
 deletes the same entries as in Redis, and blocks are written to RDB files unchanged.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final, cast

@@ -3,6 +3,7 @@
 Semantics follow ``bitops.c`` of Redis 7.2, and of Redis 8.2 for the newer operations.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Sequence

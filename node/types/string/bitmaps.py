@@ -3,6 +3,7 @@
 Semantics follow Redis's ``bitops.c``.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import re

@@ -4,6 +4,7 @@ This module selects the C implementations (bits.c) if available, documents them 
 provides the pure-Python fallbacks.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

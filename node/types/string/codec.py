@@ -1,5 +1,6 @@
 """RDB encoding, AOF rewrite and DEBUG DIGEST for strings."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Iterator

@@ -4,6 +4,7 @@ A string is ``bytes``, or a ``bytearray`` once it has been modified in place (AP
 latter corresponds to Redis's raw encoding.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Sequence

@@ -3,6 +3,7 @@
 SET accepts the same comparisons. Only the outcome is propagated, as DEL or an unconditional SET.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Sequence

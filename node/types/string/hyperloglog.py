@@ -22,6 +22,7 @@ sketches" (2017).
 2
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 import math

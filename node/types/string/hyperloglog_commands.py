@@ -1,5 +1,6 @@
 """PFADD, PFCOUNT, PFMERGE, and PFDEBUG. Semantics follow Redis's ``hyperloglog.c``."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

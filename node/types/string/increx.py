@@ -3,6 +3,7 @@
 It is propagated as a SET of the result, which older servers also understand.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

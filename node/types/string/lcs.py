@@ -14,6 +14,7 @@ consecutive steps in one direction are taken at once, so backtracking costs no m
 (b'mytext', [(4, 5, 4), (2, 0, 2)])
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 Match = tuple[int, int, int]

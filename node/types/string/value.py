@@ -1,5 +1,6 @@
 """String values: bytes, or a bytearray after APPEND, SETRANGE or SETBIT changed it in place."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -3,6 +3,7 @@
 Sorted sets are saved in Redis 7.0's format and get Redis 7.2's encodings when loaded.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from array import array

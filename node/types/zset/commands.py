@@ -4,6 +4,7 @@ Every kind of range is first converted to a range of ranks (:class:`RangeSpec`),
 code serves ZRANGE and its older variants, ZRANGESTORE, ZREMRANGEBY* and ZCOUNT.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Iterator

@@ -1,5 +1,6 @@
 """Geospatial commands on sorted sets whose scores are geohashes (Redis's ``geo.c``)."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import math

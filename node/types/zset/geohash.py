@@ -11,6 +11,7 @@ Angles are in degrees, distances in meters.
 (3479099956230698, b'sqc8b49rny0')
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 import math

@@ -3,6 +3,7 @@
 It has the same interface as :mod:`.small_scores`, which documents the methods.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from array import array

@@ -10,6 +10,7 @@ random node levels unless all out-of-range members are at one end, so binary sea
 faithful.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

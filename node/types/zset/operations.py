@@ -4,6 +4,7 @@ Inputs may also be sets, whose members have the score 1. Unions and intersection
 smallest input, which also determines the order in which scores are added.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator

@@ -3,6 +3,7 @@
 The blocking and multi-key variants are propagated as ZPOPMIN or ZPOPMAX.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

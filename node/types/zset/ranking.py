@@ -7,6 +7,7 @@ Ranks count from 0. A ranking stores references to the member objects, so that a
 them. Methods that take an existing (score, member) raise KeyError if there is no such entry.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import struct

@@ -5,6 +5,7 @@ The C implementation (``score_map.h``) uses the buckets described in
 and provides the pure-Python fallback.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -8,6 +8,7 @@ Ranks count from 0. Methods that take an existing (score, member) raise KeyError
 entry.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import struct

@@ -4,6 +4,7 @@ Score ranges and lexicographic ranges are first converted to ranges of ranks; th
 Two containers with the same interface hold the data: :mod:`.small_scores` and :mod:`.large_scores`.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator

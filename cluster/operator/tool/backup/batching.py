@@ -3,6 +3,7 @@
 This module is compiled, and does no I/O.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Iterator

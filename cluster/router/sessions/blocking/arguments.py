@@ -1,5 +1,6 @@
 """Parses what a blocking command waits for, using the same parsers as the nodes."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

@@ -1,5 +1,6 @@
 """Connections that belong to one client, so that its commands can block at a node."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final

@@ -15,6 +15,7 @@ Nodes do not report changes of consumer groups, or that the slot of a missing ke
 a reading is also repeated when it is a second old, at a bounded rate.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -1,5 +1,6 @@
 """Routes the commands that may block."""
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable

@@ -14,6 +14,7 @@ holds no lock and no connection meanwhile. A pop or move whose keys are on one n
 if cross-shard commands are queued for the same key.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from functools import partial

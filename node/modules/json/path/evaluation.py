@@ -4,6 +4,7 @@ A short path can require exponential work, as ``$..*..*..*..*`` does. The work i
 rather than in time, so a write that has succeeded on a master also succeeds on its replicas.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Any, Final

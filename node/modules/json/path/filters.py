@@ -1,5 +1,6 @@
 """The selector ``[?(...)]``, and the conditions in it."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import operator

@@ -1,5 +1,6 @@
 """A parsed path."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -1,5 +1,6 @@
 """The selectors of which a path consists. Each maps one value to any number of values."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod

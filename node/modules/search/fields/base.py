@@ -1,5 +1,6 @@
 """The base class of all field indexes."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod

@@ -1,5 +1,6 @@
 """Arrays with one value for each document, and conversions between arrays and bitmaps."""
 
+# Compiled by mypyc with -O3.
 from __future__ import annotations
 
 from array import array

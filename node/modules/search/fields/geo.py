@@ -1,5 +1,6 @@
 """GEO fields: points on the earth."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from math import degrees

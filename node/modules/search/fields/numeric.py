@@ -12,6 +12,7 @@ of Wu, Shoshani and Stockinger, "Analyses of multi-level and multi-component com
 indexes", TODS 2010.)
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right

@@ -1,5 +1,6 @@
 """Inverted indexes: the documents in which each term occurs."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -1,5 +1,6 @@
 """SORTABLE fields other than numbers: a copy of each value, so that sorting reads no keys."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Any, Final

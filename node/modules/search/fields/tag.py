@@ -1,5 +1,6 @@
 """TAG fields: labels that match exactly."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Any, Final

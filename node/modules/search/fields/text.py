@@ -1,5 +1,6 @@
 """TEXT fields: words, their stems, and what scoring needs to know about them."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Any, Final

@@ -1,5 +1,6 @@
 """VECTOR fields: passes the vectors of documents to a vector index."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Any

@@ -3,6 +3,7 @@
 Vector queries benefit, because they usually differ only in the value of a parameter.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

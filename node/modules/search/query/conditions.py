@@ -1,5 +1,6 @@
 """Parses the conditions on single fields: tags, ranges, circles and vectors."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from math import inf

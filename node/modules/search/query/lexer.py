@@ -1,5 +1,6 @@
 """Splits a query into tokens, and reads them from left to right."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import re

@@ -1,5 +1,6 @@
 """Finds the documents that match a query on one shard."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from math import inf, nextafter

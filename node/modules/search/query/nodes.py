@@ -3,6 +3,7 @@
 Nodes are plain classes, because compiled code creates those and checks their types fastest.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Literal, TypeAlias

@@ -5,6 +5,7 @@ tightly than a union. In dialect 1, adjacent words are one operand, a union bind
 an intersection, and the prefix operators reach as far as the tables below say.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

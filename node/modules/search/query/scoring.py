@@ -1,5 +1,6 @@
 """Scores all matching documents at once, with the formulas of Redis's scorers."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections import defaultdict

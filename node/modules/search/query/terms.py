@@ -1,5 +1,6 @@
 """Looks up the words and tags of a query in an index."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

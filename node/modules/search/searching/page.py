@@ -1,5 +1,6 @@
 """Loads a shard's page of search results, and merges the pages of all shards."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -4,6 +4,7 @@ Without SORTBY, the order is by descending score and then by KNN distance. With 
 that lack the field come last. Ties are broken by document ID, in reverse for DESC, as in Redis.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from itertools import islice

@@ -1,5 +1,6 @@
 """Formats the reply of FT.SEARCH."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from sentrio.node.module_api import Reply

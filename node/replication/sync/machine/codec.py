@@ -4,6 +4,7 @@ Unknown fields are ignored and missing ones get their defaults, so that processe
 versions work together.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import json

@@ -3,6 +3,7 @@
 Times are milliseconds of the master's clock, which must include any suspension of the machine.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final
