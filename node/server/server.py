@@ -31,7 +31,6 @@ from sentrio.node.system.clock import Clock
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import Network, is_address_unavailable, is_family_unsupported
-from sentrio.node.system.timer import Timer
 
 MAX_IDLE_BATCHES: Final = 10
 """A server with no more batches of requests than this between two ticks counts as idle."""
@@ -179,7 +178,7 @@ class Server:
         self.temp_file = ""  # a temporary file to delete if the process exits at once; "": none
 
         # Periodic work.
-        self._timer: Timer | None = None  # set while the server runs
+        self._tick_scope = trio.CancelScope()  # its deadline is the time of the next tick
         self._ticked_cycles = 0  # ``hub.statistics.cycles`` at the last tick
         self.quiet = False  # there were few requests between the last two ticks
 
@@ -498,27 +497,24 @@ class Server:
 
     async def _run_ticks(self) -> None:
         """Do the periodic work of all components ``hz`` times a second, or less often if idle."""
-        timer = self._timer = self.network.open_timer()
         components = tuple(filter(has_periodic_work, self.engine.components))
         hub = self.hub
         wait = 0.0
-        try:
-            while True:
-                await timer.wait(wait or 1.0 / self.config.integer("hz"))
-                self.stall_watch.note_progress()
-                hub.idling = False
-                wait = 0.0
-                if self.engine.cron_paused:
-                    continue
-                self._tick(components)
-                if self.quiet:
-                    idle = self.idle_time()
-                    hub.idling = idle > 1.0 / self.config.integer("hz")
-                    # Align the wake-ups of a machine's idle servers: running on a CPU that is
-                    # already awake is much cheaper.
-                    wait = min(idle, until_whole_second(self.clock.wall())) if hub.idling else 0.0
-        finally:
-            timer.close()
+        while True:
+            with trio.move_on_after(wait or 1.0 / self.config.integer("hz")) as self._tick_scope:
+                await trio.sleep_forever()
+            self.stall_watch.note_progress()
+            hub.idling = False
+            wait = 0.0
+            if self.engine.cron_paused:
+                continue
+            self._tick(components)
+            if self.quiet:
+                idle = self.idle_time()
+                hub.idling = idle > 1.0 / self.config.integer("hz")
+                # Align the wake-ups of a machine's idle servers: running on a CPU that is already
+                # awake is much cheaper.
+                wait = min(idle, until_whole_second(self.clock.wall())) if hub.idling else 0.0
 
     def reconsider_idling(self) -> None:
         """Leave idle mode if there were many requests, or a component now has periodic work."""
@@ -544,8 +540,7 @@ class Server:
         """Return to periodic work ``hz`` times a second, because a component has work to do."""
         if self.hub.idling:
             self.hub.idling = False
-            assert self._timer is not None
-            self._timer.reschedule(1.0 / self.config.integer("hz"))
+            self._tick_scope.deadline = trio.current_time() + 1.0 / self.config.integer("hz")
 
     def _tick(self, components: tuple[Component, ...]) -> None:
         engine = self.engine

@@ -19,7 +19,6 @@ import trio
 
 from sentrio.node.system.poller import Poller, open_poller
 from sentrio.node.system.stall_watch import StallWatch, open_stall_watch
-from sentrio.node.system.timer import Timer, open_timer
 from sentrio.node.system.tls import encrypt
 from sentrio.node.system.wire import Wire, open_wire
 
@@ -103,10 +102,6 @@ class Network(Connector, Protocol):
 
     def count_undelivered(self, sock: socket.socket) -> int:
         """Return how many sent bytes the other side has not acknowledged. 0 if that is unknown."""
-        ...
-
-    def open_timer(self) -> Timer:
-        """Return a new timer for periodic work."""
         ...
 
     def open_stall_watch(self) -> StallWatch:
@@ -239,9 +234,6 @@ class SystemNetwork:
             return int.from_bytes(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
         except (OSError, ValueError):  # only Linux supports this ioctl on sockets
             return 0
-
-    def open_timer(self) -> Timer:
-        return open_timer()
 
     def open_stall_watch(self) -> StallWatch:
         return open_stall_watch()

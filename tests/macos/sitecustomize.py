@@ -38,7 +38,7 @@ ONLY_ON_LINUX: Final = {
     "SOCK_CLOEXEC MSG_NOSIGNAL MSG_MORE AF_NETLINK SO_DOMAIN SO_PROTOCOL",
     time: "CLOCK_BOOTTIME",
 }
-ONLY_IN_GLIBC: Final = ("prctl", "mallopt", "malloc_trim", "timerfd_create", "timerfd_settime")
+ONLY_IN_GLIBC: Final = ("prctl", "mallopt", "malloc_trim")
 UNLIMITED: Final = (1 << 63) - 1
 """RLIM_INFINITY of macOS, which is also its limit of open files after `ulimit -n unlimited`."""
 READ, WRITE = -1, -2

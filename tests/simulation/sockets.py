@@ -17,7 +17,6 @@ import trio
 
 from sentrio.node.system.network import Network as NodeNetwork
 from sentrio.node.system.poller import READABLE, WRITABLE, Poller
-from sentrio.node.system.timer import Timer, TrioTimer
 from sentrio.node.system.wire import SocketWire, Wire
 from tests.simulation.clockwork import Processor
 from tests.simulation.network import End, Listener, Network
@@ -355,9 +354,6 @@ class HostNetwork(NodeNetwork):
 
     def count_undelivered(self, sock: socket.socket) -> int:
         return 0
-
-    def open_timer(self) -> Timer:
-        return TrioTimer()
 
     def open_stall_watch(self) -> SimulatedStallWatch:
         return self.stall_watch

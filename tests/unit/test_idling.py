@@ -11,7 +11,6 @@ import trio.testing
 from sentrio.cluster.machine.state import FAIL, PFAIL
 from sentrio.cluster.mode.bus import BusLink
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component, has_periodic_work
-from sentrio.node.system.timer import TrioTimer
 from tests.inprocess import LocalServer
 from tests.unit.cluster.test_routing import MINE, LocalNode
 
@@ -73,12 +72,9 @@ def test_cluster_node_idles_until_its_next_ping(tmp_path: Path) -> None:
 
 
 async def test_idle_server_ticks_slowly_and_wakes_immediately(
-    server: LocalServer,
-    autojump_clock: trio.testing.MockClock,
-    monkeypatch: pytest.MonkeyPatch,
+    server: LocalServer, autojump_clock: trio.testing.MockClock
 ) -> None:
     node = server.server
-    monkeypatch.setattr(node.network, "open_timer", TrioTimer)
     counter = Counter(server.engine)
     server.engine.components.append(counter)
     async with trio.open_nursery() as nursery:
