@@ -1,5 +1,6 @@
 """Tells the undo log which keys a request may change in place."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from sentrio.node.engine.command import WRITE, Command

@@ -7,6 +7,7 @@ is proportional to what the commands touch, not to the size of the keys. docs/in
 describes what is recorded for each type.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Callable
