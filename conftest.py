@@ -16,10 +16,10 @@ os.environ.setdefault("SENTRIO_CHECK_INVARIANTS", "1")
 pytest_plugins = [
     "pytester",
     "sentrio.testing.plugin",
-    "tests.bug_reports",
-    "tests.durations",
-    "tests.implementations",
-    "tests.pace",
-    "tests.second_run",
-    "tests.suites",
+    "tests.plugins.bug_reports",
+    "tests.plugins.durations",
+    "tests.plugins.implementations",
+    "tests.plugins.pace",
+    "tests.plugins.second_run",
+    "tests.plugins.suites",
 ]

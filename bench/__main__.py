@@ -71,7 +71,7 @@ def main(quick: bool, path: Path | None) -> None:
 def publish(context: click.Context) -> list[Result]:
     """Run the benchmarks of docs/performance.md (40 minutes).
 
-    The results go to docs/performance.json, from which `python -m docs.pages` writes the page. To
+    The results go to docs/performance.json, from which `python -m docgen.pages` writes the page. To
     repeat one of them: `./run bench --json docs/performance.json NAME`.
     """
     root = context.find_root()

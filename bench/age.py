@@ -18,8 +18,8 @@ import time
 from typing import Final
 
 from sentrio.testing import ServerProcess
-from tests.installation import ROOT
-from tests.wire import Client, encode
+from tests.support.checkout.installation import ROOT
+from tests.support.clients.wire import Client, encode
 
 RATE: Final = 20_000  # writes per second
 KEYS: Final = 100_000

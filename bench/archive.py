@@ -20,7 +20,7 @@ from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.testing import Cluster, ServerProcess
 from sentrio.testing.programs import SENTRIO
-from tests.archives import Archive, stop
+from tests.support.operator.archives import Archive, stop
 
 SHARDS: Final = 3
 NO_SNAPSHOTS: Final = ("--save", "")

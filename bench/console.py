@@ -19,7 +19,7 @@ from bench.results import Measurement, Table, max_ratio, max_value
 from sentrio.cluster.operator.console.state import WATCH_SECONDS
 from sentrio.cluster.operator.observer.observer import ALERT_SECONDS
 from sentrio.testing import Cluster, SentinelProcess
-from tests.consoles import running_browser, running_console
+from tests.support.operator.consoles import running_browser, running_console
 
 TABS: Final = 10
 SETTLE_SECONDS: Final = 2.0  # Chromium keeps two cores busy for a while after opening a window

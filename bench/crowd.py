@@ -12,7 +12,7 @@ import subprocess
 import sys
 
 from sentrio.testing import ServerProcess
-from tests.installation import ROOT
+from tests.support.checkout.installation import ROOT
 
 SPARE_FILES = 100  # open files that a process needs besides the clients' sockets
 

@@ -13,7 +13,7 @@ from bench.load import KEYSPACE, PIPELINED, Contender, Figures, Setting, Workloa
 from bench.programs import Servers
 from bench.results import Measurement, Table, max_ratio
 from sentrio.testing import ServerProcess
-from tests.wire import Client
+from tests.support.clients.wire import Client
 
 ORDER: Final = {
     "id": 1048576,

@@ -42,7 +42,7 @@ from bench.results import (
     min_ratio,
 )
 from sentrio.testing import ServerProcess
-from tests.wire import Client, Error
+from tests.support.clients.wire import Client, Error
 
 AT_ONCE: Final = 500
 TIMEOUT: Final = 600.0

@@ -26,8 +26,8 @@ from bench.writer import Writer
 from sentrio.testing import Cluster, RouterProcess, Sentinels, ServerProcess, wait_until
 from sentrio.testing.outages import kill_all
 from sentrio.testing.programs import is_sentrio
-from tests.background import Background
-from tests.wire import Client
+from tests.support.clients.background import Background
+from tests.support.clients.wire import Client
 
 WARM_UP_SECONDS: Final = 0.5  # of writes before each kill
 MAX_OUTAGE_TIMEOUTS: Final = 4  # then a cluster counts as down for good

@@ -30,7 +30,7 @@ from bench.results import (
     max_value,
 )
 from sentrio.testing import ServerProcess
-from tests.wire import Client, info
+from tests.support.clients.wire import Client, info
 
 MEGABYTE: Final = 1 << 20
 MAX_RESIDENT_RATIO: Final = 1.25

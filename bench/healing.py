@@ -1,6 +1,6 @@
 """Recovery from a network partition: how long until a cluster works everywhere again.
 
-Each node has a machine of its own (:mod:`tests.hosts`). Clusters of both kinds are partitioned in
+Each node has a machine of its own (:mod:`tests.support.machines.hosts`). Clusters of both kinds are partitioned in
 the same way at the same moment. After the partition ends, every node is queried continuously from
 its own machine. The figure is the last moment at which anything was still wrong.
 """
@@ -31,9 +31,9 @@ from bench.rounds import column_medians
 from bench.shards import TIMEOUT, find_key
 from sentrio.node.client.topology import NodeLine, parse_view
 from sentrio.testing import Cluster, ClusterNode, wait_until
-from tests.background import Background
-from tests.hosts import DROP, Network, find_obstacle
-from tests.wire import Client, Closed, Error
+from tests.support.clients.background import Background
+from tests.support.clients.wire import Client, Closed, Error
+from tests.support.machines.hosts import DROP, Network, find_obstacle
 
 STOP: Final = "stop"
 """Stop the processes instead of cutting the network."""

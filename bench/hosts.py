@@ -16,10 +16,10 @@ from bench.benchmark import SizeOption, benchmark, count_option, report_progress
 from bench.programs import Servers
 from bench.results import Measurement, Table, max_value
 from sentrio.cluster.operator.deployment.local.plan import DOWN_AFTER_MS
-from tests.hosts import UNPLUG
 from tests.production.machines import SYSTEM_PYTHON, find_obstacle
 from tests.production.site import LIMIT_SECONDS, IoredisWriter, Site, Writer, open_site, read_writes
 from tests.production.wheels import build_wheels, write_wheels
+from tests.support.machines.hosts import UNPLUG
 
 ATTEMPT_SECONDS: Final = 0.25
 """How long a new connection may take, before another is tried."""

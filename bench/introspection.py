@@ -33,7 +33,7 @@ from bench.results import (
 )
 from bench.rounds import column_medians
 from sentrio.testing import Cluster, ServerProcess
-from tests.wire import Client, encode
+from tests.support.clients.wire import Client, encode
 
 LIMIT: Final = 1.5  # of Redis's processor time
 RANGES: Final = (2, 4096)

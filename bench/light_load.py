@@ -15,7 +15,7 @@ from typing import Final
 from bench.pinger import Waiter, measure
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import ServerProcess
-from tests.wire import Client, Error
+from tests.support.clients.wire import Client, Error
 
 PAUSE: Final = 0.002  # s between two requests
 KEYS_EACH: Final = 100  # keys in a slot

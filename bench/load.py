@@ -25,7 +25,7 @@ from bench.results import (
 )
 from bench.rounds import column_medians, run_rounds
 from sentrio.testing import ServerProcess
-from tests.wire import Client, Error
+from tests.support.clients.wire import Client, Error
 
 NAMES: Final = ("bench-ours", "bench")
 KEYSPACE: Final = 100_000

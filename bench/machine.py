@@ -11,7 +11,7 @@ from pathlib import Path
 
 from bench.programs import Servers
 from bench.results import Run
-from tests.installation import ROOT
+from tests.support.checkout.installation import ROOT
 
 
 def describe_run(servers: Servers) -> Run:

@@ -26,7 +26,7 @@ from bench.results import (
 from bench.rounds import column_medians, run_rounds
 from sentrio.node.protocol.resp import encode_request
 from sentrio.testing import ServerProcess
-from tests.wire import Client
+from tests.support.clients.wire import Client
 
 PER_COMMAND: Final = 100
 COMMANDS_AT_ONCE: Final = 50

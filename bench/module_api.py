@@ -20,7 +20,7 @@ from bench.load import (
 from bench.programs import Servers
 from bench.results import Measurement, Table, max_ratio
 from sentrio.testing import ServerProcess
-from tests.modules import LIMITER
+from tests.support.samples.modules import LIMITER
 
 SCRIPT: Final = """
 local count = redis.call('INCR', KEYS[1])

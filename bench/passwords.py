@@ -13,10 +13,10 @@ from bench.benchmark import benchmark, count_option, report_progress
 from bench.programs import Servers
 from bench.results import Measurement, Table, max_value
 from tests.applications.packages import install_packages
-from tests.installation import ROOT
-from tests.plain_clients import use_ioredis, use_redis_py
-from tests.rotations import NEW, OLD, await_progress, run_cluster, start_worker
-from tests.wire import Client
+from tests.support.checkout.installation import ROOT
+from tests.support.clients.plain_clients import use_ioredis, use_redis_py
+from tests.support.clients.wire import Client
+from tests.support.operator.rotations import NEW, OLD, await_progress, run_cluster, start_worker
 
 
 @benchmark(

@@ -14,8 +14,8 @@ from collections.abc import Callable
 from typing import Final
 
 from sentrio.testing import ServerProcess
-from tests.installation import ROOT
-from tests.wire import Client
+from tests.support.checkout.installation import ROOT
+from tests.support.clients.wire import Client
 
 # The pause between two requests in seconds. Without one, the client would take a processor from the
 # measured server, and a wait of some milliseconds is found all the same.

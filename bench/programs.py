@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 import click
 
-from tests.servers import newest_command, node_command, valkey_command
+from tests.support.deployments.servers import newest_command, node_command, valkey_command
 
 BEST_PEER: Final = "Best of Redis, Valkey"
 """The heading of a column that has the better figure of the two in each row."""

@@ -30,7 +30,7 @@ from bench.rounds import column_medians, measure_medians, run_rounds
 from sentrio.node.client.info import parse_info
 from sentrio.testing import ServerProcess
 from sentrio.testing.waiting import poll
-from tests.wire import Client, encode
+from tests.support.clients.wire import Client, encode
 
 TIMEOUT: Final = 600.0
 POLL_SECONDS: Final = 0.005

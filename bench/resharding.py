@@ -37,7 +37,7 @@ from bench.shards import TIMEOUT
 from sentrio.cluster.operator.deployment.slot_jobs import REDIS, VALKEY, Dialect
 from sentrio.node.protocol.slots import SLOTS
 from sentrio.testing import SENTRIO, Cluster, ClusterNode, ServerProcess, wait_until
-from tests.wire import Client
+from tests.support.clients.wire import Client
 
 MAX_WAIT: Final = max_value(10)  # ms
 

@@ -10,7 +10,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from tests.installation import ROOT
+from tests.support.checkout.installation import ROOT
 
 PUBLISHED_RUN: Final = ROOT / "docs" / "performance.json"
 

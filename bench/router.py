@@ -42,7 +42,7 @@ from bench.results import (
 from bench.rounds import measure_medians, run_rounds
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, RouterProcess, ServerProcess, free_port, wait_until
-from tests.wire import encode
+from tests.support.clients.wire import encode
 
 MIN_RATIOS: Final = {FIFTY_CLIENTS: 0.6, PIPELINED: 0.5}  # of the node's own requests/s
 MAX_ADDED_LATENCY_MS: Final = 0.15

@@ -18,7 +18,7 @@ from bench.programs import Servers
 from bench.results import Measurement, Table, max_ratio
 from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.testing import SENTRIO
-from tests.wire import OK, Client
+from tests.support.clients.wire import OK, Client
 
 SMALL: Final = 3  # shards
 

@@ -25,7 +25,7 @@ from bench.results import (
     Table,
     min_ratio,
 )
-from tests.wire import Client
+from tests.support.clients.wire import Client
 
 LOOP: Final = "for i = 1, 1000 do redis.call('INCR', 'counter') end"
 # Encodes and decodes a document of 10 kB.

@@ -22,7 +22,7 @@ from bench.load import (
 from bench.programs import Servers
 from bench.results import Measurement, Table, max_ratio
 from sentrio.testing import ServerProcess
-from tests.wire import Client
+from tests.support.clients.wire import Client
 
 TAG_COUNTS: Final = {"seller": 1000, "brand": 100, "category": 10}
 SCHEMA: Final = ("SCHEMA", "seller", "TAG", "brand", "TAG", "category", "TAG", "price", "NUMERIC")

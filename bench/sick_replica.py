@@ -12,8 +12,8 @@ from bench.programs import Servers
 from bench.results import Measurement, Table, min_value
 from bench.shards import TIMEOUT, start_sentinels
 from sentrio.testing import Sentinels, ServerProcess
-from tests.background import Background
-from tests.wire import Client
+from tests.support.clients.background import Background
+from tests.support.clients.wire import Client
 
 MIN_SHARE: Final = 0.9
 DOWN_AFTER_MS: Final = 2_000

@@ -24,7 +24,7 @@ from bench.results import (
     max_value,
 )
 from sentrio.testing import Cluster, RouterProcess, ServerProcess
-from tests.wire import Client, encode
+from tests.support.clients.wire import Client, encode
 
 MAX_TIME_RATIO: Final = 1.5
 MAX_WAIT_MS: Final = 25.0

@@ -23,7 +23,7 @@ from bench.results import (
     max_value,
 )
 from sentrio.testing import ServerProcess
-from tests.wire import Argument, Client, Error
+from tests.support.clients.wire import Argument, Client, Error
 
 STRINGS: Final = SHAPES[0]
 MAX_BYTES_PER_KEY: Final = 320

@@ -32,7 +32,7 @@ from bench.results import (
 )
 from bench.rounds import measure_medians, run_rounds
 from sentrio.testing import SENTINEL, Sentinels, ServerProcess
-from tests.wire import encode
+from tests.support.clients.wire import encode
 
 MIN_WRITE_RATIOS: Final = {FIFTY_CLIENTS: 0.7, PIPELINED: 0.6}
 MAX_LATENCY_FACTOR: Final = 2.5

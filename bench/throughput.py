@@ -28,7 +28,7 @@ from bench.load import (
 )
 from bench.programs import BEST_PEER, Servers
 from bench.results import Table, min_ratio
-from tests.wire import Client
+from tests.support.clients.wire import Client
 
 LARGE_BYTES: Final = 65_536
 LARGE_KEYS: Final = 1_000

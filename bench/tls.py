@@ -36,7 +36,7 @@ from bench.results import (
 )
 from bench.rounds import run_rounds
 from sentrio.testing import ServerProcess, free_port
-from tests.certificates import Certificates
+from tests.support.machines.certificates import Certificates
 
 MIN_RATIOS: Final = {FIFTY_CLIENTS: 0.9, PIPELINED: 0.7}  # of Redis's requests/s
 MIN_CONNECTION_RATIO: Final = 0.8

@@ -16,7 +16,7 @@ from bench.programs import Servers
 from bench.results import Measurement, Table, Target, min_ratio
 from bench.rounds import measure_medians
 from sentrio.testing import ServerProcess
-from tests.wire import Client
+from tests.support.clients.wire import Client
 
 K: Final = 10
 QUERIES: Final = 1000

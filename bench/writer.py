@@ -9,8 +9,8 @@ from typing import Final
 
 from bench.shards import TIMEOUT
 from sentrio.testing import Sentinels, ServerProcess
-from tests.background import Background
-from tests.wire import Client, Closed, Error
+from tests.support.clients.background import Background
+from tests.support.clients.wire import Client, Closed, Error
 
 PACE: Final = 0.002  # s between two writes
 POLL: Final = 0.005  # s between two attempts while no server accepts writes

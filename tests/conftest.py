@@ -19,16 +19,16 @@ import sentrio
 from sentrio.node.system.compilation import BUILD
 from sentrio.testing import ServerProcess
 from sentrio.testing.pool import FixturePool
-from tests.installation import stale_modules
-from tests.oracles import read_version
-from tests.servers import (
+from tests.support.checkout.installation import stale_modules
+from tests.support.clients.wire import Client
+from tests.support.deployments.servers import (
     newest_command,
     node_command,
     oracle_command,
     oracle_sentinel_command,
     valkey_command,
 )
-from tests.wire import Client
+from tests.tools.oracles import read_version
 
 StartServer = Callable[..., ServerProcess]
 

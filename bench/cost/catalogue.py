@@ -27,7 +27,7 @@ from bench.cost.operation import (
 )
 from bench.cpu.catalogue import LIMITER, UNLOCK
 from bench.exchanges import Consumers
-from tests.wire import encode
+from tests.support.clients.wire import encode
 
 LARGE: Final = 100_000
 VALUE: Final = "v" * 100

@@ -18,7 +18,7 @@ from bench.cost.operation import Data
 from bench.cpu.driver import read_processor_seconds
 from sentrio.testing import ServerProcess, free_port
 from sentrio.testing.ports import HOST, free_port_range
-from tests.wire import Client, info
+from tests.support.clients.wire import Client, info
 
 ROLES: Final = ("router", "masters", "replicas", "rest")
 """The rest are the sentinels, the supervisor and the console."""

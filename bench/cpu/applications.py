@@ -29,8 +29,8 @@ from tests.applications.celery_app import make_app
 from tests.applications.packages import install_packages
 from tests.applications.programs import Programs
 from tests.applications.target import Target
-from tests.installation import ROOT
-from tests.wire import NULL_ARRAY, NULL_BULK, Client, Error, Simple
+from tests.support.checkout.installation import ROOT
+from tests.support.clients.wire import NULL_ARRAY, NULL_BULK, Client, Error, Simple
 
 JOBS: Final = 200
 TIMEOUT_SECONDS: Final = 300.0

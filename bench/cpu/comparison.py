@@ -31,7 +31,7 @@ from bench.results import (
 from bench.rounds import column_medians, measure_medians
 from sentrio.node.protocol.slots import SLOTS
 from sentrio.testing import ServerProcess, wait_until
-from tests.wire import Client
+from tests.support.clients.wire import Client
 
 MAX_MEAN: Final = 1.1  # times the best peer's, as the limits below
 MAX_ROW: Final = 1.5

@@ -18,7 +18,7 @@ from sentrio.testing import wait_until
 from tests.applications import tasks
 from tests.applications.packages import install_packages
 from tests.applications.programs import Programs
-from tests.installation import ROOT
+from tests.support.checkout.installation import ROOT
 
 TIMEOUT_SECONDS: Final = 300.0
 WARM_UP_JOBS: Final = 20  # at a time

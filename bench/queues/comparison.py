@@ -23,7 +23,7 @@ from bench.queues.applications import APPLICATIONS
 from bench.results import Measurement, Table, min_ratio
 from bench.rounds import measure_medians
 from tests.applications.programs import Programs
-from tests.wire import Client
+from tests.support.clients.wire import Client
 
 MIN_RATIO: Final = 0.5
 MIN_RATIO_OF_UNTAGGED_BULLMQ: Final = 0.15  # with several shards, where each script spans them

@@ -1,6 +1,6 @@
 """The applications, and the marker by which a test says what one of them does here.
 
-`docs/pages/compatibility.py` makes its page from these markers.
+`docgen/pages/compatibility.py` makes its page from these markers.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 import pytest
 
 from tests.applications.packages import REQUIREMENTS
-from tests.suites import long
+from tests.plugins.suites import long
 
 OURS: Final = "sentrio"
 REAL: Final = "redis"

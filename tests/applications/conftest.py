@@ -24,10 +24,10 @@ from tests.applications.catalogue import (
 from tests.applications.packages import MISSING, install_isolated, install_packages
 from tests.applications.programs import Programs, RunScript, RunScriptOn
 from tests.applications.target import Target
-from tests.clusters import OURS as OUR_NODES
-from tests.clusters import REAL as REAL_NODES
-from tests.clusters import make_cluster
 from tests.conftest import require_oracle
+from tests.support.deployments.clusters import OURS as OUR_NODES
+from tests.support.deployments.clusters import REAL as REAL_NODES
+from tests.support.deployments.clusters import make_cluster
 
 FOLDER: Final = Path(__file__).parent
 MASTERS: Final = 3

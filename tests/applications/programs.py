@@ -14,7 +14,7 @@ import psutil
 
 from sentrio.testing import scale_timeout
 from tests.applications.target import Target
-from tests.installation import ROOT
+from tests.support.checkout.installation import ROOT
 
 LOG_TAIL: Final = 4000
 

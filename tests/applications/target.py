@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from sentrio.testing import ServerProcess, wait_until
-from tests.wire import NULL_BULK, Client
+from tests.support.clients.wire import NULL_BULK, Client
 
 
 class Target:

@@ -21,7 +21,7 @@ from tests.applications.dramatiq_app import set_broker
 from tests.applications.programs import Programs
 from tests.applications.target import Target
 from tests.applications.test_django import VALUES, use_site
-from tests.background import Background
+from tests.support.clients.background import Background
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(scale_timeout(300))]
 

@@ -8,10 +8,10 @@ from sentrio.testing import free_port
 from tests.applications.catalogue import BULLMQ, IOREDIS, REDLOCK, uses
 from tests.applications.programs import RunScript, RunScriptOn
 from tests.applications.target import Target
-from tests.certificates import Certificates
-from tests.clusters import make_cluster
 from tests.conftest import StartServer
-from tests.servers import node_command
+from tests.support.deployments.clusters import make_cluster
+from tests.support.deployments.servers import node_command
+from tests.support.machines.certificates import Certificates
 
 
 @uses(

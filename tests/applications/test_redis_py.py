@@ -16,7 +16,7 @@ from redis.exceptions import LockNotOwnedError
 from sentrio.testing import scale_timeout, wait_until
 from tests.applications.catalogue import REDIS_PY, uses
 from tests.applications.target import Target
-from tests.wire import Client
+from tests.support.clients.wire import Client
 
 THREADS = 3
 ROUNDS = 20

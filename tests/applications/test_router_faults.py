@@ -10,9 +10,9 @@ from functools import partial
 from pathlib import Path
 
 from sentrio.testing import Cluster, RouterProcess, scale_timeout, wait_until
-from tests.clusters import OURS, make_cluster, run_tool
-from tests.plain_clients import Crowd, use_ioredis
-from tests.router_restarts import NO_DEADLINE, RestartableRouter, drain
+from tests.support.clients.plain_clients import Crowd, use_ioredis
+from tests.support.deployments.clusters import OURS, make_cluster, run_tool
+from tests.support.deployments.router_restarts import NO_DEADLINE, RestartableRouter, drain
 
 
 def test_ioredis_sees_one_server(packages: Path) -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import threading
 
 from sentrio.testing import ServerProcess
-from tests.background import Background
-from tests.wire import QUEUED, Client, Closed, Error, Reply
+from tests.support.clients.background import Background
+from tests.support.clients.wire import QUEUED, Client, Closed, Error, Reply
 
 PAUSE = 0.001
 WAIT_MS = 1000

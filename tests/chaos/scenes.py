@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from sentrio.testing import ProxiedPort, ServerProcess, wait_until
-from tests.replicas import wait_for_link
-from tests.wire import OK, Client, Simple, info
+from tests.support.clients.wire import OK, Client, Simple, info
+from tests.support.deployments.replicas import wait_for_link
 
 
 def follow(replica: ServerProcess, master: ServerProcess | ProxiedPort) -> None:

@@ -13,8 +13,8 @@ import pytest
 
 from sentrio.testing import SENTRIO, free_port_range, scale_timeout, wait_until
 from tests.chaos.loopback import Host, Loopback, run_on_loopback
-from tests.suites import long
-from tests.wire import OK, Client, info
+from tests.plugins.suites import long
+from tests.support.clients.wire import OK, Client, info
 from tests.workload.damage import DamageWorkload, OneShard
 
 pytestmark = pytest.mark.timeout(scale_timeout(600))

@@ -15,7 +15,7 @@ import pytest
 
 from sentrio.testing import scale_timeout
 from tests.chaos.loopback import Host, Loopback, run_on_loopback
-from tests.suites import long
+from tests.plugins.suites import long
 from tests.workload import faults, sync_faults
 from tests.workload.deployment import Cluster, Deployment, Monitored
 from tests.workload.rounds import Workload, draw_deployment

@@ -11,9 +11,9 @@ from sentrio.testing import ProxiedPort, ServerProcess, wait_until
 from tests.chaos.conftest import StartKind
 from tests.chaos.history import Writer
 from tests.chaos.scenes import await_link, await_progress, follow, online, stat
-from tests.replicas import Traffic, connections_lost, wait_for_equality
-from tests.suites import long
-from tests.wire import Client, info
+from tests.plugins.suites import long
+from tests.support.clients.wire import Client, info
+from tests.support.deployments.replicas import Traffic, connections_lost, wait_for_equality
 
 WINDOW = 4096
 BLOCK = 50_000

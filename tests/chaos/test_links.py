@@ -11,8 +11,8 @@ from sentrio.testing import ProxiedPort, wait_until
 from tests.chaos.conftest import StartKind
 from tests.chaos.history import Writer
 from tests.chaos.scenes import await_link, follow, online, stat
-from tests.replicas import Traffic, connections_lost, wait_for_equality
-from tests.wire import Client, info
+from tests.support.clients.wire import Client, info
+from tests.support.deployments.replicas import Traffic, connections_lost, wait_for_equality
 
 CUTS = 15
 HANDSHAKE = 300  # bytes; a master sends no more than these before the stream begins

@@ -7,11 +7,11 @@ import pytest
 from sentrio.cluster.operator.chaos.linearizability import LOST, STALE
 from sentrio.cluster.operator.chaos.schedule import KILL, MASTER, STOP, Fault, Victim
 from sentrio.testing import scale_timeout
-from tests.hosts import find_obstacle
 from tests.partitions.page import format_page
 from tests.partitions.shapes import INBOUND, ONLY_PEERS, REJECT
 from tests.partitions.systems import CLUSTER, MONITORED, OURS, find_systems
 from tests.partitions.trial import Trial, TrialResult, make_settings, run_trials
+from tests.support.machines.hosts import find_obstacle
 
 pytestmark = pytest.mark.timeout(scale_timeout(300))
 

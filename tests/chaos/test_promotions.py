@@ -11,9 +11,9 @@ from sentrio.testing import ProxiedPort, wait_until
 from tests.chaos.conftest import StartKind
 from tests.chaos.history import Writer
 from tests.chaos.scenes import await_link, await_progress, follow, stat
-from tests.replicas import offset, wait_for_equality
-from tests.suites import long
-from tests.wire import OK, Client, info
+from tests.plugins.suites import long
+from tests.support.clients.wire import OK, Client, info
+from tests.support.deployments.replicas import offset, wait_for_equality
 
 REIGNS = 3
 

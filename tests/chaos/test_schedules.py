@@ -18,8 +18,8 @@ from sentrio.testing import ProxiedPort, ServerProcess, wait_until
 from tests.chaos.conftest import StartKind
 from tests.chaos.history import Writer
 from tests.chaos.scenes import await_link, await_progress, follow, online
-from tests.replicas import Traffic, wait_for_equality
-from tests.wire import Client
+from tests.support.clients.wire import Client
+from tests.support.deployments.replicas import Traffic, wait_for_equality
 
 STEPS: Final = 8
 SLOW: Final = 300_000

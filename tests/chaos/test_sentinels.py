@@ -19,8 +19,10 @@ from typing import Final
 import pytest
 
 from sentrio.testing import ServerProcess, scale_timeout
-from tests.clusters import OURS, REAL, ask_owner
-from tests.sentinels import (
+from tests.plugins.suites import long
+from tests.support.clients.wire import OK, ask
+from tests.support.deployments.clusters import OURS, REAL, ask_owner
+from tests.support.deployments.sentinels import (
     check_logs,
     find_leaders,
     monitored_cluster,
@@ -28,8 +30,6 @@ from tests.sentinels import (
     wait_for_cluster,
     wait_for_health,
 )
-from tests.suites import long
-from tests.wire import OK, ask
 
 DOWN_AFTER: Final = round(scale_timeout(400))
 FAILOVER_TIMEOUT: Final = round(scale_timeout(2500))

@@ -20,7 +20,7 @@ import pytest
 from sentrio.node.client.info import parse_info
 from sentrio.testing import scale_timeout
 from tests.chaos.loopback import Host, Loopback, run_on_loopback
-from tests.suites import long
+from tests.plugins.suites import long
 from tests.workload.churn import ChurnWorkload
 from tests.workload.clients import Client
 from tests.workload.faults import Round

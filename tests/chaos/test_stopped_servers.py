@@ -8,8 +8,8 @@ from sentrio.testing import wait_until
 from tests.chaos.conftest import StartKind
 from tests.chaos.history import Writer
 from tests.chaos.scenes import await_link, await_progress, follow, online, stat
-from tests.replicas import Traffic, connections_lost, wait_for_equality
-from tests.wire import Client, info
+from tests.support.clients.wire import Client, info
+from tests.support.deployments.replicas import Traffic, connections_lost, wait_for_equality
 
 TIMEOUT = ("--repl-timeout", "2")
 

@@ -17,7 +17,7 @@ from tests.differential.pair import (
     members_of,
     plain,
 )
-from tests.wire import NULL, NULL_ARRAY, Double, Error, Map, Null, Reply, Set
+from tests.support.clients.wire import NULL, NULL_ARRAY, Double, Error, Map, Null, Reply, Set
 
 
 def _number_or_text(reply: Reply) -> object:

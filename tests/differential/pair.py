@@ -13,8 +13,19 @@ from contextlib import contextmanager
 from typing import Final, TypeAlias
 
 from sentrio.testing import ServerProcess
-from tests.servers import node_command
-from tests.wire import OK, Client, Double, Error, Map, Null, Reply, Set, Simple, render
+from tests.support.clients.wire import (
+    OK,
+    Client,
+    Double,
+    Error,
+    Map,
+    Null,
+    Reply,
+    Set,
+    Simple,
+    render,
+)
+from tests.support.deployments.servers import node_command
 
 Argv: TypeAlias = list[bytes]
 Check: TypeAlias = Callable[["Pair", Argv], None]

@@ -11,7 +11,7 @@ from typing import Final
 
 from sentrio.testing import ServerProcess
 from tests.differential.pair import Pair
-from tests.wire import OK, Client, Error, Reply
+from tests.support.clients.wire import OK, Client, Error, Reply
 
 LFU: Final = (
     *("--maxmemory-policy", "allkeys-lfu", "--lfu-log-factor", "0", "--lfu-decay-time", "0"),

@@ -29,8 +29,8 @@ from tests.differential.grammar import (
     steps,
 )
 from tests.differential.pair import Pair, comparing, exact, kind, plain, start_both, unordered
-from tests.inprocess import LocalServer
-from tests.wire import OK, Reply
+from tests.support.clients.wire import OK, Reply
+from tests.support.engine.inprocess import LocalServer
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from sentrio.testing import ServerProcess, wait_until
-from tests.wire import Client, client_id, encode
+from tests.support.clients.wire import Client, client_id, encode
 
 SIZE = 20_000_000
 Fields = dict[str, int]

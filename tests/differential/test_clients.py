@@ -45,7 +45,7 @@ from tests.differential.pair import (
     scores,
     start_both,
 )
-from tests.wire import QUEUED, Client, Closed, Error, Push, Reply, client_id
+from tests.support.clients.wire import QUEUED, Client, Closed, Error, Push, Reply, client_id
 
 CLIENTS = 3
 WAIT_LIMIT = 10.0

@@ -17,10 +17,10 @@ from typing import Final
 import pytest
 
 from sentrio.testing import ClusterNode
-from tests.clusters import OURS, REAL, make_cluster
 from tests.conftest import require_oracle
 from tests.differential.cluster_scripts import ALONE, ASKING, MIGRATION, REPLICA, SCRIPTS
-from tests.wire import Client, Map, Reply, Verbatim, call, render
+from tests.support.clients.wire import Client, Map, Reply, Verbatim, call, render
+from tests.support.deployments.clusters import OURS, REAL, make_cluster
 
 NOBODY: Final = "f" * 40
 # Errors that newer versions have reworded since 7.0, the oracle: theirs, ours.

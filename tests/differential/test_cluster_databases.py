@@ -25,7 +25,7 @@ from tests.differential.pair import (
     start_both,
     unordered,
 )
-from tests.wire import OK, Client, Reply
+from tests.support.clients.wire import OK, Client, Reply
 
 DATABASES: Final = 3
 DIRECTIVES: Final = (

@@ -21,7 +21,7 @@ from tests.conftest import (
     require_patched_oracle,
     require_valkey,
 )
-from tests.wire import OK, Client, Error, Map, Reply
+from tests.support.clients.wire import OK, Client, Error, Map, Reply
 
 # Values that Redis 7.0 does not have, as errors list them: of later versions, and our own.
 FURTHER_VALUES = {

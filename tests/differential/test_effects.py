@@ -21,9 +21,9 @@ from tests.conftest import require_oracle
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import CLEANING, PROLOGUE, steps
 from tests.differential.pair import Argv, Pair
-from tests.inprocess import LocalServer, read_log
-from tests.keyspaces import observe_events
-from tests.wire import Client, Null
+from tests.support.clients.wire import Client, Null
+from tests.support.engine.inprocess import LocalServer, read_log
+from tests.support.engine.keyspaces import observe_events
 
 MILLISECONDS_APART = 10_000
 ALL_EVENTS = 0xFFFF & ~(1 << 11)  # all except misses, which the oracle does not send either

@@ -9,8 +9,8 @@ import pytest
 from sentrio.testing import ServerProcess
 from tests.conftest import require_oracle
 from tests.differential.pair import Argv, Pair
-from tests.servers import node_command
-from tests.wire import Reply
+from tests.support.clients.wire import Reply
+from tests.support.deployments.servers import node_command
 
 SCRIPT = """
 SET s 1 | SET s 2 EX 100 | SET s 3 KEEPTTL | SET s 4 GET | SETEX s 100 5 | PSETEX s 100000 6

@@ -10,8 +10,8 @@ from typing import Final
 
 from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
-from tests.replicas import wait_for_link
-from tests.wire import Client, Map, Reply
+from tests.support.clients.wire import Client, Map, Reply
+from tests.support.deployments.replicas import wait_for_link
 
 # Only in Sentrio.
 OWN: Final = {

@@ -17,8 +17,8 @@ from sentrio.node.lua.sandbox import Sandbox
 from sentrio.testing import ServerProcess
 from tests.conftest import require_patched_oracle
 from tests.differential.lua_programs import PROGRAMS
-from tests.implementations import Implementation
-from tests.wire import Client
+from tests.plugins.implementations import Implementation
+from tests.support.clients.wire import Client
 
 DRIVER: Final = rb"""
 local function describe(value, depth)

@@ -21,7 +21,7 @@ from tests.differential.grammar import Step, step
 from tests.differential.pair import Argv, Pair, as_multiset, compare, members_of, plain
 from tests.differential.test_acl import RULES
 from tests.differential.test_clients import BLOCKING, PUBSUB, TRANSACTIONS, WAKING
-from tests.wire import Client, Error, Map, Reply, Set, Simple
+from tests.support.clients.wire import Client, Error, Map, Reply, Set, Simple
 
 # What 7.2 has changed since 7.0, the oracle: command, field, value in 7.2.
 # Fields: arity, flags, first, last, step, acl, tips, keys, subcommands.

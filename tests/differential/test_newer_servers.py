@@ -12,9 +12,9 @@ from tests.conftest import require_newest
 from tests.differential.families import newer_streams
 from tests.differential.grammar import Step, steps
 from tests.differential.pair import Argv, Pair
-from tests.replicas import digest, offset, wait_for_link
-from tests.servers import node_command
-from tests.wire import NULL_BULK, OK, Client, Error, Reply
+from tests.support.clients.wire import NULL_BULK, OK, Client, Error, Reply
+from tests.support.deployments.replicas import digest, offset, wait_for_link
+from tests.support.deployments.servers import node_command
 
 FAR = 4_000_000_000_000
 MAX_INTEGER = (1 << 63) - 1

@@ -21,9 +21,9 @@ from sentrio.node.types.zset.value import SortedSet
 from sentrio.testing import ServerProcess, scale_timeout
 from tests.conftest import require_oracle, require_program
 from tests.differential.families.dumps import REAL, signed
-from tests.keyspaces import CODECS, TYPES
-from tests.rdb_files import EDGES, SELECT_0, entry, file, old_values
-from tests.wire import OK, Client, Simple
+from tests.support.clients.wire import OK, Client, Simple
+from tests.support.engine.keyspaces import CODECS, TYPES
+from tests.support.samples.rdb_files import EDGES, SELECT_0, entry, file, old_values
 
 DEADLINE = 4_000_000_000_000
 NEWEST_THERE = 19

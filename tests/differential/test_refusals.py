@@ -15,9 +15,9 @@ import pytest
 
 from sentrio.node.protocol import refusals
 from sentrio.testing import Cluster, RouterProcess, scale_timeout
-from tests.clusters import OURS, make_cluster
 from tests.conftest import require_newest, require_oracle, require_valkey
-from tests.wire import OK, Client, Error, Reply
+from tests.support.clients.wire import OK, Client, Error, Reply
+from tests.support.deployments.clusters import OURS, make_cluster
 
 ROOT: Final = Path(__file__).parents[2]
 CATALOGUE: Final = ROOT / "node/protocol/refusals.py"

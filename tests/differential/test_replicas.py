@@ -9,8 +9,8 @@ import pytest
 
 from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
-from tests.replicas import digest, offset, wait_for_link
-from tests.wire import Argument, Client, Closed, Error, Reply, info
+from tests.support.clients.wire import Argument, Client, Closed, Error, Reply, info
+from tests.support.deployments.replicas import digest, offset, wait_for_link
 
 DEBUG: Final = (
     *("--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"),

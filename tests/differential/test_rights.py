@@ -20,11 +20,11 @@ from sentrio.node.engine.admission import NEVER_QUEUED
 from sentrio.node.engine.command import BLOCKING, MODULE, NO_MULTI, NOSCRIPT, Command
 from sentrio.testing import Cluster, RouterProcess, SentinelProcess, ServerProcess, wait_until
 from sentrio.testing.access import Access
-from tests.clusters import OURS, make_cluster
 from tests.conftest import require_newest, require_valkey
-from tests.inprocess import LocalServer
-from tests.servers import sentinel_command
-from tests.wire import OK, PONG, Client, Error, Reply, info
+from tests.support.clients.wire import OK, PONG, Client, Error, Reply, info
+from tests.support.deployments.clusters import OURS, make_cluster
+from tests.support.deployments.servers import sentinel_command
+from tests.support.engine.inprocess import LocalServer
 
 Request = list[bytes]
 

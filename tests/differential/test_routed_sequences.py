@@ -17,14 +17,14 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from sentrio.testing import Cluster, ServerProcess
-from tests.clusters import OURS, make_cluster
 from tests.conftest import require_newest, require_oracle
 from tests.differential.families import FAMILIES, NEWER_FAMILIES
 from tests.differential.grammar import CLEANING, PROLOGUE, Command, Step, steps
 from tests.differential.pair import Pair, compare, exact, members_of, plain
 from tests.differential.test_sequences import SMALL
-from tests.suites import long
-from tests.wire import Client, Error, encode
+from tests.plugins.suites import long
+from tests.support.clients.wire import Client, Error, encode
+from tests.support.deployments.clusters import OURS, make_cluster
 
 # These are about one server or one connection, and not about data.
 OTHER_FAMILIES: Final = ("connection", "snapshots", "replication", "cluster", "hotkeys")

@@ -10,7 +10,7 @@ import pytest
 
 from sentrio.testing import ServerProcess, free_port, wait_until
 from tests.conftest import StartServer
-from tests.wire import OK, Client, Error, Reply, info
+from tests.support.clients.wire import OK, Client, Error, Reply, info
 
 READ: Final = "return redis.call('GET', 'a')"
 WRITE: Final = "return redis.call('SET', 'a', 1)"

@@ -14,10 +14,10 @@ from typing import Final
 import pytest
 
 from sentrio.testing import ServerProcess, wait_until
-from tests.clusters import OURS, make_cluster
 from tests.conftest import require_newest
-from tests.servers import node_command
-from tests.wire import OK, Argument, Client, Error, Reply
+from tests.support.clients.wire import OK, Argument, Client, Error, Reply
+from tests.support.deployments.clusters import OURS, make_cluster
+from tests.support.deployments.servers import node_command
 
 Request = Sequence[Argument]
 

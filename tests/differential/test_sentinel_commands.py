@@ -17,8 +17,8 @@ import pytest
 
 from sentrio.testing import SentinelProcess, ServerProcess, wait_until
 from tests.conftest import require_oracle, require_oracle_sentinel
-from tests.servers import sentinel_command
-from tests.wire import Client, Error, Map, Reply, render
+from tests.support.clients.wire import Client, Error, Map, Reply, render
+from tests.support.deployments.servers import sentinel_command
 
 CANDIDATE: Final = "c" * 40
 RIVAL: Final = "d" * 40

@@ -9,8 +9,8 @@ import pytest
 from sentrio.testing import ServerProcess
 from tests.conftest import require_oracle, require_patched_oracle
 from tests.differential.pair import Argv, Check, Pair, comparing, exact, kind, plain, unordered
-from tests.servers import node_command
-from tests.wire import Map, Reply
+from tests.support.clients.wire import Map, Reply
+from tests.support.deployments.servers import node_command
 
 DATA: Final = (
     "SET string hello",

@@ -8,9 +8,9 @@ from typing import Final
 import pytest
 
 from sentrio.testing import Cluster
-from tests.clusters import OURS, REAL, make_cluster
 from tests.conftest import require_valkey
-from tests.wire import Reply, ask, call
+from tests.support.clients.wire import Reply, ask, call
+from tests.support.deployments.clusters import OURS, REAL, make_cluster
 
 # To which node, and the request. NODE0 is replaced by the ID of the first node, and so on. Node 2
 # is a replica.

@@ -10,8 +10,8 @@ from sentrio.testing import wait_until
 from tests.conftest import StartServer
 from tests.differential.families.stream_groups import COMMANDS, NEWER
 from tests.differential.grammar import steps
-from tests.replicas import offset, wait_for_link
-from tests.wire import Client, Error, Reply
+from tests.support.clients.wire import Client, Error, Reply
+from tests.support.deployments.replicas import offset, wait_for_link
 
 KEYS = ("x1", "x2")
 

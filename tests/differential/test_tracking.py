@@ -19,7 +19,18 @@ from tests.conftest import require_oracle
 from tests.differential.grammar import Command, among, either, keys, options, sequence, some, values
 from tests.differential.pair import Argv, Pair, plain, start_both
 from tests.differential.test_clients import Reader, Schedule, schedules
-from tests.wire import NULL, OK, Client, Error, Map, Null, Push, Reply, client_id, encode
+from tests.support.clients.wire import (
+    NULL,
+    OK,
+    Client,
+    Error,
+    Map,
+    Null,
+    Push,
+    Reply,
+    client_id,
+    encode,
+)
 
 CHANNEL = b"__redis__:invalidate"
 TARGETS = {b"@0": 0, b"@1": 1, b"@2": 2, b"@listener": 3}

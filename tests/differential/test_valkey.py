@@ -18,9 +18,9 @@ from tests.differential.grammar import CLEANING, PROLOGUE, steps
 from tests.differential.pair import as_numbers
 from tests.differential.test_stream_replicas import describe
 from tests.integration.test_migrating import Writer, hand_over
-from tests.replicas import Traffic, offset, wait_for_link
-from tests.servers import node_command
-from tests.wire import OK, Argument, Client, info
+from tests.support.clients.wire import OK, Argument, Client, info
+from tests.support.deployments.replicas import Traffic, offset, wait_for_link
+from tests.support.deployments.servers import node_command
 
 DIRECTIVES: Final = (
     *("--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"),

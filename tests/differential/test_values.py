@@ -19,8 +19,8 @@ from sentrio.node.types.list.value import List
 from sentrio.node.types.set.value import Set
 from sentrio.node.types.zset.value import SortedSet
 from sentrio.testing import ServerProcess
-from tests.keyspaces import TYPES
-from tests.wire import Client, Error, Simple
+from tests.support.clients.wire import Client, Error, Simple
+from tests.support.engine.keyspaces import TYPES
 
 ODD_NUMBERS = [
     *(b"inf", b"-inf", b"nan", b" 1", b"1 ", b"1_0", b"", b"+1", b".5", b"5.", b".", b"1e", b"-"),

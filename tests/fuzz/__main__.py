@@ -13,7 +13,7 @@ import atheris
 import click
 
 from tests.fuzz import MAX_INPUT_BYTES
-from tests.installation import ROOT
+from tests.support.checkout.installation import ROOT
 
 FOLDER: Final = ROOT / "build" / "fuzz"
 # The Python module whose coverage, with that of its imports, guides each target.

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from sentrio.node.rdb.output import encode_string
 from sentrio.node.structures.collection import Limits
-from tests import rdb_files
 from tests.fuzz import MAX_INPUT_BYTES
-from tests.inprocess import LocalServer
-from tests.rdb_loading import NOW, load_both_ways, save
+from tests.support.engine.inprocess import LocalServer
+from tests.support.engine.rdb_loading import NOW, load_both_ways, save
+from tests.support.samples import rdb_files
 
 
 def check(data: bytes) -> None:

@@ -8,9 +8,15 @@ import pytest
 
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import ClusterNode, RouterProcess
-from tests.clusters import OURS, REAL, make_cluster, read_keys, requiring_password
 from tests.conftest import require_oracle
-from tests.wire import OK, Client, call
+from tests.support.clients.wire import OK, Client, call
+from tests.support.deployments.clusters import (
+    OURS,
+    REAL,
+    make_cluster,
+    read_keys,
+    requiring_password,
+)
 
 SLOT: Final = key_slot(b"b")  # of the first master
 KEYS: Final = [b"{b}%d" % number for number in range(700)]  # more than one MIGRATE takes

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from sentrio.testing import Cluster
-from tests.inprocess import LocalServer
-from tests.products import PRODUCTS, QUERIES, list_setup, to_words
-from tests.wire import OK, Client, Error
+from tests.support.clients.wire import OK, Client, Error
+from tests.support.engine.inprocess import LocalServer
+from tests.support.samples.products import PRODUCTS, QUERIES, list_setup, to_words
 
 SLOW_STEPS = f"APPLY {'+'.join(['sqrt(@n)'] * 200)} AS x " * 2
 

@@ -11,9 +11,9 @@ import pytest
 
 from sentrio.node.client.topology import parse_view
 from sentrio.testing import ClusterNode, ServerProcess
-from tests.clusters import OURS, REAL, make_cluster
 from tests.conftest import require_newest, require_oracle, require_valkey
-from tests.wire import Client, ask, call, render
+from tests.support.clients.wire import Client, ask, call, render
+from tests.support.deployments.clusters import OURS, REAL, make_cluster
 
 ADDRESSES: Final = {
     "cluster-announce-client-ipv4": "192.0.2.1",

@@ -17,7 +17,6 @@ from pathlib import Path
 import pytest
 
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
-from tests.background import Background
 from tests.conftest import (
     StartServer,
     require_newest,
@@ -26,10 +25,11 @@ from tests.conftest import (
     require_valkey,
 )
 from tests.integration.test_snapshots import DEBUG, LOADING, TIMEOUT_SECONDS, fill, messages
-from tests.replicas import digest
-from tests.servers import node_command
-from tests.suites import long
-from tests.wire import OK, Client, Closed, Error, Simple, info
+from tests.plugins.suites import long
+from tests.support.clients.background import Background
+from tests.support.clients.wire import OK, Client, Closed, Error, Simple, info
+from tests.support.deployments.replicas import digest
+from tests.support.deployments.servers import node_command
 
 LOGGED = ("--save", "", "--appendonly", "yes", *DEBUG)
 LOG_FOLDER = "appendonlydir"

@@ -32,9 +32,6 @@ from sentrio.node.protocol.slots import key_slot
 from sentrio.node.replication.sync.machine.commit import LEASE_MS
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import Cluster, Sentinels, ServerProcess, scale_timeout, wait_until
-from tests.archives import Archive, stop
-from tests.backups import expect
-from tests.clusters import run_tool
 from tests.integration.test_backup import (
     ACCOUNTS,
     BALANCE,
@@ -47,9 +44,12 @@ from tests.integration.test_backup import (
     check_order,
     wait_for_progress,
 )
-from tests.servers import node_command
-from tests.suites import long
-from tests.wire import OK, Client
+from tests.plugins.suites import long
+from tests.support.clients.wire import OK, Client
+from tests.support.deployments.clusters import run_tool
+from tests.support.deployments.servers import node_command
+from tests.support.operator.archives import Archive, stop
+from tests.support.operator.backups import expect
 
 TALLY: Final = str(Path(__file__).parents[2] / "examples" / "modules" / "tally.py")
 LIBRARY: Final = "#!lua name=shop\nredis.register_function('answer', function() return 42 end)"

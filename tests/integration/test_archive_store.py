@@ -17,11 +17,11 @@ from sentrio.cluster.operator.tool.archive.times import format_time, read_clock
 from sentrio.testing import Cluster, ServerProcess, scale_timeout, wait_until
 from sentrio.testing.programs import SENTRIO
 from sentrio.testing.proxy import ProxiedPort, Proxy
-from tests import seaweed
-from tests.archives import Archive, stop
-from tests.backups import expect
 from tests.conftest import require_fetched
-from tests.servers import node_command
+from tests.support.deployments.servers import node_command
+from tests.support.operator.archives import Archive, stop
+from tests.support.operator.backups import expect
+from tests.tools import seaweed
 
 pytestmark = pytest.mark.long
 

@@ -8,10 +8,10 @@ from contextlib import ExitStack
 import pytest
 
 from sentrio.testing import ServerProcess, free_port, wait_until
-from tests import spanning
-from tests.clusters import count_blocked
-from tests.servers import node_command
-from tests.wire import OK, Client, Error, encode
+from tests.support.clients.wire import OK, Client, Error, encode
+from tests.support.deployments.clusters import count_blocked
+from tests.support.deployments.servers import node_command
+from tests.support.samples import spanning
 
 SLOW = 10**9
 

@@ -27,13 +27,21 @@ from sentrio.node.protocol.slots import key_slot
 from sentrio.node.system.network import SystemNetwork
 from sentrio.node.system.replacement import replace_file
 from sentrio.testing import Cluster, Sentinels, ServerProcess, scale_timeout, wait_until
-from tests.background import Background
-from tests.backups import PAUSE, back_up, expect, read_strings, restore, running_tool, wait_for_tool
-from tests.clusters import count_blocked
 from tests.conftest import require_newest, require_oracle, require_valkey
-from tests.servers import node_command
-from tests.suites import long
-from tests.wire import OK, Client, Error
+from tests.plugins.suites import long
+from tests.support.clients.background import Background
+from tests.support.clients.wire import OK, Client, Error
+from tests.support.deployments.clusters import count_blocked
+from tests.support.deployments.servers import node_command
+from tests.support.operator.backups import (
+    PAUSE,
+    back_up,
+    expect,
+    read_strings,
+    restore,
+    running_tool,
+    wait_for_tool,
+)
 
 ACCOUNTS: Final = [b"account:%d" % number for number in range(30)]
 BALANCE: Final = 1000

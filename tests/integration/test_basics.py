@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sentrio.testing import ServerProcess
-from tests.wire import NULL, NULL_BULK, OK, PONG, Client
+from tests.support.clients.wire import NULL, NULL_BULK, OK, PONG, Client
 
 
 def test_ping(client: Client) -> None:

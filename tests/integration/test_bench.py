@@ -15,10 +15,10 @@ from bench.programs import Servers
 from bench.registry import MODULES, PUBLISHED
 from bench.results import Result, Run
 from bench.runner import run_benchmark
-from docs.pages import performance
+from docgen.pages import performance
 from sentrio.testing import scale_timeout
 from tests.conftest import require_newest, require_valkey
-from tests.suites import long
+from tests.plugins.suites import long
 
 
 @pytest.fixture(autouse=True)
@@ -31,7 +31,7 @@ def _require_peers() -> None:
 def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The file for the results. The benchmarks `first` and `second` exist, and can fail."""
     for name in ("first", "second"):
-        monkeypatch.setitem(MODULES, name, "tests.faulty_benchmark")
+        monkeypatch.setitem(MODULES, name, "tests.support.samples.faulty_benchmark")
     return tmp_path / "run.json"
 
 

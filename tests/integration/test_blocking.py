@@ -10,7 +10,7 @@ from collections.abc import Callable
 import pytest
 
 from sentrio.testing import ServerProcess, scale_timeout
-from tests.wire import (
+from tests.support.clients.wire import (
     NULL,
     NULL_ARRAY,
     OK,

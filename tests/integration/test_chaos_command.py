@@ -19,8 +19,8 @@ from sentrio.cluster.operator.chaos.schedule import CLOCK, FULL, KILL, PARTITION
 from sentrio.cluster.operator.up.processes import LOG_NAME
 from sentrio.node.system.clock import SHIFT_VARIABLE
 from sentrio.testing import SENTRIO, free_port_range, scale_timeout
-from tests.local_clusters import up
-from tests.servers import node_command
+from tests.support.deployments.servers import node_command
+from tests.support.operator.local_clusters import up
 
 NODES = 6
 LIMIT = 170

@@ -14,9 +14,9 @@ import yaml
 from sentrio.node.config import Config, make_config
 from sentrio.node.system.version import SENTRIO_VERSION
 from sentrio.testing import wait_until
-from tests.containers import record
-from tests.installation import ROOT
 from tests.kubernetes.control_plane import ControlPlane, Object, run_program
+from tests.support.checkout.installation import ROOT
+from tests.support.machines.containers import record
 
 CHART: Final = ROOT / "deploy" / "helm" / "sentrio"
 EVERYTHING: Final = {

@@ -25,11 +25,11 @@ from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.client.topology import parse_view
 from sentrio.testing import scale_timeout, wait_until
-from tests.hosts import find_obstacle
-from tests.installation import ROOT
 from tests.kubernetes.control_plane import NAMESPACE, ControlPlane
 from tests.kubernetes.kubelet import Kubelet, Pod
-from tests.pages import KUBERNETES_GUIDE, list_command_lines
+from tests.support.checkout.installation import ROOT
+from tests.support.checkout.pages import KUBERNETES_GUIDE, list_command_lines
+from tests.support.machines.hosts import find_obstacle
 
 LIBRARY: Final = "#!lua name=shop\nredis.register_function('greet', function() return 'hi' end)"
 COUNTERS: Final = 50

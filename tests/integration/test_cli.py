@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from sentrio.testing import SENTRIO, Cluster, scale_timeout
-from tests.consoles import running_up
-from tests.terminals import on_terminal
+from tests.support.machines.terminals import on_terminal
+from tests.support.operator.consoles import running_up
 
 
 @pytest.fixture(scope="module")

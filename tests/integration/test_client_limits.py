@@ -12,7 +12,7 @@ import pytest
 
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from tests.conftest import StartServer
-from tests.wire import (
+from tests.support.clients.wire import (
     OK,
     PONG,
     Argument,

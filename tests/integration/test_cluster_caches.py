@@ -13,8 +13,8 @@ from redis.exceptions import RedisError
 
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, ClusterNode, wait_until
-from tests.clusters import OURS, make_cluster, run_tool
-from tests.wire import OK, Client, Error, Push
+from tests.support.clients.wire import OK, Client, Error, Push
+from tests.support.deployments.clusters import OURS, make_cluster, run_tool
 
 MOVED = 500  # slots
 

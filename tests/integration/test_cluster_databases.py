@@ -9,9 +9,9 @@ from contextlib import contextmanager
 import pytest
 
 from sentrio.testing import Cluster, ClusterNode, scale_timeout, wait_until
-from tests.clusters import OURS, REAL, list_keys, make_cluster
 from tests.conftest import require_program, require_valkey
-from tests.wire import OK, Client, Error, ask, call, client_id
+from tests.support.clients.wire import OK, Client, Error, ask, call, client_id
+from tests.support.deployments.clusters import OURS, REAL, list_keys, make_cluster
 
 DATABASES = 3
 TAG = "{t}"

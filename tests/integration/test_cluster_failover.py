@@ -9,10 +9,10 @@ from collections.abc import Iterator
 import pytest
 
 from sentrio.testing import Cluster, ClusterNode, scale_timeout
-from tests.background import Background
-from tests.clusters import OURS, REAL, ask_owner, make_cluster
 from tests.conftest import require_oracle, require_valkey
-from tests.wire import OK, Client, Closed, Error, Reply, ask, call
+from tests.support.clients.background import Background
+from tests.support.clients.wire import OK, Client, Closed, Error, Reply, ask, call
+from tests.support.deployments.clusters import OURS, REAL, ask_owner, make_cluster
 
 KEY = "foo"  # slot 12182
 TIMEOUT = round(scale_timeout(1000))

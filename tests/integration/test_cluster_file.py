@@ -10,10 +10,10 @@ import pytest
 from sentrio.node.protocol.slots import find_ranges
 from sentrio.testing import Cluster, ClusterNode, wait_until
 from sentrio.testing.cluster import summarize_topology
-from tests.clusters import OURS, REAL, make_cluster
 from tests.conftest import require_oracle
-from tests.servers import node_command
-from tests.wire import OK, Client, call
+from tests.support.clients.wire import OK, Client, call
+from tests.support.deployments.clusters import OURS, REAL, make_cluster
+from tests.support.deployments.servers import node_command
 
 
 @pytest.fixture

@@ -13,8 +13,8 @@ from sentrio.cluster.machine import message
 from sentrio.cluster.machine.message import GossipEntry, Packet, encode
 from sentrio.testing import Cluster, ClusterNode, scale_timeout
 from sentrio.testing.cluster import summarize_topology
-from tests.clusters import OURS, make_cluster
-from tests.wire import Client, call
+from tests.support.clients.wire import Client, call
+from tests.support.deployments.clusters import OURS, make_cluster
 
 ROUNDS = 40
 PACKETS = 60

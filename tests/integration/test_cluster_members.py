@@ -13,7 +13,9 @@ import pytest
 from sentrio.node.client.topology import NodeLine
 from sentrio.testing import Cluster, ClusterNode, ProxiedPort
 from sentrio.testing.group import list_available
-from tests.clusters import (
+from tests.conftest import require_oracle
+from tests.support.clients.wire import OK, Error, ask, call
+from tests.support.deployments.clusters import (
     NODE_TIMEOUT,
     OURS,
     REAL,
@@ -22,8 +24,6 @@ from tests.clusters import (
     make_cluster,
     run_tool,
 )
-from tests.conftest import require_oracle
-from tests.wire import OK, Error, ask, call
 
 KEYS = {0: "bar", 1: "foo"}  # by the index of the master: slots 5061 and 12182
 # Stands for the outer address of a NAT.

@@ -14,10 +14,10 @@ import redis.asyncio
 from redis.cluster import LoadBalancingStrategy, RedisCluster
 
 from sentrio.testing import Cluster, ClusterNode, scale_timeout
-from tests.clusters import OURS, ask_owner, make_cluster
 from tests.conftest import StartServer, require_program
-from tests.servers import node_command
-from tests.wire import OK, Client, call
+from tests.support.clients.wire import OK, Client, call
+from tests.support.deployments.clusters import OURS, ask_owner, make_cluster
+from tests.support.deployments.servers import node_command
 
 KEYS = 300
 

@@ -10,10 +10,10 @@ import pytest
 
 from sentrio.cluster.machine.message import MEET, Packet, encode
 from sentrio.testing import Cluster, ClusterNode, scale_timeout, wait_until
-from tests.clusters import OURS, REAL, Books, make_cluster
 from tests.conftest import require_oracle
-from tests.servers import node_command
-from tests.wire import Client, log_in
+from tests.support.clients.wire import Client, log_in
+from tests.support.deployments.clusters import OURS, REAL, Books, make_cluster
+from tests.support.deployments.servers import node_command
 
 FAILURES = "total_cluster_links_auth_failures"
 

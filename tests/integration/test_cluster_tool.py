@@ -17,7 +17,10 @@ import pytest
 
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.testing import SENTRIO, ClusterNode, scale_timeout, wait_until
-from tests.clusters import (
+from tests.conftest import StartServer, require_oracle
+from tests.plugins.suites import long
+from tests.support.clients.wire import NULL_BULK, Client, Error, ask, call
+from tests.support.deployments.clusters import (
     Books,
     Outcome,
     nodes_running,
@@ -26,12 +29,9 @@ from tests.clusters import (
     requiring_password,
     run_tool,
 )
-from tests.conftest import StartServer, require_oracle
-from tests.servers import node_command
-from tests.suites import long
-from tests.tags import tags_of
-from tests.terminals import Terminal, on_terminal
-from tests.wire import NULL_BULK, Client, Error, ask, call
+from tests.support.deployments.servers import node_command
+from tests.support.machines.terminals import Terminal, on_terminal
+from tests.support.samples.tags import tags_of
 
 COMMANDS = {"redis": require_oracle, "ours": node_command}
 KINDS = os.environ.get("SENTRIO_CLUSTER_KINDS", "redis").split(",")

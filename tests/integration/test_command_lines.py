@@ -10,7 +10,8 @@ import pytest
 
 from sentrio.testing import scale_timeout
 from tests.conftest import require_program
-from tests.pages import (
+from tests.plugins.suites import long
+from tests.support.checkout.pages import (
     KUBERNETES_GUIDE,
     LIMIT,
     PAGES,
@@ -23,7 +24,6 @@ from tests.pages import (
     list_examples,
     run_in_sandbox,
 )
-from tests.suites import long
 
 # `create` makes the cluster that the other examples of `sentrio cluster` use.
 EXAMPLES: Final = sorted(list_examples(), key=lambda line: line.page == "sentrio cluster --help")
@@ -49,7 +49,7 @@ TOGETHER: Final = (
 # Their examples start one cluster after another, with options that test_up.py tries, too.
 REPETITIVE: Final = ("sentrio up --help", "sentrio down --help")
 
-# What the text above the first command of a section assumes (tests/sandbox.sh has the functions).
+# What the text above the first command of a section assumes (tests/support/checkout/sandbox.sh has the functions).
 STAGES: Final = {
     "The operator's tool: `sentrio cluster`": """
         for place in 10.0.0.{1,2,3}:700{0,1}; do

@@ -10,9 +10,9 @@ from typing import Final
 
 import pytest
 
-from tests.installation import ROOT
-from tests.pages import write_program
-from tests.terminals import on_terminal
+from tests.support.checkout.installation import ROOT
+from tests.support.checkout.pages import write_program
+from tests.support.machines.terminals import on_terminal
 
 FILES: Final = {"bash": ".bashrc", "zsh": ".zshrc", "fish": ".config/fish/config.fish"}
 ABOVE: Final = {"zsh": "autoload -Uz compinit && compinit -u\n"}

@@ -1,4 +1,4 @@
-"""The image and docker-compose.yml, on a real container engine (`tests/engines.py`).
+"""The image and docker-compose.yml, on a real container engine (`tests/tools/engines.py`).
 
 In CI, a machine that cannot run containers fails these tests instead of skipping them.
 """
@@ -20,11 +20,11 @@ from packaging.utils import canonicalize_name
 from sentrio.node.client.topology import NodeLine, parse_view
 from sentrio.testing import scale_timeout, wait_until
 from tests.conftest import require_program
-from tests.containers import read_compose
-from tests.engines import Docker, NoEngine, open_engine
-from tests.installation import ROOT
-from tests.lock import read_lock
-from tests.wire import Client
+from tests.support.checkout.installation import ROOT
+from tests.support.checkout.lock import read_lock
+from tests.support.clients.wire import Client
+from tests.support.machines.containers import read_compose
+from tests.tools.engines import Docker, NoEngine, open_engine
 
 PROJECT = "sentrio-under-test"
 IMAGE = "sentrio:under-test"

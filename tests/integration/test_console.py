@@ -20,8 +20,8 @@ from sentrio.node.protocol.slots import key_slot
 from sentrio.node.system.parent import is_running
 from sentrio.testing import SENTRIO, Cluster, Sentinels, Server, scale_timeout, wait_until
 from tests.conftest import require_newest, require_oracle, require_valkey
-from tests.consoles import Visitor, extract_text, running_console, running_up
-from tests.hosts import Network, find_obstacle
+from tests.support.machines.hosts import Network, find_obstacle
+from tests.support.operator.consoles import Visitor, extract_text, running_console, running_up
 
 PASSWORD = "correct horse"
 

@@ -16,8 +16,8 @@ from playwright.sync_api import Browser, Page, expect
 from sentrio.cluster.operator.console.pages.formats import quote_key
 from sentrio.testing import free_port_range, scale_timeout
 from tests.conftest import require_newest, require_program
-from tests.consoles import TIMEOUT_SECONDS, running_browser, running_up
-from tests.servers import node_command
+from tests.support.deployments.servers import node_command
+from tests.support.operator.consoles import TIMEOUT_SECONDS, running_browser, running_up
 
 AXE: Final = "axe-core@4.14.1"
 # Harmless, but a browser would show that it has taken it for markup.

@@ -14,11 +14,18 @@ from pathlib import Path
 import pytest
 
 from sentrio.testing import Cluster, SentinelProcess, free_port, scale_timeout, wait_until
-from tests.containers import COMPOSE_FILES, CONTAINER, ContainerNode, Programs, read_compose, record
-from tests.installation import ROOT
-from tests.scraping import find, http_get, scrape
-from tests.servers import node_command
-from tests.wire import OK, Client, ask
+from tests.support.checkout.installation import ROOT
+from tests.support.clients.scraping import find, http_get, scrape
+from tests.support.clients.wire import OK, Client, ask
+from tests.support.deployments.servers import node_command
+from tests.support.machines.containers import (
+    COMPOSE_FILES,
+    CONTAINER,
+    ContainerNode,
+    Programs,
+    read_compose,
+    record,
+)
 
 KEYS = 60
 

@@ -9,8 +9,8 @@ from functools import partial
 import pytest
 
 from sentrio.testing import Cluster, RouterProcess
-from tests.clusters import OURS, count_blocked, make_cluster
-from tests.wire import NULL_BULK, OK, Client, Error, Reply, call, encode
+from tests.support.clients.wire import NULL_BULK, OK, Client, Error, Reply, call, encode
+from tests.support.deployments.clusters import OURS, count_blocked, make_cluster
 
 SELL = """
 if tonumber(redis.call('GET', KEYS[1])) < 1 then return 0 end

@@ -14,7 +14,7 @@ from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, ServerProcess, wait_until
 from tests.conftest import require_newest, require_oracle, require_valkey
-from tests.servers import node_command
+from tests.support.deployments.servers import node_command
 
 FindCommand = Callable[[], list[str]]
 

@@ -12,7 +12,7 @@ from typing import Final
 import pytest
 
 from sentrio.testing import SENTRIO, Cluster
-from tests.wire import OK, Client, Push, call
+from tests.support.clients.wire import OK, Client, Push, call
 
 # Each of these keys belongs to another one of four shards.
 LIVE_KEYS: Final = ("b", "c")

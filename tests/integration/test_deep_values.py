@@ -9,7 +9,7 @@ from typing import Final
 import pytest
 
 from sentrio.testing import NODE, ServerProcess
-from tests.wire import Client, Error
+from tests.support.clients.wire import Client, Error
 
 DEPTHS: Final = range(45, 56)  # around the one at which CPython begins to defer deallocations
 

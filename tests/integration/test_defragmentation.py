@@ -8,9 +8,9 @@ import pytest
 
 from sentrio.node.system.heap import CAN_MOVE
 from sentrio.testing import ServerProcess, wait_until
-from tests.servers import node_command
-from tests.suites import long
-from tests.wire import OK, Client
+from tests.plugins.suites import long
+from tests.support.clients.wire import OK, Client
+from tests.support.deployments.servers import node_command
 
 pytestmark = pytest.mark.skipif(not CAN_MOVE, reason="needs the slab allocator")
 

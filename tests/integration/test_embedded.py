@@ -17,8 +17,8 @@ import trio
 
 from sentrio.testing import wait_until
 from sentrio.testing.embedded import EmbeddedError, EmbeddedNode
-from tests.replicas import digest, wait_for_link
-from tests.wire import OK, PONG, Client, Closed, Error, info
+from tests.support.clients.wire import OK, PONG, Client, Closed, Error, info
+from tests.support.deployments.replicas import digest, wait_for_link
 
 WORDS = ("--save", "", "--enable-debug-command", "yes")
 

@@ -13,10 +13,10 @@ from redis.retry import Retry
 
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, scale_timeout, wait_until
-from tests.background import Background
 from tests.conftest import require_newest, require_oracle, require_valkey
-from tests.servers import node_command, sentinel_command
-from tests.suites import long
+from tests.plugins.suites import long
+from tests.support.clients.background import Background
+from tests.support.deployments.servers import node_command, sentinel_command
 
 KEYS: Final = [f"key{number}" for number in range(8)]  # in both shards
 COUNT: Final = "return redis.call('INCR', KEYS[1])"

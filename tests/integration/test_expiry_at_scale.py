@@ -8,7 +8,7 @@ import pytest
 
 from sentrio.testing import scale_timeout
 from tests.conftest import StartServer
-from tests.wire import OK, Client, encode
+from tests.support.clients.wire import OK, Client, encode
 
 KEYS = 1_000_000
 PER_BATCH = 5_000

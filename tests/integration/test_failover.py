@@ -8,8 +8,8 @@ import pytest
 
 from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
-from tests.replicas import Traffic, stopped, wait_for_equality, wait_for_link
-from tests.wire import OK, Argument, Client, Error, Reply, info
+from tests.support.clients.wire import OK, Argument, Client, Error, Reply, info
+from tests.support.deployments.replicas import Traffic, stopped, wait_for_equality, wait_for_link
 
 QUICK = (
     *("--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"),

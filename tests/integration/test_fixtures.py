@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.conftest import StartServer, share
-from tests.wire import OK, Client
+from tests.support.clients.wire import OK, Client
 
 
 def test_a_shared_server_that_ends_fails_one_test_only(start_node: StartServer) -> None:

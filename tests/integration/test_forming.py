@@ -18,9 +18,16 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import SENTRIO, ClusterNode, free_port, scale_timeout
-from tests.clusters import OURS, Outcome, make_cluster, nodes_running, read_keys, run_tool
 from tests.conftest import require_oracle
-from tests.wire import call
+from tests.support.clients.wire import call
+from tests.support.deployments.clusters import (
+    OURS,
+    Outcome,
+    make_cluster,
+    nodes_running,
+    read_keys,
+    run_tool,
+)
 
 
 @pytest.fixture

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from sentrio.testing import ClusterNode, ServerProcess, wait_until
-from tests.clusters import nodes_running, run_tool, wait_until_up
 from tests.conftest import StartServer, require_program
-from tests.replicas import wait_for_link
-from tests.servers import node_command
-from tests.wire import OK, Client, Error, call, info
+from tests.support.clients.wire import OK, Client, Error, call, info
+from tests.support.deployments.clusters import nodes_running, run_tool, wait_until_up
+from tests.support.deployments.replicas import wait_for_link
+from tests.support.deployments.servers import node_command
 
 LIBRARY = """#!lua name=counting
 redis.register_function('count', function(keys, arguments)

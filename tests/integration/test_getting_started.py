@@ -9,8 +9,8 @@ from typing import Any
 
 from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT, SENTINEL_PORT_OFFSET
 from sentrio.testing import SENTRIO, Cluster, scale_timeout, wait_until
-from tests.installation import ROOT
-from tests.pages import list_command_lines
+from tests.support.checkout.installation import ROOT
+from tests.support.checkout.pages import list_command_lines
 
 PAGE = ROOT / "docs/tutorial/getting-started.md"
 PROMPT = re.compile(r"^127\.0\.0\.1:6379(?:\[\d+\])?(?:\(TX\))?> ", re.MULTILINE)

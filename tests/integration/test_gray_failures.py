@@ -18,8 +18,8 @@ from redis.exceptions import ResponseError
 from redis.retry import Retry
 
 from sentrio.testing import Cluster, Sentinels, ServerProcess, scale_timeout, wait_until
-from tests.suites import long
-from tests.wire import Client, ask
+from tests.plugins.suites import long
+from tests.support.clients.wire import Client, ask
 
 DOWN_AFTER_MS: Final = round(scale_timeout(2) * 1000)
 LONG_SECONDS: Final = (

@@ -8,8 +8,9 @@ from functools import partial
 import pytest
 
 from sentrio.testing import Cluster, ClusterNode, ServerProcess, free_port
-from tests.clusters import OURS, REAL
-from tests.sentinels import (
+from tests.support.clients.wire import OK, Client, Error, call
+from tests.support.deployments.clusters import OURS, REAL
+from tests.support.deployments.sentinels import (
     DOWN_AFTER,
     NAME,
     fields,
@@ -17,8 +18,7 @@ from tests.sentinels import (
     monitored_cluster,
     wait_for_cluster,
 )
-from tests.servers import node_command
-from tests.wire import OK, Client, Error, call
+from tests.support.deployments.servers import node_command
 
 
 @pytest.fixture(scope="module", params=[REAL, OURS])

@@ -14,8 +14,8 @@ from typing import Final
 import pytest
 
 from sentrio.node.system.network import TCP_RTO_MAX_MS
-from tests.hosts import Network, find_obstacle, make_hosted_cluster
-from tests.wire import OK, Client
+from tests.support.clients.wire import OK, Client
+from tests.support.machines.hosts import Network, find_obstacle, make_hosted_cluster
 
 CUT_SECONDS: Final = 14.0
 # Seconds after the cut. At the default intervals, a lost SYN would be sent again only after 6 s,

@@ -12,7 +12,7 @@ import psutil
 import pytest
 
 from sentrio.testing import ServerProcess
-from tests.wire import OK, Client, Closed, Error, encode
+from tests.support.clients.wire import OK, Client, Closed, Error, encode
 
 # None of these requests, even after random changes, may turn into a valid one that harms the test:
 # one that shuts the server down, pauses it, returns a million elements, or allocates 500 MB.

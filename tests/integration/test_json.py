@@ -10,11 +10,11 @@ from typing import Final
 import pytest
 
 from sentrio.testing import Cluster, ServerProcess, wait_until
-from tests.backups import back_up, expect, restore
-from tests.clusters import run_tool
 from tests.conftest import StartServer, require_oracle
-from tests.modules import LOAD_EXAMPLES
-from tests.wire import NULL_BULK, OK, Client, Error
+from tests.support.clients.wire import NULL_BULK, OK, Client, Error
+from tests.support.deployments.clusters import run_tool
+from tests.support.operator.backups import back_up, expect, restore
+from tests.support.samples.modules import LOAD_EXAMPLES
 
 KEYS: Final = ("{j}small", "{j}large")
 

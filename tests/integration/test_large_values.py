@@ -11,8 +11,8 @@ from typing import Final
 import pytest
 
 from sentrio.testing import Cluster, ServerProcess
-from tests import metered
-from tests.wire import OK, Client
+from tests.support.clients.wire import OK, Client
+from tests.support.deployments import metered
 
 MEMBERS: Final = 800_000  # of 100 bytes each
 TIMEOUT_SECONDS: Final = 300.0

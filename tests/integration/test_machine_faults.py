@@ -15,8 +15,8 @@ import pytest
 from sentrio.testing import ServerProcess, faults, wait_until
 from sentrio.testing.faults import NotPossible, fill_disk, free_disk, prepare_clock, shift_clock
 from tests.conftest import require_newest, require_oracle, require_valkey
-from tests.servers import node_command
-from tests.wire import OK, Client, Error, Null
+from tests.support.clients.wire import OK, Client, Error, Null
+from tests.support.deployments.servers import node_command
 
 COMMANDS = {
     "ours": node_command,

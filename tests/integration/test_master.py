@@ -18,14 +18,14 @@ from hypothesis import strategies as st
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.handshake import Continue, FullResync
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
-from tests.background import Background
 from tests.conftest import StartServer, require_oracle, require_program
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import Step, steps
 from tests.integration.test_replication_protocol import Link
-from tests.replicas import wait_for_link
-from tests.servers import node_command
-from tests.wire import NULL_BULK, OK, Client, Error, Push, Reply, encode, info
+from tests.support.clients.background import Background
+from tests.support.clients.wire import NULL_BULK, OK, Client, Error, Push, Reply, encode, info
+from tests.support.deployments.replicas import wait_for_link
+from tests.support.deployments.servers import node_command
 
 DEBUG: Final = ("--enable-debug-command", "yes")
 AT_ONCE: Final = ("--repl-diskless-sync-delay", "0")

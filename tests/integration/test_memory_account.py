@@ -11,8 +11,8 @@ from typing import Final
 import pytest
 
 from tests.conftest import StartServer
-from tests.suites import long
-from tests.wire import Client
+from tests.plugins.suites import long
+from tests.support.clients.wire import Client
 
 # `used_memory` may differ from the growth of the process by this fraction.
 TOLERANCE: Final = 0.15

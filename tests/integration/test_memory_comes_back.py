@@ -17,9 +17,9 @@ from bench.fragmentation import (
 )
 from sentrio.node.system.heap import CAN_MOVE
 from sentrio.testing import wait_until
-from tests.servers import node_command
-from tests.suites import long
-from tests.wire import OK, Client
+from tests.plugins.suites import long
+from tests.support.clients.wire import OK, Client
+from tests.support.deployments.servers import node_command
 
 pytestmark = pytest.mark.skipif(
     not CAN_MOVE or sys.platform != "linux", reason="needs the slab allocator and /proc"

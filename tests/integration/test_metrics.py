@@ -6,12 +6,12 @@ import pytest
 
 from sentrio.node.telemetry.catalogue import METRICS, PREFIX
 from sentrio.testing import SentinelProcess, ServerProcess, free_port, wait_until
-from tests.clusters import OURS, make_cluster
 from tests.conftest import StartServer
-from tests.replicas import wait_for_link
-from tests.scraping import Series, find, http_get, run_exporter, scrape
-from tests.servers import node_command, sentinel_command
-from tests.wire import Client, Error, call
+from tests.support.clients.scraping import Series, find, http_get, run_exporter, scrape
+from tests.support.clients.wire import Client, Error, call
+from tests.support.deployments.clusters import OURS, make_cluster
+from tests.support.deployments.replicas import wait_for_link
+from tests.support.deployments.servers import node_command, sentinel_command
 
 # Metrics about the exporter itself, or about features that Sentrio does not have.
 FOREIGN = (

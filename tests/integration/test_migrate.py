@@ -10,9 +10,9 @@ import pytest
 from sentrio.testing import ServerProcess, free_port, scale_timeout, wait_until
 from tests.conftest import StartServer, require_oracle
 from tests.integration.test_master import fill
-from tests.replicas import digest, wait_for_equality, wait_for_link
-from tests.servers import node_command
-from tests.wire import Argument, Client, Error, Null, Reply, Simple, info
+from tests.support.clients.wire import Argument, Client, Error, Null, Reply, Simple, info
+from tests.support.deployments.replicas import digest, wait_for_equality, wait_for_link
+from tests.support.deployments.servers import node_command
 
 OK = Simple(b"OK")
 DIRECTIVES = ["--enable-debug-command", "yes", "--notify-keyspace-events", "KEA"]

@@ -23,7 +23,6 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.system.network import SystemNetwork, socket_of
 from sentrio.testing import Cluster, Sentinels, Server, ServerProcess, scale_timeout, wait_until
-from tests.background import Background
 from tests.conftest import (
     StartServer,
     require_newest,
@@ -31,11 +30,12 @@ from tests.conftest import (
     require_oracle_sentinel,
     require_valkey,
 )
-from tests.migrations import IN_SYNC, LIMIT, QUICK_SYNC, Migration, read_data
-from tests.replicas import Traffic, stopped
-from tests.servers import node_command
-from tests.suites import long
-from tests.wire import Argument, Client, Closed, log_in
+from tests.plugins.suites import long
+from tests.support.clients.background import Background
+from tests.support.clients.wire import Argument, Client, Closed, log_in
+from tests.support.deployments.replicas import Traffic, stopped
+from tests.support.deployments.servers import node_command
+from tests.support.operator.migrations import IN_SYNC, LIMIT, QUICK_SYNC, Migration, read_data
 
 LIBRARY: Final = "#!lua name={0}\nredis.register_function('{0}', function() return {1} end)"
 

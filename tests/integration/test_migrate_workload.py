@@ -17,9 +17,16 @@ import pytest
 
 from sentrio.testing import Cluster, ServerProcess, wait_until
 from tests.conftest import require_newest, require_oracle, require_valkey
-from tests.migrations import IN_SYNC, LIMIT, QUICK_SYNC, Migration, drop_expired, read_data
-from tests.suites import long
-from tests.wire import Client, log_in
+from tests.plugins.suites import long
+from tests.support.clients.wire import Client, log_in
+from tests.support.operator.migrations import (
+    IN_SYNC,
+    LIMIT,
+    QUICK_SYNC,
+    Migration,
+    drop_expired,
+    read_data,
+)
 from tests.workload.requests import Requests
 
 SEED: Final = int(os.environ.get("FIRST_SEED", "1"))

@@ -8,10 +8,10 @@ import time
 import pytest
 
 from sentrio.testing import ServerProcess, wait_until
-from tests.background import Background
 from tests.conftest import StartServer
-from tests.replicas import Traffic, wait_for_equality, wait_for_link
-from tests.wire import Client, Closed, Error, info
+from tests.support.clients.background import Background
+from tests.support.clients.wire import Client, Closed, Error, info
+from tests.support.deployments.replicas import Traffic, wait_for_equality, wait_for_link
 
 MIN_WRITES = 200
 

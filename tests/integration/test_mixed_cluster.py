@@ -16,7 +16,9 @@ from sentrio.node.protocol.slots import SLOTS, find_ranges
 from sentrio.testing import Cluster, ClusterNode, scale_timeout
 from sentrio.testing.cluster import summarize_topology
 from sentrio.testing.waiting import TIMEOUT
-from tests.clusters import (
+from tests.conftest import require_oracle
+from tests.support.clients.wire import OK, PONG, Client, Error, Reply, ask, call, client_id, render
+from tests.support.deployments.clusters import (
     NODE_TIMEOUT,
     OURS,
     REAL,
@@ -24,9 +26,7 @@ from tests.clusters import (
     connected,
     make_cluster,
 )
-from tests.conftest import require_oracle
-from tests.servers import node_command
-from tests.wire import OK, PONG, Client, Error, Reply, ask, call, client_id, render
+from tests.support.deployments.servers import node_command
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ import pytest
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import SENTRIO, Cluster, RouterProcess, wait_until
-from tests.wire import Client, Error, ask
+from tests.support.clients.wire import Client, Error, ask
 
 SOURCE: Final = """
 from sentrio.modules import Context, Key, Module

@@ -11,8 +11,8 @@ import pytest
 
 from sentrio.testing import NODE, Cluster, Server, ServerProcess, StartFailed, wait_until
 from tests.conftest import StartServer, require_program
-from tests.modules import EXAMPLES, LIMITER, LOAD_EXAMPLES
-from tests.wire import OK, Client, Error, Simple
+from tests.support.clients.wire import OK, Client, Error, Simple
+from tests.support.samples.modules import EXAMPLES, LIMITER, LOAD_EXAMPLES
 
 DIRECTIVES: Final = (
     "--enable-debug-command",

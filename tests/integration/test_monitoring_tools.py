@@ -8,8 +8,8 @@ import pytest
 
 from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
-from tests.replicas import wait_for_link
-from tests.wire import Client
+from tests.support.clients.wire import Client
+from tests.support.deployments.replicas import wait_for_link
 
 # By section, because RedisInsight looks for each field in its section.
 REDIS_INSIGHT: Final = {

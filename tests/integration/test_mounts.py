@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from sentrio.testing import ServerProcess, free_port, wait_until
-from tests.servers import node_command, sentinel_command
-from tests.wire import OK, Client, Error
+from tests.support.clients.wire import OK, Client, Error
+from tests.support.deployments.servers import node_command, sentinel_command
 
 APART = ("unshare", "--map-root-user", "--mount")
 BIND = 'mount --bind "$1" "$0"'

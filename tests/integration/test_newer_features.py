@@ -7,8 +7,8 @@ import os
 
 from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
-from tests.replicas import wait_for_link
-from tests.wire import OK, Client, Error, Map, Simple, info, render
+from tests.support.clients.wire import OK, Client, Error, Map, Simple, info, render
+from tests.support.deployments.replicas import wait_for_link
 
 
 def test_a_cancelled_save_leaves_the_previous_snapshot(start_node: StartServer) -> None:

@@ -11,10 +11,10 @@ from sentrio.cluster.operator.deployment.errors import EXIT_REFUSED
 from sentrio.cluster.operator.tool.commands import cluster as tool
 from sentrio.node.protocol import refusals
 from sentrio.testing import Cluster, ClusterNode
-from tests.clusters import OURS, REAL, make_cluster
 from tests.conftest import require_newest
-from tests.servers import node_command
-from tests.wire import OK, Error, ask, call
+from tests.support.clients.wire import OK, Error, ask, call
+from tests.support.deployments.clusters import OURS, REAL, make_cluster
+from tests.support.deployments.servers import node_command
 
 
 @pytest.fixture(scope="module")

@@ -11,7 +11,7 @@ import pytest
 
 from sentrio.testing import ServerProcess
 from tests.conftest import StartServer
-from tests.wire import OK, Argument, Client, Closed, Error
+from tests.support.clients.wire import OK, Argument, Client, Closed, Error
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads peak memory from /proc")
 

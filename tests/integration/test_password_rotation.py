@@ -11,8 +11,10 @@ from pathlib import Path
 import pytest
 
 from sentrio.testing import SENTRIO, SentinelProcess, scale_timeout, wait_until
-from tests.plain_clients import Worker, use_redis_py
-from tests.rotations import (
+from tests.support.clients.plain_clients import Worker, use_redis_py
+from tests.support.clients.wire import OK, Client, Error, info
+from tests.support.deployments.servers import sentinel_command
+from tests.support.operator.rotations import (
     NEW,
     OLD,
     RotatedCluster,
@@ -21,8 +23,6 @@ from tests.rotations import (
     run_cluster,
     start_worker,
 )
-from tests.servers import sentinel_command
-from tests.wire import OK, Client, Error, info
 
 ADD = ("cluster", "password", "add", "--yes")
 RETIRE = ("cluster", "password", "retire", "--yes")

@@ -23,9 +23,9 @@ from sentrio.testing import (
     wait_until,
 )
 from tests.conftest import StartServer, require_oracle, require_program
-from tests.local_clusters import LIMIT
-from tests.servers import node_command
-from tests.wire import OK, Client, Error, Reply, info
+from tests.support.clients.wire import OK, Client, Error, Reply, info
+from tests.support.deployments.servers import node_command
+from tests.support.operator.local_clusters import LIMIT
 
 PASSWORD = "sesame"
 HELLO = "__sentinel__:hello"

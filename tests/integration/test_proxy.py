@@ -22,12 +22,12 @@ from sentrio.testing import (
     wait_until,
 )
 from sentrio.testing.proxy import CLIENTS, Proxy, ProxyError
-from tests.clusters import TOOL_DIRECTIVES, wait_until_up
 from tests.conftest import require_newest, require_oracle, require_valkey
-from tests.sentinels import NAME, QUICK, wait_for_health
-from tests.servers import node_command, sentinel_command
-from tests.suites import long
-from tests.wire import OK, ask
+from tests.plugins.suites import long
+from tests.support.clients.wire import OK, ask
+from tests.support.deployments.clusters import TOOL_DIRECTIVES, wait_until_up
+from tests.support.deployments.sentinels import NAME, QUICK, wait_for_health
+from tests.support.deployments.servers import node_command, sentinel_command
 
 HOST = "127.0.0.1"
 

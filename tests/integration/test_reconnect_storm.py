@@ -10,8 +10,8 @@ from typing import Final
 
 from bench.crowd import SPARE_FILES, allow_files
 from sentrio.testing import scale_timeout
-from tests.sentinels import NAME, QUICK, start_monitored
-from tests.wire import OK, Client, encode
+from tests.support.clients.wire import OK, Client, encode
+from tests.support.deployments.sentinels import NAME, QUICK, start_monitored
 
 CROWD: Final = 2000
 # Seconds without a reply after which a sentinel considers a server down. The clients stay longer.

@@ -9,7 +9,7 @@ import pytest
 
 from sentrio.testing import ServerProcess, scale_timeout
 from tests.conftest import require_program
-from tests.wire import Client
+from tests.support.clients.wire import Client
 
 DEFAULT_LIST = {
     "PING_INLINE",

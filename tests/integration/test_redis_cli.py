@@ -10,7 +10,7 @@ import pytest
 
 from sentrio.testing import ServerProcess, scale_timeout
 from tests.conftest import require_program
-from tests.wire import Client, encode
+from tests.support.clients.wire import Client, encode
 
 Run = Callable[..., str]
 

@@ -10,7 +10,8 @@ import pytest
 
 from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
-from tests.replicas import (
+from tests.support.clients.wire import OK, Client, Error, Simple, info
+from tests.support.deployments.replicas import (
     Traffic,
     connections_lost,
     digest,
@@ -18,8 +19,7 @@ from tests.replicas import (
     wait_for_equality,
     wait_for_link,
 )
-from tests.servers import node_command
-from tests.wire import OK, Client, Error, Simple, info
+from tests.support.deployments.servers import node_command
 
 DEBUG = ("--enable-debug-command", "yes")
 MASTER = (*DEBUG, "--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "1")

@@ -6,8 +6,8 @@ import pytest
 
 from sentrio.testing import wait_until
 from tests.conftest import StartServer
-from tests.replicas import Traffic, follow, wait_for_equality, wait_for_link
-from tests.wire import OK, Client, info
+from tests.support.clients.wire import OK, Client, info
+from tests.support.deployments.replicas import Traffic, follow, wait_for_equality, wait_for_link
 
 DEBUG = ("--enable-debug-command", "yes")
 QUICK = (*DEBUG, "--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "1")

@@ -12,7 +12,7 @@ from sentrio.node.replication.handshake import Continue, FullResync, ReplicaHand
 from sentrio.node.replication.payload import Payload
 from sentrio.testing import scale_timeout
 from tests.conftest import StartServer
-from tests.wire import Client
+from tests.support.clients.wire import Client
 
 
 class Link:

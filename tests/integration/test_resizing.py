@@ -15,8 +15,8 @@ import pytest
 import redis
 
 from sentrio.testing import SENTRIO, free_port, free_port_range, scale_timeout, wait_until
-from tests.background import Background
-from tests.local_clusters import LIMIT
+from tests.support.clients.background import Background
+from tests.support.operator.local_clusters import LIMIT
 
 
 class LocalCluster:

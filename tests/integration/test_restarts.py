@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from sentrio.testing import ClusterNode, SentinelProcess, ServerProcess, wait_until
-from tests.clusters import TOOL_DIRECTIVES, run_tool
 from tests.conftest import StartServer, require_newest, require_valkey
-from tests.replicas import digest, wait_for_equality, wait_for_link
-from tests.servers import node_command, sentinel_command
-from tests.wire import OK, Client, Reply, ask, call, render
+from tests.support.clients.wire import OK, Client, Reply, ask, call, render
+from tests.support.deployments.clusters import TOOL_DIRECTIVES, run_tool
+from tests.support.deployments.replicas import digest, wait_for_equality, wait_for_link
+from tests.support.deployments.servers import node_command, sentinel_command
 
 
 def settings(client: Client) -> dict[Reply, Reply]:

@@ -14,10 +14,10 @@ import pytest
 import redis
 
 from sentrio.testing import Cluster, Sentinels, Server, ServerProcess, wait_until
-from tests.backups import back_up, expect, restore, running_tool, wait_for_tool
-from tests.clusters import count_blocked, run_tool
 from tests.conftest import StartServer, require_newest, require_oracle, require_valkey
-from tests.servers import node_command
+from tests.support.deployments.clusters import count_blocked, run_tool
+from tests.support.deployments.servers import node_command
+from tests.support.operator.backups import back_up, expect, restore, running_tool, wait_for_tool
 
 FUTURE_MS: Final = 4_000_000_000_000
 LIBRARY: Final = '#!lua name=shop\nredis.register_function("greet", function() return "hi" end)'

@@ -11,8 +11,7 @@ import pytest
 
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, wait_until
-from tests.clusters import OURS, count_blocked, make_cluster
-from tests.wire import (
+from tests.support.clients.wire import (
     NULL,
     NULL_ARRAY,
     NULL_BULK,
@@ -30,6 +29,7 @@ from tests.wire import (
     encode,
     info,
 )
+from tests.support.deployments.clusters import OURS, count_blocked, make_cluster
 
 
 def items(reply: Reply) -> list[Reply]:

@@ -9,10 +9,7 @@ import pytest
 from sentrio.cluster.router.directives import refuse_ignored
 from sentrio.node.config import ConfigFileError, make_config
 from sentrio.testing import Cluster, RouterProcess, free_port, wait_until
-from tests.certificates import Certificates
-from tests.clusters import OURS, make_cluster
-from tests.servers import node_command
-from tests.wire import (
+from tests.support.clients.wire import (
     NULL_ARRAY,
     NULL_BULK,
     OK,
@@ -26,6 +23,9 @@ from tests.wire import (
     call,
     client_id,
 )
+from tests.support.deployments.clusters import OURS, make_cluster
+from tests.support.deployments.servers import node_command
+from tests.support.machines.certificates import Certificates
 
 PASSWORD = "secret"
 

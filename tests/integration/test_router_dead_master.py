@@ -9,8 +9,8 @@ from typing import NamedTuple
 import pytest
 
 from sentrio.testing import Cluster, RouterProcess
-from tests.clusters import OURS, make_cluster
-from tests.wire import NULL, OK, Client, Push, Verbatim, call
+from tests.support.clients.wire import NULL, OK, Client, Push, Verbatim, call
+from tests.support.deployments.clusters import OURS, make_cluster
 
 
 class Scene(NamedTuple):

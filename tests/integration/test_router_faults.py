@@ -18,10 +18,10 @@ from sentrio.testing import (
     scale_timeout,
     wait_until,
 )
-from tests.clusters import OURS, count_blocked, make_cluster, run_tool
-from tests.plain_clients import Crowd, Execute, use_redis_cli, use_redis_py
-from tests.suites import long
-from tests.wire import OK, Client, Error, call, encode, info
+from tests.plugins.suites import long
+from tests.support.clients.plain_clients import Crowd, Execute, use_redis_cli, use_redis_py
+from tests.support.clients.wire import OK, Client, Error, call, encode, info
+from tests.support.deployments.clusters import OURS, count_blocked, make_cluster, run_tool
 
 
 @pytest.fixture(scope="module")

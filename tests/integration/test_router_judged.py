@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 from sentrio.testing import Cluster, RouterProcess, ServerProcess
-from tests.clusters import OURS, make_cluster
 from tests.conftest import require_newest
-from tests.wire import Client, Reply
+from tests.support.clients.wire import Client, Reply
+from tests.support.deployments.clusters import OURS, make_cluster
 
 KEYS = ["a", "b", "c", "d", "e", "f"]
 SCRIPT = "redis.call('INCR', KEYS[1]) return redis.call('GET', KEYS[1])"

@@ -8,8 +8,8 @@ import pytest
 
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, RouterProcess
-from tests.clusters import OURS, make_cluster, run_tool
-from tests.wire import NULL, NULL_ARRAY, OK, Client, Push, call
+from tests.support.clients.wire import NULL, NULL_ARRAY, OK, Client, Push, call
+from tests.support.deployments.clusters import OURS, make_cluster, run_tool
 
 EVERYTHING = Push([b"invalidate", NULL])
 

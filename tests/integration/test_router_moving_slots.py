@@ -9,8 +9,8 @@ import pytest
 
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster
-from tests.clusters import OURS, make_cluster
-from tests.wire import Client, call
+from tests.support.clients.wire import Client, call
+from tests.support.deployments.clusters import OURS, make_cluster
 
 SLOT = key_slot(b"t")
 # So many that the reply to KEYS comes in chunks.

@@ -6,8 +6,8 @@ from typing import Any
 
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import RouterProcess
-from tests.clusters import OURS, make_cluster
-from tests.wire import OK, Client, call
+from tests.support.clients.wire import OK, Client, call
+from tests.support.deployments.clusters import OURS, make_cluster
 
 SLOT = key_slot(b"t")
 

@@ -14,10 +14,10 @@ import pytest
 import redis
 
 from sentrio.testing import Cluster, RouterProcess, ServerProcess, wait_until
-from tests.clusters import OURS, REAL, make_cluster, run_tool
 from tests.conftest import require_oracle
 from tests.integration.test_top import read_json
-from tests.wire import OK, PONG, Client, Double, Error, Map, Push, Reply, Simple
+from tests.support.clients.wire import OK, PONG, Client, Double, Error, Map, Push, Reply, Simple
+from tests.support.deployments.clusters import OURS, REAL, make_cluster, run_tool
 
 KEYS = ("b", "c", "a")  # one for each of three masters, in their order
 

@@ -9,8 +9,8 @@ import pytest
 
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, RouterProcess
-from tests.clusters import OURS, make_cluster
-from tests.wire import NULL_ARRAY, OK, QUEUED, Client, Error, Reply, call, encode
+from tests.support.clients.wire import NULL_ARRAY, OK, QUEUED, Client, Error, Reply, call, encode
+from tests.support.deployments.clusters import OURS, make_cluster
 
 SLOT = key_slot(b"t")
 SCRIPT = "redis.call('mset',KEYS[1],2,KEYS[2],2)return(0)"

@@ -10,8 +10,8 @@ import pytest
 
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, ClusterNode, RouterProcess, wait_until
-from tests.clusters import OURS, count_blocked, make_cluster
-from tests.wire import OK, QUEUED, Client, Error, Reply, call, encode
+from tests.support.clients.wire import OK, QUEUED, Client, Error, Reply, call, encode
+from tests.support.deployments.clusters import OURS, count_blocked, make_cluster
 
 NAMES = {b"name %d" % number for number in range(1000)}
 

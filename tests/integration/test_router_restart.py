@@ -20,9 +20,18 @@ from redis import Redis, Sentinel
 from sentrio.node.server.succession import FAILURE
 from sentrio.node.system.parent import is_running
 from sentrio.testing import Cluster, RouterProcess, free_port, scale_timeout, wait_until
-from tests.background import Background
-from tests.router_restarts import NO_DEADLINE, Counter, RestartableRouter, drain
-from tests.wire import NULL_ARRAY, OK, PONG, QUEUED, Client, Reply, client_id, encode
+from tests.support.clients.background import Background
+from tests.support.clients.wire import (
+    NULL_ARRAY,
+    OK,
+    PONG,
+    QUEUED,
+    Client,
+    Reply,
+    client_id,
+    encode,
+)
+from tests.support.deployments.router_restarts import NO_DEADLINE, Counter, RestartableRouter, drain
 
 MOVE = "return redis.call('INCR', KEYS[1]) + redis.call('INCR', KEYS[2])"
 

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 
 from sentrio.testing import Cluster
-from tests.clusters import OURS, make_cluster
-from tests.wire import OK, Client, Error, Reply
+from tests.support.clients.wire import OK, Client, Error, Reply
+from tests.support.deployments.clusters import OURS, make_cluster
 
 DIRECTIVES = (
     *("--enable-debug-command", "no", "--rename-command", "KEYS", "hidden-keys"),

@@ -22,9 +22,7 @@ from sentrio.testing import (
     scale_timeout,
     wait_until,
 )
-from tests.clusters import OURS, count_blocked, make_cluster
-from tests.servers import node_command
-from tests.wire import (
+from tests.support.clients.wire import (
     NULL,
     NULL_ARRAY,
     OK,
@@ -39,6 +37,8 @@ from tests.wire import (
     encode,
     info,
 )
+from tests.support.deployments.clusters import OURS, count_blocked, make_cluster
+from tests.support.deployments.servers import node_command
 
 DIRECTIVES = ("--cluster-databases", "32", "--busy-reply-threshold", "50")
 EVERYTHING = Push([b"invalidate", NULL])

@@ -10,8 +10,8 @@ import pytest
 
 from sentrio.cluster.machine.transactions.participant import MAX_OPEN_MS
 from sentrio.testing import Cluster, ServerProcess, wait_until
-from tests.clusters import OURS, make_cluster
-from tests.wire import NULL_BULK, OK, Client, Error, Reply, encode
+from tests.support.clients.wire import NULL_BULK, OK, Client, Error, Reply, encode
+from tests.support.deployments.clusters import OURS, make_cluster
 
 # The keys "b" and "c" are at the first master, and "a" is at the second.
 

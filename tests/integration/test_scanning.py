@@ -13,7 +13,7 @@ from dataclasses import dataclass
 import pytest
 
 from sentrio.testing import ServerProcess
-from tests.wire import Client, Reply
+from tests.support.clients.wire import Client, Reply
 
 # More than a hash keeps in one listpack, which a call returns whole.
 STABLE = 700

@@ -13,9 +13,9 @@ import pytest
 
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from tests.conftest import StartServer
-from tests.replicas import digest, wait_for_equality, wait_for_link
-from tests.servers import node_command
-from tests.wire import OK, PONG, Client, Error, Map, Push, Simple, info
+from tests.support.clients.wire import OK, PONG, Client, Error, Map, Push, Simple, info
+from tests.support.deployments.replicas import digest, wait_for_equality, wait_for_link
+from tests.support.deployments.servers import node_command
 
 ENDLESS = "while true do end"
 # Counts in a loop for about as many milliseconds of processor time.

@@ -18,13 +18,13 @@ from sentrio.testing import (
     scale_timeout,
     wait_until,
 )
-from tests import spanning
-from tests.background import Background
-from tests.backups import back_up, expect, restore
-from tests.clusters import OURS, REAL, count_blocked, make_cluster
 from tests.conftest import require_oracle
-from tests.servers import node_command
-from tests.wire import OK, Client
+from tests.support.clients.background import Background
+from tests.support.clients.wire import OK, Client
+from tests.support.deployments.clusters import OURS, REAL, count_blocked, make_cluster
+from tests.support.deployments.servers import node_command
+from tests.support.operator.backups import back_up, expect, restore
+from tests.support.samples import spanning
 
 KEYS: Final = [f"book:{number}" for number in range(40)]
 SCHEMA: Final = ("SCHEMA", "$.n", "AS", "n", "NUMERIC")

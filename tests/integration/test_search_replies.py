@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from sentrio.testing import NODE, Cluster, ServerProcess
-from tests.inprocess import LocalServer
-from tests.products import list_setup, to_words
-from tests.wire import Client, Reply, info
+from tests.support.clients.wire import Client, Reply, info
+from tests.support.engine.inprocess import LocalServer
+from tests.support.samples.products import list_setup, to_words
 
 SEARCHES = [
     "* LIMIT 0 0",

@@ -22,9 +22,16 @@ import redis.sentinel
 
 from sentrio.testing import SentinelProcess, Sentinels, ServerProcess, scale_timeout, wait_until
 from tests.conftest import require_oracle, require_oracle_sentinel, require_program
-from tests.sentinels import NAME, QUICK, check_logs, fields, start_monitored, wait_for_health
-from tests.servers import sentinel_command
-from tests.wire import OK, Client, Closed, Error, Reply, ask, info
+from tests.support.clients.wire import OK, Client, Closed, Error, Reply, ask, info
+from tests.support.deployments.sentinels import (
+    NAME,
+    QUICK,
+    check_logs,
+    fields,
+    start_monitored,
+    wait_for_health,
+)
+from tests.support.deployments.servers import sentinel_command
 
 # redis-py does not annotate these.
 Finder: Any = redis.sentinel.Sentinel

@@ -14,8 +14,8 @@ from sentrio.node.system.bug_log import BUG_LOG_VARIABLE
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from sentrio.testing.process import STOP_TIMEOUT
 from tests.conftest import StartServer
-from tests.replicas import stopped
-from tests.wire import OK, Client, Closed, Error, info
+from tests.support.clients.wire import OK, Client, Closed, Error, info
+from tests.support.deployments.replicas import stopped
 
 pytestmark = pytest.mark.usefixtures("without_forks")
 

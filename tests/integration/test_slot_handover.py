@@ -12,10 +12,10 @@ from sentrio.cluster.operator.tool import handover
 from sentrio.node.client.codec import Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.testing import Cluster, ClusterNode, scale_timeout
-from tests.clusters import OURS, REAL, make_cluster, run_tool
 from tests.conftest import require_oracle
-from tests.tags import tags_of
-from tests.wire import ask, call
+from tests.support.clients.wire import ask, call
+from tests.support.deployments.clusters import OURS, REAL, make_cluster, run_tool
+from tests.support.samples.tags import tags_of
 
 KEY = b"{%b}" % tags_of([0])[0]
 

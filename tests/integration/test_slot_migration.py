@@ -8,10 +8,10 @@ import pytest
 
 from sentrio.node.protocol.slots import find_ranges
 from sentrio.testing import Cluster, ClusterNode
-from tests.background import Background
-from tests.clusters import OURS, REAL, ask_owner, list_keys, make_cluster
 from tests.conftest import require_valkey
-from tests.wire import OK, Client, Error, call
+from tests.support.clients.background import Background
+from tests.support.clients.wire import OK, Client, Error, call
+from tests.support.deployments.clusters import OURS, REAL, ask_owner, list_keys, make_cluster
 
 DATABASES = 2
 TAGS = [f"{{{n}}}" for n in range(40)]

@@ -11,8 +11,6 @@ import pytest
 
 from sentrio.testing import Cluster, free_port
 from sentrio.testing.faults import fill_disk, free_disk
-from tests.certificates import Certificates
-from tests.clusters import OURS, REAL, ask_owner, make_cluster
 from tests.conftest import require_valkey
 from tests.integration.test_slot_migration import (
     check_failed,
@@ -24,8 +22,10 @@ from tests.integration.test_slot_migration import (
     read_all,
     release,
 )
-from tests.servers import node_command
-from tests.wire import call
+from tests.support.clients.wire import call
+from tests.support.deployments.clusters import OURS, REAL, ask_owner, make_cluster
+from tests.support.deployments.servers import node_command
+from tests.support.machines.certificates import Certificates
 
 WORDS: Final = ("--cluster-allow-replica-migration", "no", "--appendonly", "yes")
 # Starts our node in a process that cannot fork while the file exists.

@@ -17,9 +17,20 @@ from sentrio.node.server.connection import MAX_HALF_CLOSE_DELAY_MS
 from sentrio.node.system.heap import CAN_MOVE
 from sentrio.node.types.list.commands import NEAR_ELEMENTS
 from sentrio.testing import Cluster, Server, ServerProcess, wait_until
-from tests.servers import node_command
-from tests.suites import long
-from tests.wire import OK, PONG, Argument, Client, Closed, Error, Push, Reply, client_id, encode
+from tests.plugins.suites import long
+from tests.support.clients.wire import (
+    OK,
+    PONG,
+    Argument,
+    Client,
+    Closed,
+    Error,
+    Push,
+    Reply,
+    client_id,
+    encode,
+)
+from tests.support.deployments.servers import node_command
 
 # More than the buffers of a socket and a pipe hold, so the child stays until its client reads.
 LONG: Final[list[Reply]] = [b"%04d" % number * 25_000 for number in range(160)]

@@ -17,11 +17,11 @@ from pathlib import Path
 import pytest
 
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
-from tests import metered
 from tests.conftest import StartServer, require_oracle
-from tests.replicas import digest
-from tests.servers import node_command
-from tests.wire import OK, Argument, Client, Closed, Error, Simple, info
+from tests.support.clients.wire import OK, Argument, Client, Closed, Error, Simple, info
+from tests.support.deployments import metered
+from tests.support.deployments.replicas import digest
+from tests.support.deployments.servers import node_command
 
 DEBUG = ("--enable-debug-command", "yes")
 TIMEOUT_SECONDS = 60.0

@@ -8,8 +8,8 @@ from typing import Final
 import pytest
 
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
-from tests import metered
-from tests.wire import OK, Client, Error, Simple
+from tests.support.clients.wire import OK, Client, Error, Simple
+from tests.support.deployments import metered
 
 MEMBERS: Final = 1_000_000
 KEYS: Final = 300_000

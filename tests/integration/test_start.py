@@ -17,8 +17,8 @@ import redis
 
 from sentrio.testing import ServerProcess, free_port, scale_timeout
 from tests.conftest import StartServer
-from tests.servers import node_command
-from tests.wire import OK, PONG, Client, Error
+from tests.support.clients.wire import OK, PONG, Client, Error
+from tests.support.deployments.servers import node_command
 
 pytestmark = pytest.mark.usefixtures("without_forks")
 

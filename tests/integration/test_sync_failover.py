@@ -9,7 +9,7 @@ import pytest
 
 from sentrio.testing import Cluster, Sentinels, ServerProcess
 from sentrio.testing.outages import kill_all
-from tests.servers import node_command, sentinel_command
+from tests.support.deployments.servers import node_command, sentinel_command
 
 NEVER_MS = 3_600_000  # a failover that waited for a timeout would not happen within a test
 

@@ -12,7 +12,7 @@ import pytest
 
 from sentrio.testing import NODE, SENTRIO, Cluster, Sentinels, ServerProcess, wait_until
 from tests.conftest import require_oracle
-from tests.suites import long
+from tests.plugins.suites import long
 
 
 def read_json(*words: str) -> Any:

@@ -11,7 +11,17 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from sentrio.testing import Sentinels, ServerProcess, wait_until
-from tests.wire import Argument, Client, Error, Null, Reply, Simple, ask, client_id, encode
+from tests.support.clients.wire import (
+    Argument,
+    Client,
+    Error,
+    Null,
+    Reply,
+    Simple,
+    ask,
+    client_id,
+    encode,
+)
 
 OK = Simple(b"OK")
 FOREVER_MS = 600_000

@@ -13,10 +13,10 @@ import pytest
 from sentrio.node.client.info import parse_info
 from sentrio.node.protocol.slots import SLOTS
 from sentrio.testing import Cluster, ClusterNode
-from tests.clusters import OURS, REAL, Books, ask_owner, make_cluster, run_tool
 from tests.conftest import require_newest, require_valkey
 from tests.integration.test_slot_migration import migrate
-from tests.wire import OK, call
+from tests.support.clients.wire import OK, call
+from tests.support.deployments.clusters import OURS, REAL, Books, ask_owner, make_cluster, run_tool
 
 SLOT = "3300"  # of the key "b"
 

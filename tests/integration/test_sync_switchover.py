@@ -28,10 +28,10 @@ from sentrio.testing import (
     wait_until,
 )
 from sentrio.testing.in_sync import make_directives
-from tests.background import Background
-from tests.local_clusters import up
-from tests.suites import long
-from tests.wire import Client, info
+from tests.plugins.suites import long
+from tests.support.clients.background import Background
+from tests.support.clients.wire import Client, info
+from tests.support.operator.local_clusters import up
 
 Group = Sentinels | Cluster
 

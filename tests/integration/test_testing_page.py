@@ -12,8 +12,8 @@ from typing import Final
 import pytest
 
 from sentrio.testing import scale_timeout
-from tests.installation import ROOT
-from tests.servers import PACKAGES
+from tests.support.checkout.installation import ROOT
+from tests.support.deployments.servers import PACKAGES
 
 PAGE: Final = (ROOT / "docs/how-to/testing.md").read_text(encoding="utf-8")
 EXAMPLES: Final = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)

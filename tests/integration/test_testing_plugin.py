@@ -12,8 +12,8 @@ import pytest
 
 from sentrio.testing import wait_until
 from tests.conftest import require_newest, require_oracle, require_valkey
-from tests.servers import PACKAGES
-from tests.suites import long
+from tests.plugins.suites import long
+from tests.support.deployments.servers import PACKAGES
 
 PLUGIN = "sentrio.testing.plugin"
 LIMIT = 100.0

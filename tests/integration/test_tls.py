@@ -13,10 +13,10 @@ import pytest
 import redis
 
 from sentrio.testing import ServerProcess, free_port, scale_timeout, wait_until
-from tests.certificates import Certificates
 from tests.conftest import StartServer, require_program
-from tests.replicas import wait_for_link
-from tests.wire import OK, Client, Error, info
+from tests.support.clients.wire import OK, Client, Error, info
+from tests.support.deployments.replicas import wait_for_link
+from tests.support.machines.certificates import Certificates
 
 
 @pytest.fixture(scope="module")

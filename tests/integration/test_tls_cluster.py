@@ -18,13 +18,13 @@ from sentrio.testing import (
     scale_timeout,
     wait_until,
 )
-from tests.certificates import Certificates
-from tests.clusters import OURS, REAL, ask_owner, make_cluster
 from tests.conftest import StartServer, require_oracle, require_oracle_sentinel
-from tests.replicas import wait_for_link
-from tests.sentinels import NAME, fields
-from tests.servers import node_command, sentinel_command
-from tests.wire import Client, call, info
+from tests.support.clients.wire import Client, call, info
+from tests.support.deployments.clusters import OURS, REAL, ask_owner, make_cluster
+from tests.support.deployments.replicas import wait_for_link
+from tests.support.deployments.sentinels import NAME, fields
+from tests.support.deployments.servers import node_command, sentinel_command
+from tests.support.machines.certificates import Certificates
 
 
 def ask(certificates: Certificates, port: int, request: str) -> str:

@@ -29,7 +29,7 @@ from sentrio.testing import (
     wait_until,
 )
 from tests.conftest import StartServer
-from tests.servers import node_command, sentinel_command
+from tests.support.deployments.servers import node_command, sentinel_command
 
 DAY = 24 * 3600
 REJECTED = "The TLS files have changed, but cannot be used. "

@@ -22,10 +22,10 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import SENTRIO, Cluster, ClusterNode, Sentinels, ServerProcess, scale_timeout
-from tests.clusters import nodes_running, run_tool, wait_until_up
 from tests.conftest import require_oracle
-from tests.sentinels import start_monitored
-from tests.servers import node_command
+from tests.support.deployments.clusters import nodes_running, run_tool, wait_until_up
+from tests.support.deployments.sentinels import start_monitored
+from tests.support.deployments.servers import node_command
 
 LIMIT = 60.0
 LEAVE_SCREEN = b"\x1b[?1049l"

@@ -23,14 +23,14 @@ from sentrio.testing import (
     wait_until,
 )
 from sentrio.testing.group import SYNC_AT_ONCE
-from tests.clusters import NODE_DIRECTIVES
 from tests.conftest import require_program
-from tests.containers import CONTAINER, Programs, read_compose, read_settings
-from tests.hosts import Host, Network, find_obstacle, make_hosted_cluster
-from tests.replicas import wait_for_link
-from tests.sentinels import NAME
-from tests.servers import node_command, sentinel_command
-from tests.wire import OK, Client, call
+from tests.support.clients.wire import OK, Client, call
+from tests.support.deployments.clusters import NODE_DIRECTIVES
+from tests.support.deployments.replicas import wait_for_link
+from tests.support.deployments.sentinels import NAME
+from tests.support.deployments.servers import node_command, sentinel_command
+from tests.support.machines.containers import CONTAINER, Programs, read_compose, read_settings
+from tests.support.machines.hosts import Host, Network, find_obstacle, make_hosted_cluster
 
 KEYS: Final = [f"key-{number}" for number in range(40)]
 

@@ -25,10 +25,10 @@ from redis.cluster import RedisCluster
 from sentrio.testing import SENTRIO, ServerProcess, free_port_range, scale_timeout, wait_until
 from sentrio.testing.ports import is_free
 from tests.conftest import StartServer, require_oracle
-from tests.local_clusters import LIMIT, up, up_words
-from tests.sentinels import fields
-from tests.servers import node_command
-from tests.wire import OK, Client, Error, info
+from tests.support.clients.wire import OK, Client, Error, info
+from tests.support.deployments.sentinels import fields
+from tests.support.deployments.servers import node_command
+from tests.support.operator.local_clusters import LIMIT, up, up_words
 
 KINDS = os.environ.get("SENTRIO_CLUSTER_KINDS", "redis").split(",")
 NODES = 6

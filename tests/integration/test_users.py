@@ -22,11 +22,11 @@ from sentrio.testing import (
     wait_until,
 )
 from sentrio.testing.access import Access
-from tests.clusters import OURS, make_cluster
-from tests.sentinels import NAME, QUICK, start_monitored
-from tests.servers import node_command
-from tests.users import ON_SENTINELS, PASSWORD, RIGHTS, define
-from tests.wire import OK, Client, info, log_in
+from tests.support.checkout.users import ON_SENTINELS, PASSWORD, RIGHTS, define
+from tests.support.clients.wire import OK, Client, info, log_in
+from tests.support.deployments.clusters import OURS, make_cluster
+from tests.support.deployments.sentinels import NAME, QUICK, start_monitored
+from tests.support.deployments.servers import node_command
 
 pytestmark = pytest.mark.timeout(scale_timeout(400))
 LIMIT = 90.0

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from sentrio.testing import SENTRIO, Cluster, ClusterNode, scale_timeout, wait_until
-from tests.servers import node_command
+from tests.support.deployments.servers import node_command
 
 PASSWORD = "secret"
 LIMIT = 60.0

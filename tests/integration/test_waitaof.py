@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from sentrio.testing import wait_until
 from tests.conftest import StartServer
-from tests.replicas import follow, stopped, wait_for_equality
-from tests.wire import OK, Client, Error, info
+from tests.support.clients.wire import OK, Client, Error, info
+from tests.support.deployments.replicas import follow, stopped, wait_for_equality
 
 AT_ONCE = ("--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes")
 LOGGED = (*AT_ONCE, "--appendonly", "yes")

@@ -15,11 +15,17 @@ import pytest
 from sentrio.cluster.operator.deployment.slot_jobs import REDIS, VALKEY
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import SENTRIO, ClusterNode, scale_timeout, wait_until
-from tests.clusters import Books, nodes_running, plant, requiring_password, run_tool
 from tests.conftest import require_newest, require_valkey
-from tests.servers import node_command
-from tests.tags import tags_of
-from tests.wire import OK, Client, call
+from tests.support.clients.wire import OK, Client, call
+from tests.support.deployments.clusters import (
+    Books,
+    nodes_running,
+    plant,
+    requiring_password,
+    run_tool,
+)
+from tests.support.deployments.servers import node_command
+from tests.support.samples.tags import tags_of
 
 # Between nodes of Valkey with several databases ("valkey-16"), the tool moves key by key.
 DATABASES = {"ours": (0, 3, 15), "valkey": (0,), "redis": (0,), "valkey-16": (0, 3, 15)}

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from sentrio.testing import free_port, scale_timeout, wait_until
-from tests.certificates import Certificates
 from tests.conftest import require_fetched
 from tests.kubernetes.programs import locate_program
+from tests.support.machines.certificates import Certificates
 
 Object = dict[str, Any]
 

@@ -23,9 +23,9 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from sentrio.testing import scale_timeout
-from tests.containers import CONTAINER, Programs
-from tests.hosts import Host, Network
 from tests.kubernetes.control_plane import NAMESPACE, ControlPlane, Object
+from tests.support.machines.containers import CONTAINER, Programs
+from tests.support.machines.hosts import Host, Network
 
 ADDRESS_COUNT: Final = 20
 POLL_SECONDS: Final = 0.5

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from tests.oracles import fetch_and_exit, locate
+from tests.tools.oracles import fetch_and_exit, locate
 
 SERVER: Final = "kubernetes-server=1.34"
 # The packages, by program.

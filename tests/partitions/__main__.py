@@ -12,11 +12,11 @@ from typing import Final
 
 from sentrio.cluster.operator.chaos.schedule import KILL, STOP, generate_schedule
 from sentrio.testing import SENTRIO
-from tests.hosts import find_obstacle
-from tests.oracles import use_fetched
 from tests.partitions.page import FAULTS, format_page
 from tests.partitions.systems import SIZES, find_systems
 from tests.partitions.trial import Trial, make_settings, run_trials
+from tests.support.machines.hosts import find_obstacle
+from tests.tools.oracles import use_fetched
 
 KINDS: Final = (KILL, STOP, *FAULTS)  # kills and pauses are drawn twice as often
 
@@ -47,7 +47,9 @@ def parse_arguments() -> argparse.Namespace:
 def plan_trials(options: argparse.Namespace) -> list[Trial]:
     systems = find_systems()
     if missing := [name for name in options.systems if name not in systems]:
-        sys.exit(f"There is no server for {missing[0]}. Fetch it with `python -m tests.oracles`.")
+        sys.exit(
+            f"There is no server for {missing[0]}. Fetch it with `python -m tests.tools.oracles`."
+        )
     trials = []
     for layout in options.layouts:
         settings = make_settings(layout, options.seed, options.rate, options.seconds)

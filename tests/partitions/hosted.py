@@ -15,7 +15,6 @@ from sentrio.testing import Cluster, SentinelProcess, Sentinels, ServerProcess
 from sentrio.testing.group import SERVICE
 from sentrio.testing.outages import start_all
 from sentrio.testing.programs import format_directives
-from tests.hosts import DROP, RESET, Host, Network
 from tests.partitions.shapes import REJECT, SHAPES, HostMap
 from tests.partitions.systems import (
     CLUSTER,
@@ -26,6 +25,7 @@ from tests.partitions.systems import (
     SIZES,
     System,
 )
+from tests.support.machines.hosts import DROP, RESET, Host, Network
 
 
 def count_hosts(layout: str) -> int:

@@ -8,8 +8,8 @@ from typing import Final
 from sentrio.cluster.operator.chaos.schedule import ClusterSize
 from sentrio.testing import NODE, SENTINEL
 from sentrio.testing.programs import Directives
-from tests.oracles import read_version
-from tests.servers import newest_command, valkey_command
+from tests.support.deployments.servers import newest_command, valkey_command
+from tests.tools.oracles import read_version
 
 MONITORED: Final = "sentinels"
 CLUSTER: Final = "cluster"

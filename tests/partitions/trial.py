@@ -24,10 +24,10 @@ from sentrio.cluster.operator.chaos.schedule import Fault
 from sentrio.node.client.login import Credentials
 from sentrio.testing import scale_timeout
 from sentrio.testing.process import CRASH_MARKER
-from tests.hosts import Network
 from tests.partitions.hosted import HostConnector, HostedTarget, count_hosts
 from tests.partitions.monitored import MonitoredDeployment
 from tests.partitions.systems import CLUSTER, SIZES, System
+from tests.support.machines.hosts import Network
 
 CLIENTS_PER_SHARD: Final = 8
 RECOVERY_TIMEOUT_SECONDS: Final = 90.0

@@ -22,7 +22,7 @@ import psutil
 import sentrio
 from sentrio.node.system.bug_log import record_bug
 from sentrio.testing import wait_until
-from tests import hosts
+from tests.support.machines import hosts
 
 SYSTEMD: Final = "/lib/systemd/systemd"
 SYSTEM_PYTHON: Final = Path("/usr/bin/python3")

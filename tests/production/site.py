@@ -19,11 +19,11 @@ from redis.retry import Retry
 
 from sentrio.testing import scale_timeout, wait_until
 from tests.applications.packages import install_packages
-from tests.background import Background
-from tests.hosts import UNPLUG, Network
-from tests.installation import ROOT
-from tests.pages import PRODUCTION_GUIDE, list_command_lines, write_program
 from tests.production.machines import Machine, write_ssh
+from tests.support.checkout.installation import ROOT
+from tests.support.checkout.pages import PRODUCTION_GUIDE, list_command_lines, write_program
+from tests.support.clients.background import Background
+from tests.support.machines.hosts import UNPLUG, Network
 
 ADDRESS: Final = "10.0.0.100"
 LIMIT_SECONDS: Final = 180.0

@@ -23,7 +23,6 @@ from redis.retry import Retry
 
 from sentrio.testing import wait_until
 from tests.conftest import require_program
-from tests.modules import EXAMPLES
 from tests.production.machines import find_obstacle, write_script
 from tests.production.site import (
     LIMIT_SECONDS,
@@ -35,6 +34,7 @@ from tests.production.site import (
     read_writes,
 )
 from tests.production.wheels import write_wheels
+from tests.support.samples.modules import EXAMPLES
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 

@@ -9,9 +9,9 @@ import tempfile
 import zipfile
 from pathlib import Path
 
-from tests.installation import ROOT
-from tests.pages import PRODUCTION_GUIDE
 from tests.production.machines import PACKAGE_FOLDERS, SYSTEM_PYTHON
+from tests.support.checkout.installation import ROOT
+from tests.support.checkout.pages import PRODUCTION_GUIDE
 
 
 def build_wheels(folder: Path, commit: str) -> None:

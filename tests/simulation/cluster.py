@@ -34,7 +34,7 @@ from tests.simulation.peer import FIRST_BUS_PORT, Peer, SimulatedLink
 from tests.simulation.schedule import Deed
 from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
-from tests.topologies import check_topology
+from tests.support.engine.topologies import check_topology
 from tests.workload.platform import Broken
 
 FORMATION: Final = 40.0

@@ -29,8 +29,8 @@ from sentrio.node.lua.portable import PortableMachine
 from sentrio.node.lua.sandbox import Sandbox
 from sentrio.node.modules.json.scanner import compact
 from sentrio.sentinel.config_file import ConfigReader
-from tests.inprocess import LocalServer
 from tests.simulation.everything import Simulation, run_workload
+from tests.support.engine.inprocess import LocalServer
 from tests.workload.churn import ChurnWorkload
 from tests.workload.sync_rounds import draw_sync_deployment
 

@@ -25,7 +25,6 @@ from sentrio.node.server.hub import Hub
 from sentrio.node.server.server import Server, ShutdownRefused, ShutdownRequest
 from sentrio.node.services.slow_reads.execution import Work
 from sentrio.node.system.log import Log
-from tests.inprocess import LocalClient
 from tests.simulation.disk import DiskFiles, PowerCut, Step
 from tests.simulation.model import read_lists
 from tests.simulation.network import Network
@@ -33,7 +32,8 @@ from tests.simulation.process import PORT, Process
 from tests.simulation.read_child import SimulatedReadChild
 from tests.simulation.sockets import HostNetwork
 from tests.simulation.timeline import Planned, Timeline
-from tests.wire import Closed, Error
+from tests.support.clients.wire import Closed, Error
+from tests.support.engine.inprocess import LocalClient
 
 
 class Playback:

@@ -14,7 +14,7 @@ from sentrio.node.replication.failover import NONE
 from tests.simulation.histories import Histories
 from tests.simulation.machine import Machine
 from tests.simulation.process import PORT
-from tests.wire import Error
+from tests.support.clients.wire import Error
 from tests.workload.platform import Broken
 
 

@@ -18,6 +18,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from sentrio.node.protocol.slots import key_slot
+from tests.plugins.suites import long
 from tests.simulation.contents import describe_data
 from tests.simulation.disk import _File
 from tests.simulation.everything import Node
@@ -25,7 +26,6 @@ from tests.simulation.test_cross_slot import at_step, get_participant
 from tests.simulation.test_exactly_once import Pipeline, Scene, play
 from tests.simulation.test_large_values import CHUNKS, list_values
 from tests.simulation.two_shards import SLOT
-from tests.suites import long
 from tests.workload.deployment import NotYet, Shard
 from tests.workload.resharding import move_slot
 

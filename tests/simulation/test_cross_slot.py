@@ -19,9 +19,9 @@ from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.engine.component import find_component
+from tests.plugins.suites import long
 from tests.simulation.everything import Node
 from tests.simulation.test_exactly_once import SCRIPT, Pipeline, Scene, play
-from tests.suites import long
 from tests.workload.platform import Process
 
 PREPARED_KEY: Final = b"{b}account"

@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
+from tests.plugins.suites import long
 from tests.simulation.everything import OFFLOADING_SEED
-from tests.suites import long
 
 
 @pytest.mark.parametrize("seed", [OFFLOADING_SEED, *map(long, range(1, 6))])

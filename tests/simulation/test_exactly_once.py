@@ -23,9 +23,9 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
 from sentrio.node.engine.component import find_component
 from sentrio.node.engine.recording import MAX_RECORD_BYTES
+from tests.plugins.suites import long
 from tests.simulation.everything import Node, Simulation
 from tests.simulation.two_shards import BUSY_KEY, TwoShards, get_record, is_recorded, run_scenario
-from tests.suites import long
 from tests.workload.platform import Process
 
 Pipeline = Sequence[Sequence[Word]]

@@ -11,8 +11,8 @@ from sentrio.node.replication.sync.stalls import StallReports
 from sentrio.sentinel.machine import machine
 from sentrio.sentinel.machine.machine import SentinelMachine
 from sentrio.sentinel.machine.records import RecordFollower
+from tests.plugins.suites import long
 from tests.simulation.gray import FAULTS, run_gray
-from tests.suites import long
 from tests.workload.platform import Broken
 
 # CI runs these faults without a router, and these with one.

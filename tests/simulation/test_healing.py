@@ -11,10 +11,10 @@ from typing import Final
 
 import pytest
 
+from tests.plugins.suites import long
 from tests.simulation.cluster import ClusterWorld
 from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
-from tests.suites import long
 
 STEP: Final = 0.1
 # Connection attempts are repeated each second, and a node that another one has reached tries to

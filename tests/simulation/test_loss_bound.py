@@ -8,10 +8,10 @@ import pytest
 import trio
 import trio.testing
 
-from tests.inprocess import LocalClient
 from tests.simulation.machine import Machine, Playback
 from tests.simulation.test_scenarios import story, until
 from tests.simulation.test_sync_scenarios import play
+from tests.support.engine.inprocess import LocalClient
 from tests.workload.deployment import TAGS, NotYet
 from tests.workload.sync_deployment import SyncCluster, SyncMonitored
 

@@ -26,7 +26,9 @@ def play(scenario: Callable[[TwoShards], Awaitable[None]], split: int = SLOTS //
         assert await cluster.route(cluster.first[0], "SET", KEYS[0], 1) == b"OK"
         await scenario(cluster)
 
-    run_scenario(prepare, "loadmodule tests.spanning", "appendfsync always", split=split)
+    run_scenario(
+        prepare, "loadmodule tests.support.samples.spanning", "appendfsync always", split=split
+    )
 
 
 def get_names(node: Process) -> list[bytes]:

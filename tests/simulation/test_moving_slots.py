@@ -25,11 +25,11 @@ from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Error
 from sentrio.node.protocol.slots import SLOTS, key_slot
+from tests.plugins.suites import long
 from tests.simulation.everything import Node
 from tests.simulation.test_exactly_once import Pipeline, Scene, play
 from tests.simulation.test_sync_slots import open_slot, owns_slot
 from tests.simulation.two_shards import SLOT, STILL_KEYS, TwoShards, get_machine, run_scenario
-from tests.suites import long
 from tests.workload.platform import Process
 
 CHANNEL: Final = b"{b}news"

@@ -13,10 +13,10 @@ import trio
 
 from sentrio.node.client.codec import Word
 from sentrio.node.client.connection import AsyncConnection
+from tests.plugins.suites import long
 from tests.simulation.test_exactly_once import Scene, play
 from tests.simulation.test_sync_slots import KEY_STEPS, fail_over, inject, open_slot, owns_slot
 from tests.simulation.two_shards import SLOT, STILL_KEYS, TwoShards, get_machine
-from tests.suites import long
 
 OTHER_KEY: Final = b"{a}other"  # of the second shard
 SETSLOT: Final = ("CLUSTER", "SETSLOT", SLOT)

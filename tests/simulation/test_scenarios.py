@@ -10,11 +10,11 @@ import pytest
 import trio
 import trio.testing
 
-from tests.inprocess import LocalClient
 from tests.simulation.clockwork import drive
 from tests.simulation.machine import Machine
 from tests.simulation.network import Network, both_ways
 from tests.simulation.timeline import Timeline
+from tests.support.engine.inprocess import LocalClient
 
 FROM_DISK = ("--repl-diskless-sync", "no", "--save", "")
 LIMIT = 1000.0

@@ -39,11 +39,11 @@ from sentrio.sentinel.machine.state import Master, MonitoredCluster, ReplicaInst
 from sentrio.sentinel.machine.takeover import ClusterPromotion
 from sentrio.sentinel.machine.topology import ReceivedView
 from sentrio.testing import scale_timeout
-from tests.installation import ROOT
+from tests.plugins.suites import long
 from tests.simulation.everything import Simulation, run_everything, run_workload
 from tests.simulation.storing import StoringPeer
 from tests.simulation.worlds import WORLDS
-from tests.suites import long
+from tests.support.checkout.installation import ROOT
 from tests.workload.platform import Broken
 from tests.workload.sync_deployment import SyncCluster, SyncMonitored
 from tests.workload.sync_rounds import SyncWorkload

@@ -23,6 +23,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import SLOTS
+from tests.plugins.suites import long
 from tests.simulation.everything import Node
 from tests.simulation.two_shards import (
     BUSY_KEY,
@@ -34,7 +35,6 @@ from tests.simulation.two_shards import (
     is_recorded,
     run_scenario,
 )
-from tests.suites import long
 from tests.workload.deployment import NotYet
 from tests.workload.platform import Process
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.inprocess import LocalClient, LocalServer
+from tests.support.engine.inprocess import LocalClient, LocalServer
 
 
 @pytest.fixture

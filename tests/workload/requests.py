@@ -19,7 +19,7 @@ from sentrio.node.engine.engine import Engine
 from tests.differential.families import FAMILIES, NEWER_FAMILIES, lists, strings
 from tests.differential.grammar import PROLOGUE, among, counts, optional, some, values
 from tests.differential.grammar import Command as Line
-from tests.inprocess import LocalServer
+from tests.support.engine.inprocess import LocalServer
 from tests.workload import documents
 
 _HOW_MANY: Final = optional(among(b"COUNT", b"EXACTLY"), counts, among(b"OBO", b"BULK"))

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from sentrio.testing import ServerProcess, free_port, scale_timeout, wait_until
 from sentrio.testing.ports import HOST, free_port_range
-from tests.servers import node_command
+from tests.support.deployments.servers import node_command
 
 SHARDS: Final = 3
 TIMEOUT_SECONDS: Final = 600.0

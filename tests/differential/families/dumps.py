@@ -20,8 +20,8 @@ from tests.differential.grammar import (
     values,
 )
 from tests.differential.pair import comparing, kind, near
-from tests.keyspaces import CODECS, TYPES
-from tests.wire import Reply
+from tests.support.clients.wire import Reply
+from tests.support.engine.keyspaces import CODECS, TYPES
 
 # Replies of redis-server 7.0.15 to DUMP.
 REAL: Final[dict[str, bytes]] = {

@@ -16,7 +16,7 @@ from tests.differential.grammar import (
     some,
 )
 from tests.differential.pair import Argv, Pair, compare, exact
-from tests.wire import Map, Reply
+from tests.support.clients.wire import Map, Reply
 
 # They depend on the clock.
 TIMED: Final = (b"collection-", b"total-cpu-", b"all-commands-all-slots-us", b"by-cpu-time-us")

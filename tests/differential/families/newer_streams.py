@@ -17,7 +17,7 @@ from tests.differential.grammar import (
     some,
 )
 from tests.differential.pair import Argv, Pair, compare, comparing, exact, plain
-from tests.wire import Map, Reply
+from tests.support.clients.wire import Map, Reply
 
 # Almost every entry is added, and most IDs are found.
 key = keys(b"x1")

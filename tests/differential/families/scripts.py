@@ -21,7 +21,7 @@ from tests.differential.grammar import (
     values,
 )
 from tests.differential.pair import comparing, exact, kind, plain
-from tests.wire import Map, Reply
+from tests.support.clients.wire import Map, Reply
 
 # A request whose reply is compared exactly, and needs no care.
 REQUESTS: Final = [

@@ -29,7 +29,7 @@ from tests.differential.grammar import (
     some,
 )
 from tests.differential.pair import Argv, Check, Normalise, Pair, compare, plain
-from tests.wire import Map, Reply
+from tests.support.clients.wire import Map, Reply
 
 # Most keys, groups and entries exist.
 key = mostly(among(b"x1"), keys(b"x2"))

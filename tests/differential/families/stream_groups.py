@@ -34,7 +34,7 @@ from tests.differential.pair import (
     kind,
     plain,
 )
-from tests.wire import Error, Map, Reply
+from tests.support.clients.wire import Error, Map, Reply
 
 key = keys(b"x1", b"x2")
 group = mostly(among(b"g1", b"g1", b"g2"), among(b"", b"none"))

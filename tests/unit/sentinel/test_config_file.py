@@ -20,8 +20,8 @@ from sentrio.sentinel.machine.state import (
     SentinelState,
 )
 from sentrio.sentinel.machine.translation import parse_translations
-from tests.faulty import FaultyFiles
-from tests.installation import ROOT
+from tests.support.checkout.installation import ROOT
+from tests.support.engine.faulty import FaultyFiles
 
 ID = "e608c162a59c8b5dcb0eda5f3ce04826daca5663"
 PEER = "6873bb197727a1f1f97a6ff98a0881315af94101"

@@ -16,7 +16,7 @@ from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS
 from sentrio.sentinel.connections import OutboundConnections
 from sentrio.sentinel.machine.machine import ConnectionType, InstanceRequest
 from sentrio.sentinel.machine.state import InstanceAddress, InstanceLink, Master
-from tests.inprocess import FakeClock
+from tests.support.engine.inprocess import FakeClock
 
 Stream = trio.StapledStream[Any, Any]
 

@@ -16,9 +16,9 @@ from sentrio.node.replication.sync.machine.messages import VoteRequest, VoteResp
 from sentrio.sentinel.checksums import MARKER, find_damage, remove_checksums
 from sentrio.sentinel.config_file import ConfigReader, format_state, read_config
 from sentrio.sentinel.machine.state import SentinelState
-from tests.unit.replication.sync.test_paxos import BASE, REPORT
+from tests.support.clients.wire import OK
+from tests.unit.node.replication.sync.machine.test_paxos import BASE, REPORT
 from tests.unit.sentinel.test_driver import Desk
-from tests.wire import OK
 
 CONFIGURATION: Final = """port 26400
 bind 127.0.0.1

@@ -19,9 +19,9 @@ from sentrio.sentinel.composition import compose, set_defaults
 from sentrio.sentinel.config_file import read_config
 from sentrio.sentinel.driver import SentinelDriver
 from sentrio.sentinel.resolver import HostResolver
-from tests.faulty import FaultyFiles
-from tests.inprocess import FakeClock, LocalClient
-from tests.wire import OK, Error, render
+from tests.support.clients.wire import OK, Error, render
+from tests.support.engine.faulty import FaultyFiles
+from tests.support.engine.inprocess import FakeClock, LocalClient
 
 MASTER = "sentinel monitor shop 127.0.0.1 7000 2\n"
 CANDIDATE = "c" * 40

@@ -1,0 +1,1 @@
+"""The programs that generate the pages, the pictures and the site of `docs/`."""

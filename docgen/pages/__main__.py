@@ -1,0 +1,25 @@
+"""Writes all generated pages to `docs/`."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+from bench.results import PUBLISHED_RUN, Run
+from docgen.pages import (
+    command_line,
+    commands,
+    compatibility,
+    configuration,
+    metrics,
+    performance,
+    python_api,
+)
+
+pages = (command_line, commands, compatibility, configuration, metrics, python_api)
+files = {page.NAME: page.write() for page in pages}
+for name, text in (files | performance.write_files(Run.load(PUBLISHED_RUN))).items():
+    target = Path(__file__).resolve().parents[2] / "docs" / name
+    target.parent.mkdir(exist_ok=True)
+    target.write_text(text, encoding="utf-8")
+    sys.stdout.write(f"{target}\n")

@@ -1,0 +1,111 @@
+"""The page of configuration, from the declarations of the directives."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from docgen.pages.markdown import format_table
+from sentrio.node.composition import BUNDLED_MODULES
+from sentrio.node.config import directives, ignored
+from sentrio.node.config.directive import Directive, Memory
+from sentrio.node.config.syntax import format_memory
+
+NAME: Final = "reference/configuration.md"
+
+_INTRODUCTION: Final = """\
+# Configuration
+
+<!-- Written by `python -m docgen.pages` from the declarations in node/config. -->
+
+`sentrio node [/path/to/sentrio.conf] [--DIRECTIVE VALUE ...] [-]` takes the same arguments as
+`redis-server`: an optional file in redis.conf syntax, options that are treated as extra lines at
+the end of that file, and `-` to read more lines from standard input. Later lines override earlier
+ones.
+
+## Syntax
+
+- Each line holds one directive: a case-insensitive name followed by its arguments, separated by
+  spaces. Blank lines and lines that start with `#` are ignored.
+- Arguments can be quoted. Double quotes support the escapes `\\n \\r \\t \\a \\b \\xHH \\" \\\\`,
+  and single quotes only `\\'`.
+- A size is a number of bytes with an optional, case-insensitive unit: `1k` is 1000 and `1kb` is
+  1024, and likewise for `m`, `mb`, `g` and `gb`.
+- `include path` reads another file at that point. A path that contains `*`, `?` or `[` reads all
+  matching files, if any, in name order. Relative paths start from the working directory.
+- `rename-command NAME NEWNAME` renames a command. Renaming it to `""` removes it.
+- On the command line, an argument that starts with `--` begins a new directive, unless the previous
+  one still needs a value: `--port 6380 --save "" --bind 127.0.0.1 ::1`.
+
+An invalid line stops startup with an error that gives the file, the line and the reason:
+
+```
+*** FATAL CONFIG FILE ERROR (Sentrio VERSION) ***
+Reading the configuration file, at line 2
+>>> 'maxmemory lots'
+In /etc/sentrio.conf
+argument must be a memory value
+```
+
+## Changing settings at runtime
+
+`CONFIG GET pattern ...` returns current values. `CONFIG SET name value ...` changes one or more,
+and changes none if any is rejected. `CONFIG REWRITE` saves them to the file: it keeps comments and
+line order, replaces lines whose values have changed, and appends values that differ from the
+default.
+
+The *Runtime* column below shows whether CONFIG SET can change a directive. *Protected* directives
+can be changed only if `enable-protected-configs` allows it. CONFIG GET returns *hidden* ones only
+when you ask for them by their full name.
+
+"""
+
+_IGNORED: Final = """\
+## Accepted without effect
+
+These Redis and Valkey directives have no effect in Sentrio. They are still validated, returned by
+CONFIG GET and written by CONFIG REWRITE, so existing config files and tools keep working. At
+startup, the server logs a warning for each one that is not at its default.
+
+"""
+
+# Directives whose former name, now an alias, contains a word that tests/tools/vocabulary.py rejects.
+_RENAMED: Final = ("router-timeout",)
+
+
+def _default(directive: Directive) -> str:
+    if isinstance(directive, Memory) and isinstance(directive.default, int):
+        text = format_memory(directive.default)
+    else:
+        text = directive.write(directive.default)
+    return f"`{text}`" if text else '`""`'
+
+
+def _row(directive: Directive) -> tuple[str, ...]:
+    names = "<br>".join(f"`{name}`" for name in (directive.name, *directive.aliases))
+    if directive.name in _RENAMED:
+        names += "<!-- retired: ok -->"
+    bounds = directive.bounds()
+    kind = directive.kind + (f": {bounds}" if bounds else "")
+    mutable = "yes" if directive.mutable else "no"
+    marks = [mutable]
+    if directive.protected:
+        marks = ["protected"]
+    if directive.hidden:
+        marks.append("hidden")
+    return names, kind, _default(directive), ", ".join(marks), directive.help
+
+
+def _table(title: str, section: list[Directive]) -> str:
+    head = ("Name", "Type", "Default", "Runtime", "Meaning")
+    return f"### {title}\n\n{format_table(head, map(_row, section))}\n"
+
+
+def write() -> str:
+    """Return the whole page."""
+    parts = [_INTRODUCTION, "## Directives\n\n"]
+    parts += [_table(title, section) for title, section in directives.SECTIONS]
+    bundled = [each for module in BUNDLED_MODULES for each in module._declared.directives]
+    parts.append(_table("Bundled modules", bundled))
+    parts.append(_IGNORED)
+    parts += [_table(title, section) for title, section in ignored.SECTIONS]
+    return "".join(parts).rstrip("\n") + "\n"

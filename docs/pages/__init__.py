@@ -1,1 +1,0 @@
-"""Writes the pages of `docs/` that follow from the source: `python -m docs.pages`."""

@@ -1,5 +1,0 @@
-"""Records `docs/images/failover.svg` for the site's home page: `python -m docs.recording`.
-
-Starts a cluster with `sentrio up` in a terminal, writes to it, kills a master, and draws what the
-terminal has shown.
-"""

@@ -1,0 +1,1 @@
+"""Clients that talk to the servers under test."""

@@ -1,0 +1,1 @@
+"""Helpers that start and inspect server processes, replicas, sentinels and clusters."""

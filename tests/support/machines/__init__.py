@@ -1,0 +1,1 @@
+"""The surroundings of a server: hosts, containers, certificates and terminals."""

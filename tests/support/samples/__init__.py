@@ -1,0 +1,1 @@
+"""Sample inputs for tests: modules, documents, RDB files, hash tags and a benchmark."""

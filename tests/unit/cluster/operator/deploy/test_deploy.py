@@ -1,0 +1,397 @@
+"""`sentrio deploy`: its plans, and the files that it writes. `tests/production/` runs them."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import stat
+import subprocess
+from collections import Counter
+from pathlib import Path
+from typing import Final
+
+import pytest
+import yaml
+from click.testing import CliRunner, Result
+from cryptography import x509
+from hypothesis import assume, given, settings
+from hypothesis import strategies as st
+
+from sentrio.cluster.operator.deploy.command import deploy
+from sentrio.cluster.operator.deploy.folder import read_plan, write_folder
+from sentrio.cluster.operator.deploy.plan import (
+    MIB,
+    DeploymentPlan,
+    Host,
+    add_hosts,
+    lay_out,
+    remove_host,
+    replace_host,
+)
+from sentrio.cluster.operator.deploy.services import CONFIG_FOLDER, list_services
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.tool.layout import plan_layout
+from sentrio.cluster.operator.tool.placement import PlacedNode
+from sentrio.node.config import make_config
+from tests.conftest import require_program
+from tests.unit.cluster.operator.tool.test_placement import apply_plan, list_domains
+
+HOSTS: Final = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
+
+
+def run(folder: Path, *words: str) -> Result:
+    return CliRunner().invoke(deploy, [*words, "--dir", str(folder)], catch_exceptions=False)
+
+
+def read_all(folder: Path) -> dict[str, bytes]:
+    return {str(p.relative_to(folder)): p.read_bytes() for p in folder.rglob("*") if p.is_file()}
+
+
+def draw_hosts(data: st.DataObject, first: int, count: int, zones: int) -> list[Host]:
+    return [
+        Host(
+            f"h{n}",
+            f"10.0.0.{n}",
+            64 << 30,
+            f"z{data.draw(st.integers(1, zones))}" if zones else "",
+        )
+        for n in range(first, first + count)
+    ]
+
+
+def draw_plan(data: st.DataObject, zones: int) -> DeploymentPlan:
+    hosts = draw_hosts(data, 1, data.draw(st.integers(3, 8)), zones)
+    replicas = data.draw(st.integers(1, 3))
+    assume(len({host.domain for host in hosts}) > replicas)
+    draft = DeploymentPlan(tuple(hosts), replicas, "password", "secret")
+    return lay_out(draft, data.draw(st.none() | st.integers(1, 12)))
+
+
+def create(plan: DeploymentPlan) -> list[PlacedNode]:
+    """Return the nodes in the roles that `sentrio cluster form` gives to a new cluster's."""
+    domains = {host.ip: host.domain for host in plan.hosts}
+    places = plan_layout({node: domains[node.host] for node in plan.nodes}, plan.replicas)
+    return [
+        PlacedNode(str(p.address), domains[p.address.host], str(p.master or ""), len(p.slots or ()))
+        for p in places
+    ]
+
+
+@settings(max_examples=300)
+@given(st.data(), st.integers(0, 5))
+def test_copies_never_share_a_host_or_a_zone(data: st.DataObject, zones: int) -> None:
+    plan = draw_plan(data, zones)
+    nodes = create(plan)
+    assert max(Counter((n.master or n.id, n.domain) for n in nodes).values()) == 1
+    added = draw_hosts(data, 100, data.draw(st.integers(1, 3)), zones)
+    try:
+        grown = add_hosts(plan, added, None)
+    except Refused as error:
+        assert "other zones" in str(error) or "too little" in str(error)  # noqa: PT017
+        return
+    assert grown.hosts[: len(plan.hosts)] == plan.hosts
+    for host in grown.hosts[len(plan.hosts) :]:
+        nodes += [PlacedNode(f"{host.ip}:{n}", host.domain) for n in range(host.nodes)]
+    domains = list_domains(apply_plan(nodes, grown.shards, plan.replicas))
+    assert [len(each) for each in domains] == [plan.replicas + 1] * grown.shards
+
+
+@given(st.data(), st.integers(0, 5))
+def test_limits_fit_the_host_and_sentinels_survive_a_domain(
+    data: st.DataObject, zones: int
+) -> None:
+    plan = draw_plan(data, zones)
+    for host in plan.hosts:
+        limits = [each.memory for each in list_services(plan, host) if each.config]
+        assert sum(limits) <= host.memory - 512 * MIB
+        assert not host.nodes or plan.maxmemory * 1.5 < host.node_memory
+    assert bool(plan.find_weak_zone()) == (len({host.domain for host in plan.hosts}) < 3)
+
+
+def test_the_files_of_a_host(tmp_path: Path) -> None:
+    folder = tmp_path / "out"
+    done = run(folder, *HOSTS, "--tls", "--tls-name", "db.example.com", "--memory", "16gb")
+    assert done.exit_code == 0, done.output
+    password = json.loads((folder / "deployment.json").read_text())["password"]
+    assert password not in done.output
+    assert [
+        path
+        for path in (folder, *folder.rglob("*.*"))
+        if path.is_file() and path.stat().st_mode & 0o77
+    ] == []
+    assert stat.S_IMODE(folder.stat().st_mode) == 0o700
+    files = read_all(folder / HOSTS[1])
+    assert (folder / "ca.key").read_bytes() not in files.values()
+    assert [name for name in files if password.encode() in files[name] and "systemd" in name] == []
+    certificate = x509.load_pem_x509_certificate(files["tls/tls.crt"])
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert [str(name.value) for name in names] == [HOSTS[1], "db.example.com"]
+    config = make_config()
+    config.read_text(files["node-7001.conf"].replace(b"/var/lib/sentrio/node-7001", b"/"), "file")
+    assert config.boolean("sync-replication")
+    assert not config.boolean("cluster-require-full-coverage")
+    assert config.text("requirepass") == password
+    secret = config.text("cluster-secret")
+    assert secret not in ("", password)
+    for name in ("node-7001.conf", "sentinel.conf", "router.conf"):
+        assert f"cluster-secret {secret}\nprotected-control yes\n".encode() in files[name]
+    assert f"SENTRIO_AUTH={secret}\n" in (folder / "admin.env").read_text()
+    assert os.access(folder / HOSTS[1] / "install", os.X_OK)
+
+
+def test_files_are_overwritten_only_on_request(tmp_path: Path) -> None:
+    assert run(tmp_path, *HOSTS, "--tls").exit_code == 0
+    first = read_all(tmp_path)
+    for words in (HOSTS, ("--add", HOSTS[0])):
+        assert run(tmp_path, *words).exit_code == 4
+    assert read_all(tmp_path) == first
+
+    assert run(tmp_path, "--add", "10.0.0.4").exit_code == 0
+    second = read_all(tmp_path)
+    assert {name for name in first if first[name] != second[name]} == {
+        "admin.env",
+        "deployment.json",
+    }
+    assert second["10.0.0.4/tls/ca.crt"] == first["ca.crt"]
+    assert "10.0.0.4/sentinel.conf" not in second
+
+    assert run(tmp_path, "--overwrite").exit_code == 0
+    third = read_all(tmp_path)
+    for name in ("deployment.json", "ca.key", "10.0.0.1/node-7000.conf"):
+        assert third[name] == second[name]
+    assert third["10.0.0.1/tls/tls.crt"] != first["10.0.0.1/tls/tls.crt"]
+
+    (tmp_path / "ca.key").unlink()
+    assert "Restore it from a copy" in run(tmp_path, "--add", "10.0.0.5").output
+    assert not (tmp_path / "10.0.0.5").exists()
+
+
+def test_the_memory_can_be_corrected(tmp_path: Path) -> None:
+    assert "repeat this command with --overwrite and --memory" in run(tmp_path, *HOSTS).output
+    assert "name all hosts" in run(tmp_path, "--overwrite", "--memory", "8gb").output
+    assert run(tmp_path, *HOSTS, "--overwrite", "--memory", "8gb").exit_code == 0
+
+
+def test_starting_over_keeps_what_clients_depend_on(tmp_path: Path) -> None:
+    assert run(tmp_path, *HOSTS, "--tls", "--tls-name", "db.example.com").exit_code == 0
+    first = read_all(tmp_path)
+    assert "Add --tls" in run(tmp_path, *HOSTS, "--overwrite", "--memory", "8gb").output
+    assert read_all(tmp_path) == first
+    assert run(tmp_path, *HOSTS, "--overwrite", "--tls").exit_code == 0
+    certificate = x509.load_pem_x509_certificate(read_all(tmp_path)[f"{HOSTS[0]}/tls/tls.crt"])
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert names.get_values_for_type(x509.DNSName) == ["db.example.com"]
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "text"),
+    [
+        ("", 2, "Name the hosts"),
+        ("10.0.0.1 10.0.0.2", 4, "at least 3 hosts"),
+        ("10.0.0.1 10.0.0.2 10.0.0.1", 4, "10.0.0.1 twice"),
+        ("10.0.0.1 10.0.0.2 root@10.0.0.3", 2, "Leave out ports and users"),
+        ("10.0.0.1 10.0.0.2 ../x", 2, "not an IP address or a host name"),
+        ("10.0.0.1 10.0.0.2 10.0.0.256", 2, "not an IP address or a host name"),
+        ("10.0.0.1 10.0.0.2 localhost", 4, "at which other hosts reach it"),
+        ("10.0.0.1=a 10.0.0.2=b 10.0.0.3", 4, "10.0.0.3 has none"),
+        ("10.0.0.1=a 10.0.0.2=a 10.0.0.3=a", 4, "need 2 zones, but there are only 1"),
+        ("10.0.0.1 10.0.0.2 10.0.0.3 --replicas 3", 4, "need 4 hosts"),
+        ("10.0.0.1 10.0.0.2 10.0.0.3 --memory 1gb", 4, "too little"),
+        ("10.0.0.1 10.0.0.2 10.0.0.3 --memory 16", 2, "not a size"),
+        ("10.0.0.1 10.0.0.2 10.0.0.3 --tls-name db", 2, "needs a deployment with --tls"),
+        ("--add 10.0.0.4", 4, "has no deployment.json"),
+    ],
+)
+def test_bad_requests_write_nothing(tmp_path: Path, words: str, code: int, text: str) -> None:
+    done = run(tmp_path / "out", *words.split())
+    assert (done.exit_code, text in done.output) == (code, True), done.output
+    assert not (tmp_path / "out").exists()
+
+
+@pytest.mark.parametrize(
+    ("installed", "is_refused"),
+    [("0", False), ("300mb", False), ("9gb", True), (f"{9 << 30}", True)],
+)
+def test_the_installer_never_sets_a_limit_below_maxmemory(
+    tmp_path: Path, installed: str, is_refused: bool
+) -> None:
+    assert run(tmp_path / "out", *HOSTS, "--memory", "4gb").exit_code == 0
+    script = (tmp_path / "out" / HOSTS[0] / "install").read_text()
+    check = script[script.index("for path in") :].partition("\ndone\n")[0] + "\ndone"
+    (tmp_path / "node-7001.conf").write_text(
+        f"maxmemory-policy noeviction\nmaxmemory {installed}\n"
+    )
+    text = 'fail() { echo "$*"; exit 1; }\n' + check.replace(CONFIG_FOLDER, str(tmp_path))
+    done = subprocess.run(["sh", "-euc", text], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (is_refused, "")
+    assert ("CONFIG SET maxmemory" in done.stdout) == is_refused
+
+
+def test_compose_runs_what_systemd_runs(tmp_path: Path) -> None:
+    for name, words in (("units", ()), ("compose", ("--compose",))):
+        assert run(tmp_path / name, *HOSTS, "--tls", "--archive", "/mnt/a", *words).exit_code == 0
+        subprocess.run(["sh", "-n", tmp_path / name / HOSTS[0] / "install"], check=True)
+    services = yaml.safe_load((tmp_path / "compose" / HOSTS[0] / "compose.yml").read_text())[
+        "services"
+    ]
+    assert list(services) == ["sentinel", "node-7000", "node-7001", "router", "form", "archiver"]
+    for name, service in services.items():
+        unit = (tmp_path / "units" / HOSTS[0] / f"systemd/sentrio-{name}.service").read_text()
+        command = " ".join(service["command"])
+        assert f"\nExecStart=/opt/sentrio/current/bin/{command}" in unit
+        assert f"\nMemoryMax={service['mem_limit'].upper()}\n" in unit
+        mounted = [volume.split(":")[1] for volume in service["volumes"]]
+        for path in (word for word in service["command"] if word.startswith("/")):
+            assert path.startswith(tuple(mounted))
+
+
+@pytest.mark.parametrize("words", [(), ("--compose",)])
+def test_each_host_gets_exactly_the_modules_of_the_deployment(
+    tmp_path: Path, words: tuple[str, ...]
+) -> None:
+    folder, module = tmp_path / "deployment", tmp_path / "shop.py"
+    module.write_text("# one")
+    assert run(folder, *HOSTS, "--module", str(module), *words).exit_code == 0
+    module.write_text("# two")
+    assert run(folder, "--overwrite").exit_code == 0
+    assert read_all(folder / HOSTS[1] / "modules") == {"shop.py": b"# one"}
+    assert run(folder, "--overwrite", "--module", str(module)).exit_code == 0
+    assert read_all(folder / HOSTS[1] / "modules") == {"shop.py": b"# two"}
+    (folder / "modules/shop.py").unlink()
+    assert run(folder, "--overwrite").exit_code == 0
+    assert read_all(folder / HOSTS[1] / "modules") == {}
+    assert "neither a Python file" in run(folder, "--overwrite", "--module", str(tmp_path)).output
+
+
+def test_an_archiver_is_added_to_the_first_host(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "key")
+    run(tmp_path, *HOSTS)
+    assert not [name for name in read_all(tmp_path) if "archiver" in name]
+    assert run(tmp_path, "--overwrite", "--archive", "s3://a b").exit_code == 2
+    assert run(tmp_path, "--overwrite", "--archive", "s3://backups/shop").exit_code == 0
+    files = {name: text for name, text in read_all(tmp_path).items() if "archiver" in name}
+    unit = files.pop(f"{HOSTS[0]}/systemd/sentrio-archiver.service")
+    assert b"sentrio cluster backup --follow s3://backups/shop\n" in unit
+    assert b"\nAWS_ACCESS_KEY_ID=key\n" in files.pop(f"{HOSTS[0]}/archiver.env")
+    assert not files
+
+
+def test_systemd_accepts_the_units(tmp_path: Path) -> None:
+    require_program("systemd-analyze")
+    run(tmp_path, *HOSTS, "--archive", "/mnt/a")
+    units = sorted((tmp_path / HOSTS[0] / "systemd").iterdir())
+    for path in units:
+        path.write_text(path.read_text().replace("/opt/sentrio/current/bin/sentrio", "/bin/true"))
+        path.chmod(0o644)
+    done = subprocess.run(
+        ["systemd-analyze", "verify", *units], capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    # The output may also contain messages about other units of the machine.
+    assert "sentrio" not in done.stderr, done.stderr
+
+
+def make_plan(*domains: str, shards: int | None = None) -> DeploymentPlan:
+    hosts = [Host(f"h{n}", f"10.0.0.{n}", 64 << 30, zone) for n, zone in enumerate(domains, 1)]
+    return lay_out(DeploymentPlan(tuple(hosts), 1, "password", "secret"), shards)
+
+
+@settings(max_examples=200)
+@given(st.data(), st.integers(0, 5))
+def test_sentinel_majority_remains_when_a_host_leaves(data: st.DataObject, zones: int) -> None:
+    plan = draw_plan(data, zones)
+    old = data.draw(st.sampled_from(plan.hosts))
+    replaced = replace_host(plan, old, Host("new", "10.0.1.1", old.memory))
+    assert (replaced.shards, len(replaced.sentinels)) == (plan.shards, len(plan.sentinels))
+    changed = [replaced]
+    with contextlib.suppress(Refused):
+        changed.append(remove_host(plan, old))
+    for each in changed:
+        assert each.retired == (old,)
+        assert old.ip not in {server.host for server in (*each.nodes, *each.sentinels)}
+        assert len(each.sentinels) == min(len(plan.sentinels), len(each.hosts))
+        assert 2 * len(set(each.sentinels) & set(plan.sentinels)) > len(plan.sentinels)
+
+
+def test_a_zone_with_half_of_the_sentinels_is_weak() -> None:
+    plan = make_plan("a", "b", "c", "d", "e")
+    plan = remove_host(plan, plan.hosts[4])
+    assert plan.find_weak_zone() == ""
+    plan = replace_host(plan, plan.hosts[3], Host("new", "10.0.1.1", 64 << 30, "a"))
+    assert (len(plan.sentinels), plan.find_weak_zone()) == (4, "a")
+
+
+def test_no_host_leaves_if_copies_would_share_a_zone() -> None:
+    plan = make_plan("a", "a", "a", "b", shards=2)
+    with pytest.raises(Refused, match="2 copies in different zones"):
+        remove_host(plan, plan.hosts[3])
+    with pytest.raises(Refused, match="2 copies in different zones"):
+        replace_host(plan, plan.hosts[3], Host("new", "10.0.1.1", 64 << 30, "a"))
+
+
+def test_a_retired_address_can_return() -> None:
+    plan = make_plan("", "", "", "")
+    old = plan.hosts[0]
+    assert add_hosts(remove_host(plan, old), [Host("h1", old.ip, old.memory)], None).retired == ()
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "text"),
+    [
+        ("--remove 10.0.0.1", 4, "Replace the host instead"),
+        ("--remove 10.0.0.9", 4, "has no host 10.0.0.9"),
+        ("--replace 10.0.0.1 10.0.0.4", 2, "needs --install"),
+        ("--replace 10.0.0.1 10.0.0.2 --install /etc/passwd", 4, "10.0.0.2 twice"),
+        ("--replace 10.0.0.1 10.0.0.1 --install /etc/passwd", 4, "leave out --replace"),
+        ("--replace 10.0.0.1 10.0.0.4 --install /etc/passwd --memory 2gb", 4, "too little"),
+        ("--overwrite --address 10.0.0.2", 4, "needs an unused address"),
+        ("--overwrite --address fd00::1", 4, "needs an unused address"),
+        ("--install / --yes", 4, "secrets must not be copied"),
+        ("--install /etc --dry-run", 4, "has neither wheels nor a pyproject.toml"),
+        ("--install /etc/passwd", 4, "not confirmed"),
+        ("--install /etc/passwd --dry-run", 0, "All hosts will run"),
+    ],
+)
+def test_unapplied_changes_leave_the_folder_unchanged(
+    tmp_path: Path, words: str, code: int, text: str
+) -> None:
+    assert run(tmp_path, *HOSTS, "--tls").exit_code == 0
+    before = read_all(tmp_path)
+    done = run(tmp_path, *words.split())
+    assert (done.exit_code, text in done.output) == (code, True), done.output
+    assert read_all(tmp_path) == before
+
+
+@pytest.mark.parametrize("words", [(), ("--compose",)])
+def test_one_address_for_all_routers(tmp_path: Path, words: tuple[str, ...]) -> None:
+    assert "fails with its host" in run(tmp_path, *HOSTS, "--tls", *words).output
+    done = run(tmp_path, "--overwrite", "--address", "10.0.0.100")
+    assert ("@10.0.0.100:6379" in done.output, "fails with" in done.output) == (True, False)
+    assert run(tmp_path, "--add", "10.0.0.4").exit_code == 0
+    files = read_all(tmp_path / HOSTS[0])
+    assert b"\nbind 10.0.0.1 10.0.0.100\n" in files["router.conf"]
+    assert b"\nbind 10.0.0.1\n" in files["node-7000.conf"]
+    assert b"unicast_peer { 10.0.0.2 10.0.0.3 10.0.0.4 }" in b" ".join(
+        files["keepalived.conf"].split()
+    )
+    certificate = x509.load_pem_x509_certificate(files["tls/tls.crt"])
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert [str(name.value) for name in names] == [HOSTS[0], "10.0.0.100"]
+    subprocess.run(["sh", "-n", tmp_path / HOSTS[0] / "install"], check=True)
+
+
+def test_an_archiver_that_moves_keeps_the_keys_of_its_store(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "key")
+    run(tmp_path, *HOSTS, "--archive", "s3://backups/shop")
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    plan = read_plan(tmp_path)
+    assert plan is not None
+    plan = replace_host(plan, plan.hosts[0], Host("new", "10.0.0.4", plan.hosts[0].memory))
+    write_folder(tmp_path, plan, plan.hosts)
+    variables = (tmp_path / "new/archiver.env").read_text()
+    assert ("\nAWS_ACCESS_KEY_ID=key\n" in variables, HOSTS[0] in variables) == (True, False)

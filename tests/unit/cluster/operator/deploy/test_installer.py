@@ -1,0 +1,154 @@
+"""The script `install` of `sentrio deploy`, when a step fails or the script is interrupted.
+
+The script runs in a folder, with stand-ins for the programs that would change the system.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import re
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from sentrio.testing import scale_timeout
+from tests.unit.cluster.operator.deploy.test_deploy import HOSTS, run
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the script needs GNU's programs")
+
+# `step` logs what would change the servers. A pattern in the environment selects those that fail.
+STAND_INS: Final = r"""
+step() {
+    echo "$*" >>"$ROOT/steps"
+    ! echo "$*" | grep -qxE "$INTERRUPTED" || kill -KILL $$
+    ! echo "$*" | grep -qxE "$FAILING"
+}
+version() { cat "$1/version"; }
+running() { version "$ROOT/opt/sentrio/current"; }
+build() { mkdir -p "$1/bin" && cp "$source" "$1/version" && install "$source" "$1/bin/sentrio"; }
+operate() { step "$(version "$1")" "$([ "$2" = status ] && echo checks || echo evacuates)"; }
+systemctl() {
+    case $1 in
+        is-active) [ ! -e "$ROOT/down" ] ;;
+        restart) step "$(running)" restarts ;;
+        reload-or-restart) step router restarts ;;
+        show) wc -l <"$ROOT/steps" ;;
+    esac
+}
+"""
+SYSTEM: Final = r"""
+id() { echo 0; }
+ip() { echo "2: eth0 inet 10.0.0.1/24"; }
+sysctl() { :; }
+timeout() { shift && "$@"; }
+install() { command install $(echo " $*" | sed -E 's/ -[og] [^ ]+//g'); }
+"""
+SYSTEM_PATHS: Final = re.compile(r"(?<![\w.])/(?=(etc|opt|proc|run|usr|var)/)")
+UPGRADE: Final = ["new evacuates", "new restarts", "router restarts", "new checks"]
+
+
+class Host:
+    """A folder that stands for a host's disk, on which the version `old` has been installed."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.deployment = root / "deployment"
+        for name in ("etc/systemd/system", "proc", "run", "usr/local/bin", "usr/bin", "usr/sbin"):
+            (root / name).mkdir(parents=True)
+        for name in ("usr/sbin/keepalived", "usr/bin/curl"):
+            (root / name).touch(0o755)
+        (root / "proc/meminfo").write_text(f"MemTotal: {4 << 20} kB\n")
+        for version in ("old", "new"):
+            (root / version).write_text(version)
+        assert run(self.deployment, *HOSTS).exit_code == 0
+        assert self.install("old") == []
+
+    def start(self, *words: str, failing: str = "", interrupted: str = "") -> subprocess.Popen[str]:
+        """Start the script. The patterns select the steps at which it fails or is killed."""
+        script = self.deployment / HOSTS[0] / "install"
+        text = SYSTEM_PATHS.sub(f"{self.root}/", script.read_text())
+        text = SYSTEM + text.replace("\nlogs=", f"{STAND_INS}logs=")
+        (self.root / "steps").write_text("")
+        variables = {"ROOT": str(self.root), "FAILING": failing, "INTERRUPTED": interrupted}
+        return subprocess.Popen(
+            ["sh", "-c", text, script, *words],
+            cwd=self.root,
+            env=os.environ | variables,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        )
+
+    def install(
+        self, *words: str, failing: str = "", interrupted: str = "", error: str = ""
+    ) -> list[str]:
+        """Run the script, assert that it ends as the arguments say, and return its steps."""
+        process = self.start(*words, failing=failing, interrupted=interrupted)
+        output, _ = process.communicate(timeout=scale_timeout(30))
+        code = -signal.SIGKILL if interrupted else 1 if error else 0
+        assert (process.returncode, error in output) == (code, True), output
+        return self.list_steps()
+
+    def list_steps(self) -> list[str]:
+        return (self.root / "steps").read_text().splitlines()
+
+    def read_version(self) -> str:
+        return (self.root / "opt/sentrio/current/version").read_text()
+
+
+@pytest.fixture
+def host(tmp_path: Path) -> Host:
+    return Host(tmp_path)
+
+
+def test_an_upgrade_happens_once_and_can_be_taken_back(host: Host) -> None:
+    assert host.install("new") == ["new checks", *UPGRADE]
+    assert host.install("new") == []
+    assert host.install("--rollback") == [step.replace("new", "old") for step in UPGRADE]
+
+
+def test_a_resumed_upgrade_hands_over_the_masters_again(host: Host) -> None:
+    host.install("new", interrupted="new restarts")
+    steps = host.install("new", failing="new evacuates", error="cannot do without this host")
+    assert steps == ["new evacuates"]
+    assert host.install("new") == UPGRADE
+
+
+def test_a_host_that_the_cluster_needs_does_not_go_back(host: Host) -> None:
+    host.install("new", interrupted="router restarts")
+    failing = "new checks|old evacuates"
+    steps = host.install("new", failing=failing, error="cannot do without this host")
+    assert (steps, host.read_version()) == ([*UPGRADE, "old evacuates"], "new")
+
+
+def test_a_host_whose_servers_are_down_goes_back_in_any_case(host: Host) -> None:
+    (host.root / "down").touch()
+    error = "the previous version runs again"
+    steps = host.install("new", failing="new restarts|old evacuates", error=error)
+    assert steps[-3:] == ["old restarts", "router restarts", "old checks"]
+    assert host.install("old") == []
+
+
+def test_the_router_gets_its_new_address_after_an_interruption(host: Host) -> None:
+    assert run(host.deployment, "--overwrite", "--address", "10.0.0.100").exit_code == 0
+    host.install(interrupted="router restarts")
+    host.install(failing="router restarts", error="cannot listen at its new address")
+    assert host.install() == ["router restarts"]
+    assert host.install() == []
+    assert "\nbind 10.0.0.1 10.0.0.100\n" in (host.root / "etc/sentrio/router.conf").read_text()
+
+
+def test_an_installation_waits_for_one_that_has_outlived_its_ssh(host: Host) -> None:
+    with (host.root / "run/sentrio-install.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        process = host.start("new")
+        assert process.stdout is not None
+        assert "Waiting for another installation" in process.stdout.readline()
+        assert host.list_steps() == []
+    process.communicate(timeout=scale_timeout(30))
+    assert (process.returncode, host.read_version()) == (0, "new")

@@ -1,0 +1,144 @@
+"""A node with an append-only file in the test's own process, on a disk that may fail."""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from pathlib import Path
+
+import trio
+
+from sentrio.node.persistence.aof import AppendOnlyFile
+from sentrio.node.persistence.child import ForkChild
+from sentrio.node.system.log import Log
+from sentrio.testing import scale_timeout
+from tests.support.clients.wire import Error, Simple
+from tests.support.engine.faulty import FaultyFiles
+from tests.support.engine.inprocess import LocalClient, LocalServer
+
+TIMEOUT_SECONDS = 60.0
+NO_SPACE = Error(b"MISCONF Errors writing to the AOF file: No space left on device")
+IO_ERROR = Error(b"MISCONF Errors writing to the AOF file: Input/output error")
+STARTED = Simple(b"Background append only file rewriting started")
+SCHEDULED = Simple(b"Background append only file rewriting scheduled")
+
+
+class Ended(BaseException):
+    """Raised where the process would exit."""
+
+
+class LoggedNode:
+    """A node that has loaded its append-only file from the current folder. Its tasks do not run."""
+
+    def __init__(self, *options: str, load: bool = True) -> None:
+        self.files = FaultyFiles()
+        options = ("--save", "", "--enable-debug-command", "yes", *options)
+        if "--appendonly" not in options:
+            options = ("--appendonly", "yes", *options)
+        self.node = LocalServer(*options, files=self.files, exit_process=self._end)
+        self.server = self.node.server
+        self.log_path = Path("log")
+        self.log_path.touch()
+        log = self.server.log
+        assert isinstance(log, Log)
+        log.path = str(self.log_path.absolute())
+        parts = self.node.engine.components
+        self.child = next(part for part in parts if isinstance(part, ForkChild))
+        self.aof = next(part for part in parts if isinstance(part, AppendOnlyFile))
+        self.writer = self.aof.writer
+        self.client = self.node.connect()
+        if load:
+            self.load()
+
+    def _end(self, code: int) -> None:
+        raise Ended(code)
+
+    def busy(self) -> bool:
+        """Return whether a child is running."""
+        return self.child.running
+
+    def state(self) -> int:
+        """Return the state of the append-only file: OFF, WAITING or ON."""
+        return self.aof.state
+
+    @property
+    def log(self) -> str:
+        return self.log_path.read_text()
+
+    def load(self) -> None:
+        """Load the data, as at the start of a server."""
+        self.node.engine.refresh()
+        trio.run(self.server.load)
+
+    def batch(self, *requests: str, client: LocalClient | None = None) -> list[object]:
+        """Execute requests as one batch, run all barriers, and return the replies."""
+        client = client or self.client
+        replies: list[object] = [client(*request.split()) for request in requests]
+        self.server.hub.barriers.run()
+        return replies
+
+    def settle(self) -> None:
+        """Wait until the child has ended."""
+        deadline = time.monotonic() + scale_timeout(TIMEOUT_SECONDS)
+        while self.child.running:
+            self.child.tick(0)
+            assert time.monotonic() < deadline
+
+    def syncs(self) -> int:
+        """Return how often a file of the log has been synced."""
+        return self.files.calls.get("fdatasync", 0)
+
+    def sync(self) -> None:
+        """Complete the syncs that the worker would do in the background."""
+        trio.run(self.writer._process_jobs)
+
+    def advance(self, seconds: float) -> None:
+        """Advance the clock, and complete the pending syncs."""
+        self.node.advance(seconds)
+        self.sync()
+
+    def digest(self) -> object:
+        return self.client("DEBUG", "DIGEST")
+
+    def close(self) -> None:
+        self.child.kill()
+        if self.writer.is_open:
+            os.close(self.writer.descriptor)
+            self.writer.descriptor = -1
+        self.node.close()
+
+
+def again(*options: str) -> LoggedNode:
+    """Start another node that loads the data in the folder."""
+    return LoggedNode(*options)
+
+
+def reload_digest(*options: str) -> object:
+    """Return the digest of the data that another node loads from the folder."""
+    node = again(*options)
+    try:
+        return node.digest()
+    finally:
+        node.close()
+
+
+def wire(*argv: str) -> bytes:
+    parts = [b"*%d\r\n" % len(argv)]
+    parts += [b"$%d\r\n%b\r\n" % (len(word), word.encode()) for word in argv]
+    return b"".join(parts)
+
+
+def names(folder: Path) -> list[str]:
+    """Return the names of the files that Redis would have, too."""
+    paths = (folder / "appendonlydir").iterdir()
+    return sorted(path.name for path in paths if path.suffix != ".synced")
+
+
+def read_raw(folder: Path, name: str) -> bytes:
+    return (folder / "appendonlydir" / name).read_bytes()
+
+
+def content(folder: Path, name: str) -> bytes:
+    """Return a file of the log without its checksums."""
+    return re.sub(rb"(?m)^(#CRC:|# checksum ).*\n", b"", read_raw(folder, name))

@@ -1,0 +1,111 @@
+"""An idle server does its periodic work rarely, and returns to the usual pace at once."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import trio
+import trio.testing
+
+from sentrio.cluster.machine.state import FAIL, PFAIL
+from sentrio.cluster.mode.bus import BusLink
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component, has_periodic_work
+from tests.support.engine.inprocess import LocalServer
+from tests.unit.cluster.mode.test_routing import MINE, LocalNode
+
+
+def test_every_periodic_component_overrides_idle_time(tmp_path: Path) -> None:
+    node = LocalNode(tmp_path)
+    for component in node.engine.components:
+        kind = type(component)
+        answers = kind.idle_time is not Component.idle_time
+        assert answers or not has_periodic_work(component), kind
+    node.close()
+
+
+@pytest.mark.parametrize(
+    ("begin", "end"),
+    [
+        ("SET key value EX 1000", "DEL key"),
+        ("CLIENT PAUSE 1000 WRITE", "CLIENT UNPAUSE"),
+        ("CONFIG SET timeout 100", "CONFIG SET timeout 0"),
+        ("CONFIG SET maxmemory-clients 100mb", "CONFIG SET maxmemory-clients 0"),
+        ("REPLICAOF 127.0.0.1 1", "REPLICAOF NO ONE"),
+    ],
+)
+def test_time_critical_state_prevents_idling(server: LocalServer, begin: str, end: str) -> None:
+    client = server.connect()
+    assert server.server.idle_time() == MAX_IDLE_SECONDS
+    client(*begin.split())
+    assert server.server.idle_time() == 0
+    client(*end.split())
+    assert server.server.idle_time() == MAX_IDLE_SECONDS
+
+
+def test_cluster_node_idles_until_its_next_ping(tmp_path: Path) -> None:
+    node = LocalNode(tmp_path)
+    cluster, other = node.cluster, node.other
+    half = cluster.machine.settings.node_timeout // 2
+    now = cluster.now()
+    assert cluster.idle_time() == 0  # the other node is not connected yet
+    other.link = BusLink(other, False, now)
+    other.link.open = True
+    other.pong_received = now
+    cluster.machine.tick(now)
+    cluster.settle()
+    assert cluster.idle_time() == 1.0
+    other.ping_sent = 0
+    other.pong_received = now + 200 - half
+    assert cluster.idle_time() == 0.2
+    other.pong_received = now
+    for flag in (PFAIL, FAIL):
+        other.flags |= flag
+        assert cluster.idle_time() == 0
+        other.flags &= ~flag
+    assert cluster.idle_time() == 1.0
+    waiting = node.connect()
+    waiting.send("BLPOP", MINE, 0)
+    assert cluster.idle_time() == 0  # the client is redirected if its slot moves
+    waiting.close()
+    node.close()
+
+
+async def test_idle_server_ticks_slowly_and_wakes_immediately(
+    server: LocalServer, autojump_clock: trio.testing.MockClock
+) -> None:
+    node = server.server
+    counter = Counter(server.engine)
+    server.engine.components.append(counter)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(node._run_ticks)
+        await trio.sleep(10.0)
+        assert 9 <= counter.ticks <= 11
+        for _ in range(3):
+            await trio.sleep(0.05)
+            assert node.hub.idling
+            server.connect()("PING")
+            node.reconsider_idling()
+            assert node.hub.idling
+            before = counter.ticks
+            server.connect()("SET", "key", "value", "EX", 1000)
+            node.reconsider_idling()
+            await trio.sleep(0.11)
+            assert counter.ticks == before + 1
+            await trio.sleep(2.05)
+            assert counter.ticks >= before + 20
+            server.connect()("DEL", "key")
+            await trio.sleep(0.15)
+        nursery.cancel_scope.cancel()
+
+
+class Counter(Component):
+    """Counts the turns of the periodic work."""
+
+    ticks = 0
+
+    def tick(self, now_ns: int) -> None:
+        self.ticks += 1
+
+    def idle_time(self) -> float:
+        return MAX_IDLE_SECONDS

@@ -1,0 +1,138 @@
+"""CREDENTIALS, the record that outlasts a restart, and the login tokens of routers."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from sentrio.cluster.operator.deployment.renewal import FOLLOW_VARIABLE, renew_credentials
+from sentrio.node.acl.tokens import make_token
+from sentrio.node.client.login import Credentials
+from sentrio.node.server.process import CannotStart
+from tests.support.clients.wire import OK
+from tests.support.engine.inprocess import LocalServer
+
+
+def start(folder: Path, password: str = "a", *lines: str) -> LocalServer:
+    text = "\n".join([f"dir {folder}", f"requirepass {password}", "cluster-secret s", *lines])
+    return LocalServer(file=text.encode())
+
+
+def list_accepted(server: LocalServer) -> str:
+    return "".join(word for word in "abcst" if server.connect()("AUTH", word) == OK)
+
+
+def change(server: LocalServer, kind: str, value: str, *stages: str) -> None:
+    client = server.connect()
+    assert client("AUTH", "s") == OK
+    for stage in stages:
+        assert client("CREDENTIALS", kind, stage, value) == OK
+
+
+def test_each_stage_outlasts_a_restart_with_the_first_password(tmp_path: Path) -> None:
+    for value, stage, accepted, login in [
+        *(("b", "ADD", "abs", "a"), ("b", "USE", "abs", "b"), ("b", "RETIRE", "bs", "b")),
+        ("b", "ADD", "bs", "b"),  # a delayed request
+        *(("c", "ADD", "bcs", "b"), ("c", "RETIRE", "cs", "c")),
+    ]:
+        for is_restarted in (False, True):
+            with start(tmp_path, "a", "masterauth a") as server:
+                if not is_restarted:
+                    change(server, "PASSWORD", value, stage)
+                found = list_accepted(server), server.engine.config.text("masterauth")
+                assert found == (accepted, login), (value, stage, is_restarted)
+    assert (tmp_path / "credentials.json").stat().st_mode & 0o077 == 0
+
+
+def test_retiring_leaves_only_the_new_password(tmp_path: Path) -> None:
+    with start(tmp_path) as server:
+        change(server, "PASSWORD", "b", "USE")
+        client = server.connect()
+        assert client("AUTH", "b") == client("ACL", "SETUSER", "default", ">c") == OK
+        change(server, "PASSWORD", "b", "RETIRE")
+        assert list_accepted(server) == "bs"
+
+
+@pytest.mark.parametrize(("kind", "old"), [("PASSWORD", '"a"'), ("SECRET", '"s"')])
+def test_retiring_ends_the_change_and_forgets_the_old_value(
+    tmp_path: Path, kind: str, old: str
+) -> None:
+    with start(tmp_path) as server:
+        client = server.connect()
+        assert client("AUTH", "s") == OK
+        for stage, is_pending in (("ADD", True), ("USE", True), ("RETIRE", False)):
+            assert client("CREDENTIALS", kind, stage, "b") == OK
+            assert (old in (tmp_path / "credentials.json").read_text()) == is_pending
+            field = f"pending_rotations:{kind.lower()}"
+            assert (field in repr(client("INFO", "server"))) == is_pending
+
+
+@pytest.mark.parametrize(("kind", "accepted"), [("", "bs"), ("SECRET", "bst"), ("PASSWORD", "st")])
+def test_an_edited_password_prevails_and_revives_no_retired_one(
+    tmp_path: Path, kind: str, accepted: str
+) -> None:
+    with start(tmp_path) as server:
+        change(server, "PASSWORD", "b", "RETIRE")
+    with start(tmp_path, "c") as server:
+        assert list_accepted(server) == "cs"
+        if kind:
+            change(server, kind, "t", "USE" if kind == "SECRET" else "RETIRE")
+    with start(tmp_path, "a") as server:
+        assert list_accepted(server) == accepted
+
+
+@pytest.mark.parametrize(
+    ("first_line", "old", "new"),
+    [(0, '"b"', '"c"'), (1, '"retire"', '"retird"'), (1, '"old"', '"odd"')],
+    ids=["checksum", "stage", "field"],
+)
+def test_a_damaged_record_prevents_the_start(
+    tmp_path: Path, first_line: int, old: str, new: str
+) -> None:
+    with start(tmp_path) as server:
+        change(server, "PASSWORD", "b", "RETIRE")
+    path = tmp_path / "credentials.json"
+    path.write_text("\n".join(path.read_text().splitlines()[first_line:]).replace(old, new) + "\n")
+    with pytest.raises(CannotStart, match="retired password"):
+        start(tmp_path)
+
+
+def test_login_follows_secret_rotation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(FOLLOW_VARIABLE, str(tmp_path / "credentials.json"))
+    with start(tmp_path) as server:
+        for stage, accepted, login in (
+            ("ADD", "ast", "s"),
+            ("USE", "ast", "t"),
+            ("RETIRE", "at", "t"),
+        ):
+            change(server, "SECRET", "t", stage)
+            assert list_accepted(server) == accepted
+            assert renew_credentials(Credentials("", "s")).password == login
+    for other in (Credentials("", "a"), Credentials("bob", "s")):
+        assert renew_credentials(other) == other
+
+
+@pytest.mark.parametrize(
+    ("key", "name", "claims_operator", "rules", "outcome"),
+    [
+        (b"s", b"default", True, "+@all", "operator"),
+        (b"s", b"default", False, "+@all", "user"),
+        (b"a", b"default", True, "+@all", "user"),
+        (b"a", b"bob", False, "+@all", "user"),
+        (b"a", b"bob", False, "-get", "refused"),
+        (b"a", b"default", False, "<a", "refused"),
+        (b"guess", b"default", False, "+@all", "refused"),
+        (b"", b"default", False, "+@all", "refused"),
+    ],
+)
+def test_a_token_gives_no_more_rights_than_its_key(
+    tmp_path: Path, key: bytes, name: bytes, claims_operator: bool, rules: str, outcome: str
+) -> None:
+    with start(tmp_path, "a", "protected-control yes", "user bob on >pw +@all") as server:
+        admin, client = server.connect(), server.connect()
+        assert admin("AUTH", "s") == admin("ACL", "SETUSER", "default", rules) == OK
+        found = "refused"
+        if client("AUTH", name, make_token(key, name, b"former", claims_operator)) == OK:
+            found = "user" if "NOPERM" in repr(client("CREDENTIALS", "SECRET")) else "operator"
+        assert found == outcome
