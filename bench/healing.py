@@ -1,8 +1,8 @@
 """Recovery from a network partition: how long until a cluster works everywhere again.
 
-Each node has a machine of its own (:mod:`tests.support.machines.hosts`). Clusters of both kinds are partitioned in
-the same way at the same moment. After the partition ends, every node is queried continuously from
-its own machine. The figure is the last moment at which anything was still wrong.
+Each node has a machine of its own (:mod:`tests.support.machines.hosts`). Clusters of both kinds are
+partitioned in the same way at the same moment. After the partition ends, every node is queried
+continuously from its own machine. The figure is the last moment at which anything was still wrong.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Builds and checks a release, and for a tag publishes it on PyPI (CONTRIBUTING.md, "Release").
+# Builds and checks a release, and for a tag publishes it on PyPI (docs/internals/building.md).
 # Started by hand, it does not publish.
 name: release
 

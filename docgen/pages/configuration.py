@@ -68,7 +68,7 @@ startup, the server logs a warning for each one that is not at its default.
 
 """
 
-# Directives whose former name, now an alias, contains a word that tests/tools/vocabulary.py rejects.
+# Directives whose former name, now an alias, contains a retired word.
 _RENAMED: Final = ("router-timeout",)
 
 

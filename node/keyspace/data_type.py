@@ -1,7 +1,8 @@
 """The description of a data type, and the registry of a server's types.
 
 Code outside ``node/types`` never refers to a specific type: it looks up a value's :class:`DataType`
-in the server's :class:`TypeRegistry` (``Keyspace.types``). CONTRIBUTING.md shows how to add a type.
+in the server's :class:`TypeRegistry` (``Keyspace.types``).
+`docs/internals/extending.md` shows how to add a type.
 """
 
 # Compiled by mypyc with -O2.

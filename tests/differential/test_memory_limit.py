@@ -19,7 +19,7 @@ DATA: Final = (
     "SADD set a b c",
 )
 # Requests of each kind: they need memory, read, free memory, or concern the connection. Unlike
-# newer servers, Redis 7.0 does not queue reads either (see tests/unit/node/services/memory/test_eviction.py).
+# newer servers, Redis 7.0 does not queue reads either (see test_eviction.py in tests/unit).
 REQUESTS: Final = """\
 SET string other
 SET string

@@ -49,7 +49,7 @@ TOGETHER: Final = (
 # Their examples start one cluster after another, with options that test_up.py tries, too.
 REPETITIVE: Final = ("sentrio up --help", "sentrio down --help")
 
-# What the text above the first command of a section assumes (tests/support/checkout/sandbox.sh has the functions).
+# What the text above the first command of a section assumes (sandbox.sh has the functions).
 STAGES: Final = {
     "The operator's tool: `sentrio cluster`": """
         for place in 10.0.0.{1,2,3}:700{0,1}; do

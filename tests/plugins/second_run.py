@@ -7,7 +7,7 @@ that name and in the file, and does not fail the run. If anything else has faile
 
 A timeout means that no answer came in time (:func:`is_timeout`). A wait whose condition stays false
 has had its answers, and they were wrong: lost data looks exactly like that. So it is not repeated.
-Neither is a test during which a server has crashed or logged a bug (:mod:`tests.plugins.bug_reports`).
+Neither is a test during which a server has crashed or logged a bug (:mod:`.bug_reports`).
 
 A failed test may have damaged the servers that its file shares. So the tests after it get new ones.
 """

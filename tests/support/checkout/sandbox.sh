@@ -1,4 +1,4 @@
-# The shell in which tests/support/checkout/pages.py runs the documentation's command lines: what is there before the
+# The shell in which pages.py runs the documentation's command lines: what is there before the
 # first one, functions that prepare what a page assumes, and stand-ins for programs that need more
 # than a sandbox. RESULTS is the folder for the output and the exit code of each command.
 

@@ -1,7 +1,7 @@
 """An engine in the test's own process: no sockets, no tasks, and a clock that the test advances.
 
-Its clients have the interface of `tests.support.clients.wire.Client`, so code that compares or drives servers works
-with it, too.
+Its clients have the interface of `tests.support.clients.wire.Client`, so code that compares or
+drives servers works with it, too.
 """
 
 from __future__ import annotations

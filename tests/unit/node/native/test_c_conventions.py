@@ -1,4 +1,4 @@
-"""The rules for C that CONTRIBUTING.md states, as far as they can be checked."""
+"""The rules for C in docs/internals/c-conventions.md, as far as they can be checked."""
 
 from __future__ import annotations
 

@@ -1,0 +1,27 @@
+"""The layout of the repository: where files belong, and the index of `findings/`."""
+
+from __future__ import annotations
+
+import re
+
+from tests.support.checkout.installation import ROOT
+
+UNIT = ROOT / "tests/unit"
+# These folders test the repository's own files and the test harness, not a folder of that name.
+UNMIRRORED = ("checkout", "harness")
+
+
+def test_every_unit_test_is_in_a_folder_that_the_checkout_has() -> None:
+    tests = [path.relative_to(UNIT) for path in UNIT.rglob("test_*.py")]
+    mirrored = [test for test in tests if test.parts[0] not in UNMIRRORED]
+    misplaced = [
+        test for test in mirrored if not (test.parent.name and (ROOT / test.parent).is_dir())
+    ]
+    assert misplaced == [], "move each test to the folder of the code that it tests"
+
+
+def test_the_index_of_findings_lists_every_script_once() -> None:
+    index = (ROOT / "findings/README.md").read_text()
+    listed = re.findall(r"^- \[.+?\]\((.+?)\): ", index, re.MULTILINE)
+    scripts = [path.name for path in ROOT.glob("findings/*.sh")]
+    assert sorted(listed) == sorted(scripts), "give each script one line in findings/README.md"
