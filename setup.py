@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import os
 import re
-import runpy
 import shlex
 import subprocess
 import sysconfig
@@ -39,6 +38,13 @@ LEVELS = {".": "-O1", " with -O2.": "-O2", " with -O3.": "-O3"}
 # library can see, nor those to Python.
 DIRECT_CALLS = ["-fvisibility=hidden", "-fno-plt"]
 NATIVE = Path("sentrio/node/native")
+# The C compiler's options for the code that mypyc writes, without the level.
+CORE_OPTIONS = [
+    *("-w", *DIRECT_CALLS, "-fno-asynchronous-unwind-tables"),
+    "-fwrapv",  # Arithmetic on `i64` must wrap around.
+    "-ffp-contract=off",  # Distances must equal those of the interpreter on every processor.
+    *(f"-I{NATIVE}", "-include", "core/trashcan.h"),  # See docs/internals/tricks.md.
+]
 # Partial redundancies are rare in code that mypyc writes, and looking for them takes long. Clang
 # refuses these options.
 GCC_O2 = ["-fno-tree-pre", "-fno-gcse"]
@@ -63,26 +69,6 @@ def find_core_modules() -> dict[str, str]:
                 raise ValueError(f"{path} has the line {marker[0]!r}. Write {valid}")
             levels[str(path)] = LEVELS[marker[1]]
     return dict(sorted(levels.items()))
-
-
-def list_core_options() -> list[str]:
-    """Return the C compiler's options for the code that mypyc writes, without the level.
-
-    They apply the two tricks in native/core/ (docs/internals/tricks.md).
-    """
-    options = [
-        *("-w", *DIRECT_CALLS, "-fno-asynchronous-unwind-tables"),
-        "-fwrapv",  # Arithmetic on `i64` must wrap around.
-        "-ffp-contract=off",  # Distances must equal those of the interpreter on every processor.
-        *(f"-I{NATIVE}", "-include", "core/trashcan.h"),
-    ]
-    if runpy.run_path("sentrio/node/system/version.py")["IS_TESTED_PYTHON"]:
-        options += [
-            "-DPyObject_GetAttr=calls_get_attribute",
-            "-DPyObject_Vectorcall=calls_call",
-            "-DPyObject_VectorcallMethod=calls_call_method",
-        ]
-    return options
 
 
 def find_compiler() -> list[str]:
@@ -169,12 +155,11 @@ def plan_core(sources: list[str]) -> list[tuple[str, list[str]]]:
         module = Path(source).stem.removeprefix("__native_").replace("___", "/")
         groups[levels.get(f"{module}.py", "-O2")].append(source)
     macros = subprocess.check_output([*find_compiler(), "-dM", "-E", "-x", "c", os.devnull])
-    common = list_core_options()
     jobs = []
     for level, group in groups.items():
         extra = GCC_O2 if level == "-O2" and b"__clang__" not in macros else []
-        jobs += [(path, [*common, level, *extra]) for path in bundle(group, f"core{level}")]
-    return [*jobs, (str(NATIVE / "core/calls.c"), [*DIRECT_CALLS, f"-I{NATIVE}", "-O2"])]
+        jobs += [(path, [*CORE_OPTIONS, level, *extra]) for path in bundle(group, f"core{level}")]
+    return jobs
 
 
 def find_units(source: Path) -> list[Path]:
