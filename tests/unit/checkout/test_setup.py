@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.installation import ROOT
+from tests.support.checkout.installation import ROOT
 
 
 def test_marker_selects_modules_and_their_level(
