@@ -103,7 +103,8 @@ def find_damage(content: bytes) -> Damage | None:
         fault = "zero bytes" if has_zeros else "a garbled line"
     else:
         return None
-    # Also distrust parts that have no checksum, since the master's name in them may be corrupt.
+    # Also distrust parts that have no checksum. Such a part may be the result of a corrupted master
+    # name.
     wrong += [part for part in computed if part not in written]
     remains = [b"" if _is_distrusted(line, wrong) else line for line in intact]
     remains[-1] = b""  # a last line without a line break was truncated
@@ -144,7 +145,7 @@ def _find_part(line: bytes) -> tuple[bytes, bytes]:
     words[1] = words[1].lower()
     if words[1] not in PER_NAME:
         return PARTS.get(words[1], b""), line
-    name = words[2].strip(b'"').partition(b"/")[0]  # all shards share their cluster's part
+    name = words[2].strip(b'"').partition(b"/")[0]  # shards are checksummed with their cluster
     without_quorum = b" ".join(line.split()[:5]) if words[1] == b"monitor" else line
     return b"the state of " + name, without_quorum
 

@@ -83,7 +83,7 @@ class MonitoredClusterCommands(Component):
         syntax="cluster-name",
     )
     def cluster(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return a cluster's CLUSTERS fields, plus "shards": one map per shard, in slot order."""
+        """Return the fields of SENTINEL CLUSTERS for one cluster, plus its shards in slot order."""
         state = self._machine.state
         cluster = state.clusters.get(decode(argv[2]))
         if cluster is None:

@@ -399,7 +399,8 @@ class SentinelCommands(Component):
     def check_quorum(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK with the number of usable sentinels, or NOQUORUM with the reason.
 
-        For a cluster, this is the result of the shard with the fewest usable sentinels.
+        For a cluster, report the worst shard: a shard that fails the check, if there is one, and
+        otherwise the shard with the fewest usable sentinels.
         """
         checks = [self._machine.check_quorum(master) for master in self._find_all(argv[2])]
         usable, quorum, majority = min(checks, key=lambda c: (c[1] and c[2], c[0]))
@@ -440,7 +441,7 @@ class SentinelCommands(Component):
         syntax="ip port current-epoch runid",
     )
     def is_master_down(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return 1 if the master is down, else 0, then the sentinel's vote and the vote's epoch.
+        """Return whether the master is down (1 or 0), this sentinel's vote, and the vote's epoch.
 
         The vote is a run ID, or * if there is none or if none was requested.
         """

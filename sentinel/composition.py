@@ -1,4 +1,4 @@
-"""Assembles a sentinel from a node's engine and hub and the sentinel's own components."""
+"""Assembles a sentinel from the generic server of a data node and the sentinel's components."""
 
 from __future__ import annotations
 

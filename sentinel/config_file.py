@@ -6,7 +6,8 @@ as in Redis, global options come first, then the masters, then the statements ab
 The sentinel saves its state in the same file: its ID, epochs, replicas and the other sentinels. It
 keeps comments, the order of lines, and lines that it does not know. A changed statement replaces
 the old one in its place, and new ones are added at the end. Redis's sentinels can continue with a
-file that this module has written, and the other way round. The state has :mod:`.checksums`.
+file that this module has written, and the other way round. Checksums protect the saved state
+(:mod:`.checksums`).
 
 (``sentinelHandleConfiguration`` and ``rewriteConfigSentinelOption`` in sentinel.c of Redis 7.2.)
 """
@@ -118,7 +119,7 @@ def is_executable(path: str) -> bool:
 def read_config(config: Config, files: Files = SYSTEM_FILES) -> None:
     """Read ``config.file``, skipping its damaged parts. Raises ConfigFileError.
 
-    If the file is damaged, the sentinel's first save keeps a copy of it.
+    A damaged file is not changed here. The sentinel's first save copies it before replacing it.
     """
     try:
         # Trailing zero bytes count as an interrupted write and are dropped. If that leaves nothing,
@@ -152,9 +153,9 @@ def _salvage(config: Config, content: bytes) -> bytes:
 
 
 def _replace_lost_votes(lines: list[bytes]) -> list[bytes]:
-    """Return ``leader-epoch`` lines with the current epoch for masters that have lost theirs.
+    """Return a ``leader-epoch`` line with the current epoch for each master that lacks one.
 
-    This keeps the sentinel from voting again in an epoch in which it may have voted already.
+    These lines keep the sentinel from voting again in an epoch in which it may have voted already.
     """
     statements = [words[1:] for words in map(bytes.split, lines) if len(words) > 2]
     epochs = [words[1] for words in statements if words[0] == b"current-epoch"]
@@ -232,7 +233,8 @@ class ConfigReader:
             plan[entry[0]].append((statement, entry[2]))
         for number, phase in enumerate(plan):
             if number == DETAILS:
-                # Apply cluster options first. Shards copy them, and may then override them.
+                # Apply the options of clusters first, because each shard starts with a copy of its
+                # cluster's options, which its own statements then override.
                 phase.sort(key=lambda step: step[0].words[1] not in self.state.clusters)
             for statement, apply in phase:
                 name = statement.words[1]
@@ -512,7 +514,7 @@ _catalog_lines: WeakKeyDictionary[CatalogAcceptor, dict[str, Line]] = WeakKeyDic
 def format_state(state: SentinelState) -> Iterator[Line]:
     """Yield the statements for the whole state.
 
-    An option with its default value replaces an existing line, but is not added as a new one.
+    An option that has its default value is written only if the file already has a line for it.
     """
     yield _line(True, "myid", state.my_id)
     deny = state.deny_scripts_reconfig
@@ -671,9 +673,9 @@ class ConfigFile:
         self._lock = threading.Lock()
         self._saved = 0
         self._written = b""
-        self._set_aside: bytes | None = None  # the damaged content that was last copied
+        self._set_aside: bytes | None = None  # the content last copied to the .damaged file
         self._lines: Sequence[Line] = ()  # the lines of the last save
-        self._values: Mapping[str, object] = {}  # the config values behind `_directives`
+        self._values: Mapping[str, object] = {}  # the values that `_directives` was built from
         self._directives: list[Line] = []
         self._warn = once_per_text(config.warn)
 
@@ -689,8 +691,8 @@ class ConfigFile:
     def save(self, lines: Sequence[Line], number: int) -> None:
         """Write these lines into the file, and flush it to disk. Raises OSError.
 
-        ``number`` is the draft's number, which grows with each change. An older draft is not
-        written after a newer one.
+        ``number`` is the sequence number of the state change that the lines describe. The call does
+        nothing if a later change has already been saved.
         """
         with self._lock:
             if number < self._saved:
@@ -710,10 +712,11 @@ class ConfigFile:
             self._saved = number
 
     def _repair(self, content: bytes) -> bytes:
-        """Return the base for the next rewrite, given content that this process did not write.
+        """Return the text to rewrite, when the file's content is not what this process last wrote.
 
-        Intact content is returned unchanged. Damaged content is copied to a separate file. It is
-        then replaced by the last content that this process wrote, or else salvaged.
+        Intact content is returned unchanged. Damaged content is copied to a separate file. The
+        result is then the content that this process last wrote or, if it has written none yet, the
+        intact lines of the damaged content.
         """
         damage = find_damage(content)
         if self._written and (damage is not None or not content):
@@ -729,7 +732,7 @@ class ConfigFile:
             return b""  # the file was usable at startup, so all of its state is in memory
 
     async def needs_repair(self) -> bool:
-        """Return whether the file on disk is damaged, which the next save would repair."""
+        """Return whether the file on disk is damaged. The next save repairs such a file."""
         is_damaged = False
 
         def examine(_: int) -> None:

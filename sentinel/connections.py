@@ -3,8 +3,9 @@
 A link has up to two connections, each with a reader task and a writer task. While the sentinel has
 unsaved state, requests wait at a barrier until the state is on disk. PING, INFO, AUTH and CLIENT
 SETNAME reveal nothing of the state and are sent at once. So a sentinel whose disk is full keeps
-monitoring, although it neither votes nor leads a failover. With synchronous replication, requests
-that promote a node or point it to its recorded master do not wait either.
+monitoring, although it neither votes nor leads a failover. Urgent requests
+(``InstanceRequest.is_urgent``) do not wait either. With synchronous replication, these include the
+requests that promote a node or point it to its master.
 """
 
 from __future__ import annotations
@@ -87,13 +88,16 @@ class OutboundConnections:
         return self._machine
 
     def serve(self, machine: SentinelMachine) -> None:
-        """Set the machine that receives the events of all connections."""
+        """Set the state machine that receives the events of all connections."""
         self._machine = machine
 
     # Sending.
 
     def send(self, link: InstanceLink, request: InstanceRequest) -> None:
-        """Send a request, after unsaved state has been saved. Drop it if there is no connection."""
+        """Send a request, or drop it if the link has no command connection.
+
+        Unless the request is urgent or stateless, it waits until the sentinel's state is saved.
+        """
         connection = self._open.get((id(link), "commands"))
         if connection is None:
             return
@@ -127,7 +131,7 @@ class OutboundConnections:
         self._nursery.start_soon(self._run, connection, link.address.ip, link.address.port)
 
     def close(self, link: InstanceLink, connection_type: ConnectionType) -> None:
-        """Close a connection, without reporting it to the machine."""
+        """Close a connection, without reporting it to the state machine."""
         connection = self._open.pop((id(link), connection_type), None)
         if connection is not None:
             connection.scope.cancel()
@@ -225,7 +229,7 @@ class OutboundConnections:
                 self._after_event()
 
     def _dispatch(self, connection: LinkConnection, reply: Reply) -> str:
-        """Pass a complete reply or message to the machine.
+        """Pass a complete reply or message to the state machine.
 
         Return why the connection must be closed, or "" if it can go on.
         """

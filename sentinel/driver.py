@@ -75,8 +75,8 @@ class SentinelDriver(Component):
         self._log = server.log
         self._clock = server.clock
         self._pubsub = pubsub
-        # The difference between the machine's time and the monotonic clock. It never changes, so
-        # the machine's time does not follow steps of the wall clock.
+        # The offset from the monotonic clock to the state machine's time (see `now`). The offset
+        # never changes, so that time is unaffected by jumps of the wall clock.
         self._epoch_ms = int(self._clock.wall() * 1000) - self._clock.monotonic_ns() // 1_000_000
         self._last_wall = 0.0  # the wall clock at the last tick, in seconds
         self._last_tick = 0
@@ -87,7 +87,7 @@ class SentinelDriver(Component):
         self._changes = 0
         self._saved = 0
         self._save_wanted = trio.Event()
-        self._retry_at = 0  # after a failed save, replies trigger no save before this time
+        self._retry_at = 0  # `_save_before_replies` retries a failed save only after this time
         self._has_failed = False  # whether the last save failed
         # The clients whose replies in this batch must not be sent before the state is saved.
         self._voters: list[Session] = []
@@ -127,7 +127,7 @@ class SentinelDriver(Component):
         return self.machine.state
 
     def now(self) -> int:
-        """Return the machine's time: Unix milliseconds, measured by the monotonic clock."""
+        """Return the state machine's time: Unix milliseconds, advanced by the monotonic clock."""
         return self._epoch_ms + self._clock.monotonic_ns() // 1_000_000
 
     # Loading and saving the config file.
@@ -172,7 +172,7 @@ class SentinelDriver(Component):
         self.machine.save()
 
     def _hold_unsaved(self) -> None:
-        """If the state is unsaved, hold back all requests sent from now on until it is saved."""
+        """If the state has changed, request a save, and hold back requests that depend on it."""
         machine = self.machine
         if machine.unsaved:
             machine.unsaved = False
@@ -198,7 +198,7 @@ class SentinelDriver(Component):
         )
 
     def _save_before_replies(self) -> None:
-        """Save the state before replies are sent. The hub runs this barrier once per batch.
+        """Save the state. The server calls this before it sends each batch of replies.
 
         If the save fails, clients whose replies depend on it are disconnected. All other replies
         are still sent.
@@ -214,7 +214,7 @@ class SentinelDriver(Component):
                 session.close()
 
     def save_before_reply(self, session: Session) -> None:
-        """Make a client's reply depend on a save, which is shared by all votes in the batch.
+        """Hold a client's reply until the state is saved. One save covers a whole batch of votes.
 
         If the previous save has failed, save at once instead, and raise OSError if that fails too.
         If the shared save fails, the client is disconnected without a reply.
@@ -278,7 +278,7 @@ class SentinelDriver(Component):
         await trio.lowlevel.checkpoint()
 
     def run_tick(self) -> None:
-        """Run a tick of the machine, and of the scripts. Report a jump of the wall clock."""
+        """Tick the state machine and the script queue, after checking for a wall clock jump."""
         now = self.now()
         wall = self._clock.wall()
         passed = (wall - self._last_wall) * 1000
@@ -295,9 +295,9 @@ class SentinelDriver(Component):
             self.machine.wake_soon()
 
     def settle(self) -> None:
-        """Schedule a save if the machine's state has changed, and follow its new deadline.
+        """Schedule a save if the state has changed, and move the next tick to the new deadline.
 
-        Must be called after each event that was passed to the machine.
+        Must be called after each event that was passed to the state machine.
         """
         self._hold_unsaved()
         if self._planned and self.machine.deadline != self._planned:

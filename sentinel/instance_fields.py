@@ -47,7 +47,7 @@ _FLAGS: Final = (
 
 
 def describe(state: SentinelState, instance: Instance, now: int, client: bytes) -> Reply:
-    """Return the map of fields of one instance, for a client at ``ip:port``."""
+    """Return the map of fields of one instance. ``client`` is the asking client's "ip:port"."""
     link = instance.link
     host, port = state.announced_address_for(client, instance.address)
     fields: list[tuple[str, object]] = [

@@ -259,7 +259,7 @@ class OptionCommands(Component):
     def _require_ips(self) -> None:
         """Raise ReplyError if a master or cluster is known only by an unresolved host name.
 
-        The config file could then not be loaded without resolve-hostnames.
+        With such a name in it, the config file could not be loaded once resolve-hostnames is off.
         """
         state = self._machine.state
         subjects: list[Master | MonitoredCluster] = [*state.masters.values()]

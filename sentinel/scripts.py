@@ -2,8 +2,8 @@
 
 Behaviour follows ``sentinelScheduleScriptExecution`` and related functions in sentinel.c. If a
 script exits with code 1 or is ended by a signal, it is run again, up to ten times, and the delay
-doubles each time. A script that runs for too long is killed. The caller passes the time, and
-nothing here waits.
+doubles each time. A script that runs for too long is killed. Nothing in this module blocks or reads
+a clock: the caller passes the current time.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class ScriptJob:
 
 
 class ScriptQueue:
-    """The queue of a sentinel's scripts. Times are the machine's, in milliseconds."""
+    """The queue of a sentinel's scripts. Times are milliseconds, as in `SentinelMachine`."""
 
     def __init__(
         self,

@@ -59,7 +59,8 @@ class VoteCommands(Component):
     def vote(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Vote on a shard's next record, and reply once the vote is saved.
 
-        The reply also contains the reports of the shard's nodes.
+        The record holds the shard's master and in-sync set. The reply also contains the status
+        reports that the shard's nodes have sent to this sentinel.
         """
         try:
             request = decode(VoteRequest, argv[2])
@@ -103,8 +104,9 @@ class VoteCommands(Component):
     def _become_voter(self, refuted: str, subject: str) -> None:
         """Generate a voter ID if this sentinel has none.
 
-        ``refuted`` is the ID of a voter whose claim most sentinels deny. If it is this sentinel's
-        ID, first discard the ID and all votes.
+        ``refuted`` is the ID of a sentinel that has reported a decision that most sentinels deny,
+        or "". If it is this sentinel's ID, the stored votes are wrong, so first discard them and
+        the ID.
         """
         if refuted and refuted == self._acceptor.voter:
             self._driver.discard_votes(f"a decision on {subject} that most sentinels deny")

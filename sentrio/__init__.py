@@ -16,8 +16,8 @@ from types import ModuleType
 from typing import Final
 
 _LIBRARY = "sentrio__mypyc"
-# Importing this package must not load the compiled core. It is the pytest plugin, which pytest
-# imports in every project, even where no test needs a server.
+# The package of the pytest plugin. Importing it must not load the compiled core, because pytest
+# imports the plugin in every project, even where no test needs a server.
 _PLUGIN = "sentrio.testing"
 
 

@@ -18,7 +18,7 @@ from sentrio.node.system.compilation import BUILD, explain_fallback
 from sentrio.node.system.version import SENTRIO_VERSION
 
 # Maps each of our commands to the words that other programs use for it, for "Did you mean" hints.
-# Similar spelling alone would suggest `top` for `stop`.
+# Without this table, the hint would go by spelling alone, and suggest `top` for `stop`.
 SYNONYMS: Final = {
     "up": ("start", "run", "launch", "restart"),
     "down": ("stop", "kill", "shutdown", "halt", "quit", "exit"),

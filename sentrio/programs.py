@@ -339,8 +339,8 @@ def serve(
             log.notice("Ready to accept connections unix")
         supervisor.ready()
 
-    # Limit numpy, which search imports, to one thread. By default it starts a thread per core, and
-    # this process forks.
+    # Limit numpy, which the search commands import, to one thread. By default it starts a thread
+    # per core, and forking a multithreaded process (as for BGSAVE) is unsafe.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     os.environ.setdefault("VECLIB_MAXIMUM_THREADS", "1")  # On macOS, numpy uses Accelerate.
     tune_collector()

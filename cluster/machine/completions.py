@@ -70,7 +70,7 @@ def encode_drop(name: bytes) -> bytes:
 class StreamRecords:
     """The completion records of one stream.
 
-    Each of the ``chunks`` is the highest request index that it may contain, and the encoded
+    Each of the ``chunks`` is a pair: an upper bound for its request indices, and its encoded
     records. Records with an index below ``floor`` may have been dropped.
     """
 
@@ -112,7 +112,8 @@ class StreamRecords:
 class CompletionTable:
     r"""The streams of one shard. ``epoch`` is empty while there is no table.
 
-    ``open`` and ``closed`` are in the order in which the streams became so. ``size`` is in bytes.
+    ``open`` and ``closed`` are ordered by when each stream was opened or closed, oldest first.
+    ``size`` is in bytes.
 
     >>> table = CompletionTable()
     >>> table.apply(encode_begin(b"e") + encode_open(b"1-a"))
@@ -143,7 +144,7 @@ class CompletionTable:
         self.closed = {}
 
     def find(self, epoch: bytes, name: bytes) -> tuple[int, dict[int, bytes]] | None:
-        """Return a stream's floor and its replies by index, or None if nothing is known of it.
+        """Return a stream's floor and its replies by index, or None if its records may be lost.
 
         Raises ValueError if the name or the records are malformed.
         """
@@ -152,8 +153,8 @@ class CompletionTable:
         stream = self.open.get(name) or self.closed.get(name)
         if stream is not None:
             return stream.floor, stream.parse()
-        # Above the horizon, the stream's OPEN has not reached this log, so none of its writes have
-        # either.
+        # A missing stream whose serial is above the horizon was never removed. Its OPEN has not
+        # reached this log, so none of its writes have either.
         return (0, {}) if read_serial(name) > self.horizon else None
 
     def apply(self, entry: bytes) -> None:

@@ -7,7 +7,8 @@ considers failed, and for replicas of the same master only once in two node time
 receives the votes of a majority in time takes over the slots with that epoch.
 
 An election is *forced* if the master is up: in a manual failover, and if the master has restarted
-without data that the replica has. Voters then apply neither of the two rules about the master.
+without data that the replica has. Masters then vote even though the master has not failed, and even
+if they have recently voted for another of its replicas.
 
 (``clusterHandleSlaveFailover``, ``clusterSendFailoverAuthIfNeeded`` in cluster.c.)
 """
@@ -99,7 +100,8 @@ class Election:
             self._log_cant_failover(DIVERGED)
             return
         if manual and machine.catalog.view.is_exclusive and machine.shard.is_active:
-            # The sentinels decide on the promotion, and this node may have no links to voters.
+            # Skip the election: the sentinels decide on the promotion, and this node may have no
+            # links to the masters that would vote.
             if machine.driver.may_take_over(machine.manual_failover.is_planned):
                 machine.ownership.force_take_over(now)
             return

@@ -6,12 +6,12 @@ timeout. A node that a majority of masters considers to be failing is marked as 
 that finds this out sends a FAIL message to all others. When a failed node answers again, the mark
 is removed. A master with slots keeps it for a while first, so that a replica can take over.
 
-A node whose address another node has taken fails in the same way, unless it reports a new address
-in time. (In Redis it never does.)
+A node whose address another node has taken is also marked as PFAIL and then FAIL, unless it reports
+a new address in time. (Redis never marks such a node as failed.)
 
 A node that reaches only a minority of the masters stops serving, because the majority may have
-replaced it. With synchronous replication, the shard's record already keeps a replaced master from
-answering, so such a shard serves without the others.
+replaced it. With synchronous replication, the sentinels' record of the shard already keeps a
+replaced master from answering, so such a shard keeps serving in a minority.
 
 The sentinels alone decide whether a node in their catalog is marked as FAIL (:mod:`.catalog`).
 
@@ -50,11 +50,12 @@ class FailureDetector:
         self._settings = machine.settings
         self._first_update_at = 0  # when update_cluster_state() first ran; 0 before that
         self._loaded_at = 0  # when this node finished loading, if it is a master with replicas
-        self._minority_at = 0  # when this node last reached only a minority of the masters
+        self._minority_at = 0  # when this node was last cut off from the majority of masters
         # How many masters with slots are reachable (neither PFAIL nor FAIL), and how many are FAIL.
         self._reachable = 0
         self._failed_owners = 0
-        # Whether this node reaches no majority of the masters with slots. It may be serving anyway.
+        # Whether this node cannot reach a majority of the masters with slots. With synchronous
+        # replication, it may keep serving anyway.
         self.is_in_minority = False
 
     # Suspecting unresponsive nodes (PFAIL).
@@ -232,7 +233,7 @@ class FailureDetector:
 
     @property
     def _is_rejoining(self) -> bool:
-        """Whether this node is in a minority partition, or left one too recently to be current."""
+        """Whether this node is in a minority partition, or left one within the rejoin delay."""
         rejoin = min(max(self._settings.node_timeout, MIN_REJOIN_DELAY_MS), MAX_REJOIN_DELAY_MS)
         return self._machine.now - self._minority_at < rejoin
 
@@ -251,7 +252,7 @@ class FailureDetector:
     def _awaits_first_pong(self, node: ClusterNode) -> bool:
         """Return whether ``node`` has yet to answer this master, which has just started.
 
-        Its pong may reveal that another master has taken over this master's slots.
+        A pong from ``node`` may reveal that another master has taken over this master's slots.
         """
         state = self._state
         myself = state.myself

@@ -49,23 +49,25 @@ if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
 
 MIN_HANDSHAKE_TIMEOUT_MS: Final = 1_000
-# The handshake timeout is longer with synchronous replication, because gossip would not retry a
-# handshake that a busy node has missed.
+# The handshake timeout is longer with synchronous replication. Such nodes send little gossip, so
+# nothing would restart a handshake that timed out because the other node was busy.
 SYNC_HANDSHAKE_TIMEOUT_MS: Final = 15_000
 # The kernel retransmits a lost SYN after this time, and then at growing intervals.
 SYN_RETRANSMIT_MS: Final = 1_000
-# How long connecting may take. The kernel retries at growing intervals, so a longer attempt could
-# miss the end of an outage by as long as the outage has lasted. (Redis waits for the node timeout.)
+# How long connecting may take. The kernel doubles the interval between its SYN retries, so a longer
+# attempt could stay unconnected long after an outage has ended. (Redis waits for the node timeout.)
 CONNECT_TIMEOUT_MS: Final = 2_000
 # With TLS, CONNECT_TIMEOUT_MS covers only the TCP connection, and this timeout includes the TLS
 # handshake. Handshakes are expensive: if busy nodes kept restarting them, none would complete.
 TLS_CONNECT_TIMEOUT_MS: Final = 10_000
-# The minimum time between two attempts to connect to another shard's node that seems to be down. A
-# node that restarts connects to the others, which then connect back at once.
+# The minimum time between two attempts to connect to another shard's node that seems to be down.
+# Retrying slowly is enough, because a restarted node connects to its peers, and they connect back
+# at once.
 MIN_REDIAL_INTERVAL_MS: Final = 1_000
 FULLY_LINKED_REDIAL_INTERVAL_MS: Final = 250
 # How many silent nodes of other shards are pinged per second while the node falls back from the
-# catalog to gossip. If the sentinels are silent due to overload, pinging all nodes would add to it.
+# catalog to gossip. The sentinels may be silent due to overload, and pinging all nodes at once
+# would make the overload worse.
 MAX_FALLBACK_PINGS: Final = 5
 # How many connections to other shards' nodes one scan starts. In a larger burst, the handshakes
 # would delay each other.
@@ -147,8 +149,8 @@ class GossipProtocol:
         if node.inbound is not None:
             return True
         if machine.catalog.links.is_fully_linked:
-            # Retry quickly. A restarted node does not know that this node has subscribers, which
-            # miss its published messages until the link is back.
+            # Retry quickly. A restarted node does not know that this node has subscribers, and
+            # those subscribers miss the messages published there until the link is back.
             return machine.now - node.dialed_at >= FULLY_LINKED_REDIAL_INTERVAL_MS
         down_for = node.dialed_at - (node.ping_sent or node.dialed_at)
         interval = max(MIN_REDIAL_INTERVAL_MS, min(down_for, self._settings.node_timeout))
@@ -189,7 +191,8 @@ class GossipProtocol:
         waiting = node.ping_sent
         self.ping(link, message.MEET if node.flags & MEET else message.PING)
         if waiting:
-            # Keep the time of the older unanswered ping, so that reconnecting delays no PFAIL.
+            # Keep the time of the older unanswered ping, so that reconnecting does not postpone
+            # marking the node as PFAIL.
             node.ping_sent = waiting
         node.flags &= ~MEET
 
@@ -197,7 +200,7 @@ class GossipProtocol:
         """Add a node whose address is known and whose name is not. Return the node."""
         machine = self._machine
         node = ClusterNode(random_name(machine.random), flags, machine.now)
-        # A placeholder until the node announces its shard. Redis 7.0 never does.
+        # A placeholder until the node announces its shard ID. Redis 7.0 never announces one.
         node.shard = random_name(machine.random)
         node.ip = ip
         if self._state.tls:
@@ -280,7 +283,8 @@ class GossipProtocol:
         due = node.pong_received + timeout // 2
         is_own_replica = node.master is self._state.myself and node.used_at <= node.pong_received
         if is_own_replica and self._machine.catalog.view.is_in_force:
-            # The replica's own pings show that it is alive, and the pongs keep it up to date.
+            # The replica's own pings show that it is alive, and this master's pongs keep the
+            # replica up to date. So ping it only after a whole node timeout of silence.
             return max(due, node.data_received + timeout)
         return due
 
@@ -293,7 +297,8 @@ class GossipProtocol:
         if node is not None and type == message.PING:
             node.ping_sent = machine.now
         packet = self.packet(type)
-        # Send no gossip in a large cluster: a joining node would link to every node it hears of.
+        # Send no gossip in a large cluster with a sparse mesh. Otherwise a joining node would link
+        # to every node that it hears of.
         is_large = machine.catalog.links.is_sparse and machine.catalog.links.is_large
         if not is_large and (node is None or not machine.catalog.view.is_quiet(node)):
             packet.gossip = self._choose_gossip(node)
@@ -495,7 +500,9 @@ class GossipProtocol:
         """Learn which extensions the sender understands."""
         if packet.mflags & message.MFLAG_EXT_DATA:
             sender.flags |= EXTENSIONS
-        if packet.is_ping:  # relearn the flags, since other server software may run there now
+        # Reset these flags on each ping, because the sender may have restarted with different
+        # server software.
+        if packet.is_ping:
             known = ADDRESSES if packet.mflags & message.MFLAG_ADDRESSES else 0
             known |= SYNC if packet.mflags & message.MFLAG_SYNC else 0
             sender.flags &= ~(ADDRESSES | SYNC | VALKEY)
@@ -584,7 +591,7 @@ class GossipProtocol:
         self._machine.save()
 
     def _clear_address(self, node: ClusterNode, packet: Packet) -> None:
-        """Forget a node's address, because a different node has answered there."""
+        """Forget a node's address, because a different node has answered at that address."""
         self._machine.log(
             "debug",
             f"PONG contains mismatching sender ID. About node {node.name} added "
@@ -689,12 +696,13 @@ class GossipProtocol:
                     self._adopt_pong_time(node, entry)
                 elif not entry.flags & NOADDR and node.address != entry.address:
                     # The node does not answer at the address known here, but the sender reaches it
-                    # at another address. If it is this node's master, the next tick replicates from
-                    # the new address, unless the old stream is still alive.
+                    # at another address. If the node is this node's master, the next tick switches
+                    # replication to the new address, unless the old replication link is still
+                    # alive.
                     self.move(node, entry.address)
 
     def _adopt_pong_time(self, node: ClusterNode, entry: GossipEntry) -> None:
-        """Adopt a newer pong time that another node reports, which saves a ping."""
+        """Adopt a newer pong time from gossip, so that this node can postpone its own ping."""
         if node.ping_sent or self._machine.failures.count_reports(node):
             return
         pong_time = entry.pong_received * 1000

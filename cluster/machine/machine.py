@@ -73,7 +73,7 @@ PING_TOLERANCE_MS: Final = 20  # a ping may be sent this much early, rather than
 
 
 class Settings:
-    """The ``cluster-*`` directives that the machine reads. Times are in milliseconds."""
+    """The ``cluster-*`` directives that :class:`Machine` reads. Times are in milliseconds."""
 
     def __init__(self) -> None:
         self.node_timeout = 15_000
@@ -91,7 +91,7 @@ class Settings:
 
 
 class ClusterDriver:
-    """The machine's interface to its environment: a server, or a simulation.
+    """The state machine's interface to its environment: a server, or a simulation.
 
     Methods do not block. Results that take time, such as that of a connection attempt, are reported
     later as events of the :class:`Machine`. Sets of slots are integers in which bit n stands for
@@ -110,7 +110,7 @@ class ClusterDriver:
         raise NotImplementedError
 
     def close_link(self, link: ClusterLink) -> None:
-        """Close a link. The machine receives no further events for it."""
+        """Close a link. No further events for it may be reported to the :class:`Machine`."""
         raise NotImplementedError
 
     def follow(self, master: ClusterNode) -> None:
@@ -118,7 +118,7 @@ class ClusterDriver:
         raise NotImplementedError
 
     def leave_shard(self) -> None:
-        """Note that this node is changing shards, so its data do not belong to the new shard."""
+        """Note that this node is moving to another shard, and still holds the old shard's data."""
 
     def may_take_over(self, is_planned: bool) -> bool:
         """Return whether this replica may replace its master now.
@@ -242,7 +242,7 @@ class Machine:
         self.counts = MessageCounts()
         self.dropped_type = -1  # the type of packets to ignore, for tests; -1: none
         # Whether state that must survive a crash has changed since it was last saved (rule 1). The
-        # machine sets it, and the saver clears it.
+        # machine sets the flag, and the code that writes `nodes.conf` clears it.
         self.unsaved = False
         # Whether State.up may be outdated, so that settle() has to recompute it.
         self._must_recheck = True
@@ -277,7 +277,7 @@ class Machine:
         self._must_broadcast_pong = True
 
     def recheck_state(self) -> None:
-        """Note that the cluster may have gone up or down. :meth:`settle` finds out."""
+        """Make the next :meth:`settle` recompute whether the cluster is up."""
         self._must_recheck = True
 
     def log(self, level: str, text: str) -> None:
@@ -387,9 +387,9 @@ class Machine:
     def idle_time(self, now: int) -> int:
         """Return how many milliseconds the next tick may be delayed if no event occurs.
 
-        It is 0 while any node fails, or a failover, handshake or replica migration is under way.
-        Otherwise the next tick is due with the next ping, or when a node has been silent for half
-        the node timeout.
+        The result is 0 while a watched node is failing, or while a failover, handshake or replica
+        migration is under way. Otherwise the next tick is due with the next ping, or when a node
+        has been silent for half the node timeout.
         """
         if self._must_recheck or self.manual_failover.in_progress:
             return 0

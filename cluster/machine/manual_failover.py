@@ -36,9 +36,8 @@ class ManualFailover:
         self._deadline = 0  # when this node gives up; 0: no manual failover is under way
         # On the replica: the offset of the paused master. UNKNOWN until the master sends it.
         self._offset = UNKNOWN
-        self._successor: ClusterNode | None = (
-            None  # on the master: the replica that it is paused for
-        )
+        # On the master: the replica that has requested the failover.
+        self._successor: ClusterNode | None = None
         self._is_offset_final = False  # on the master: the pause has taken effect
         self.may_start = False  # on the replica: whether the election may start
 
@@ -48,12 +47,12 @@ class ManualFailover:
 
     @property
     def is_planned(self) -> bool:
-        """Return whether this node is a replica for which its master has paused."""
+        """Whether this node is a replica for which its master has paused."""
         return self._offset != UNKNOWN
 
     @property
     def is_pausing(self) -> bool:
-        """Return whether this node is a master that is paused for one of its replicas.
+        """Whether this node is a master that is paused for one of its replicas.
 
         False while a slot migration may still hand some of its slots to another master.
         """
@@ -66,7 +65,7 @@ class ManualFailover:
 
     @property
     def has_successor(self) -> bool:
-        """Return whether this master will be replaced by one of its replicas."""
+        """Whether one of this master's replicas has requested a manual failover."""
         return self._successor is not None
 
     def is_paused_for(self, node: ClusterNode) -> bool:
@@ -76,7 +75,7 @@ class ManualFailover:
     # The replica's side of a manual failover.
 
     def begin(self, now: int, *, force: bool = False) -> None:
-        """Start a manual failover (CLUSTER FAILOVER). ``force``: without the master's help."""
+        """Start a manual failover (CLUSTER FAILOVER). With ``force``, do not involve the master."""
         machine = self._machine
         machine.now = now
         self.reset()
@@ -108,8 +107,8 @@ class ManualFailover:
         machine = self._machine
         if not self._deadline or self.may_start or self._offset == UNKNOWN:
             return
-        # Without a link, equal offsets prove nothing, because writes do not advance the offset of a
-        # master without replicas.
+        # Require a connection to the master. Without one, equal offsets prove nothing, because
+        # writes do not advance the offset of a master that has no replicas connected.
         driver = machine.driver
         if driver.is_connected_to_master() and driver.replication_offset() == self._offset:
             self.may_start = True

@@ -53,7 +53,7 @@ TYPE_NAMES: Final = (
 
 # Flags of a packet (``mflags``).
 MFLAG_PAUSED: Final = 1 << 0  # the sender has paused its clients for a manual failover
-MFLAG_FORCEACK: Final = 1 << 1  # a manual failover: vote even if the master is up
+MFLAG_FORCEACK: Final = 1 << 1  # a forced election: vote even if the master is up
 MFLAG_EXT_DATA: Final = 1 << 2  # the sender understands extensions
 MFLAG_SYNC: Final = 1 << 21  # the sender has sync-replication (Sentrio only)
 MFLAG_INTEREST: Final = 1 << 22  # the sender understands PAYLOAD_INTEREST (Sentrio only)
@@ -94,7 +94,8 @@ HEADER_SIZE: Final = _HEADER.size
 # incrementing such an epoch could overflow.
 MAX_EPOCH_OR_OFFSET: Final = (1 << 63) - 1
 PREFIX_SIZE: Final = 8  # signature and total length
-# A link that announces a longer packet is closed. Only published messages can be that large.
+# A link that announces a longer packet is closed. The limit is this high to leave room for large
+# Pub/Sub messages.
 MAX_PACKET_BYTES: Final = 1 << 30
 
 
@@ -114,7 +115,7 @@ class Malformed(ValueError):
 
 
 class Publication(NamedTuple):
-    """The epochs of the sentinels' decisions that the sender of a ping knows of.
+    """What a ping says about the sender's catalog and promotion, under synchronous replication.
 
     catalog         the ID of the sender's catalog, or ""
     epoch           the epoch of the sender's copy of the catalog
@@ -230,7 +231,7 @@ class Packet:
         self.module_features = ""
         # Send `client_addresses` in Valkey's extensions, which cannot hold per-network addresses.
         self.for_valkey = False
-        # Removed nodes: the name, and for how many seconds gossip about it is to be ignored.
+        # For each removed node, its name and how many seconds to ignore gossip about it.
         self.forgotten: list[tuple[str, int]] = []
         self.publication: Publication | None = None
 
@@ -254,7 +255,7 @@ class Packet:
 
     @property
     def is_ping(self) -> bool:
-        """Return whether it is a PING, PONG or MEET, which carry gossip."""
+        """Whether this packet is a PING, PONG or MEET, the types that carry gossip."""
         return self.type <= MEET
 
 

@@ -50,15 +50,15 @@ def choose_step(myself: ClusterNode, slot: int, has_keys: bool, view: View) -> M
     if not target.is_master:
         raise Obstacle("The target has become a replica")
     if owner != myself.name:
-        # This node may have been replaced without knowing it.
+        # A failover may have replaced this node without its knowledge.
         raise Obstacle("The target does not take this node for the slot's owner")
     if target.importing.get(slot) != myself.name:
         return MoveStep.IMPORT
     if has_keys:
         return MoveStep.SEND_KEYS
-    # The target's claim must have a greater epoch than this node's, or Redis would give the slot
-    # back and delete its keys. If two masters have equal epochs, either may be about to bump its
-    # own.
+    # The target must know this node's config epoch, so that it claims the slot with a greater one.
+    # Otherwise a Redis target would give the slot back and delete the moved keys. Also wait while
+    # the two epochs are equal, because either master may be about to bump its epoch.
     epoch = myself.config_epoch
     if epoch and (view.lines[myself.name].epoch < epoch or target.epoch == epoch):
         raise Obstacle("The target has not learned this node's config epoch")

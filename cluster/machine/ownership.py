@@ -1,12 +1,12 @@
 """Slot ownership: which node has a slot, and which master's claim to it wins.
 
 Slots change their owner in three ways: CLUSTER SETSLOT assigns them, a replica takes those of its
-failed master, and claims by gossip tell all other nodes.
+failed master, and all other nodes learn of such changes from the new owner's claims on the bus.
 
 A master claims its slots in every packet, with its config epoch. Of two claims to a slot, the one
 with the larger epoch wins. :meth:`Ownership.resolve_epoch_collision` makes the epochs of masters
 unique. A master whose claim is outdated receives an UPDATE with the newer one. Claims do not change
-slots that this node is importing: CLUSTER SETSLOT assigns these.
+slots that this node is importing: only CLUSTER SETSLOT assigns those.
 
 (``clusterUpdateSlotsConfigWith``, ``clusterHandleConfigEpochCollision`` in cluster.c.)
 """
@@ -131,7 +131,8 @@ class Ownership:
         """Replace this replica's master (``clusterFailoverReplaceYourMaster``).
 
         Slots that the old master no longer claims stay with their new owner, even if that owner is
-        still unknown. A claim to them by the new, larger epoch would take them back.
+        still unknown. If this node claimed those slots, its new and larger epoch would wrongly take
+        them from that owner.
         """
         machine = self._machine
         state = self._state
@@ -153,9 +154,9 @@ class Ownership:
     def verify_with_data(self, used: int) -> None:
         """Reconcile the loaded data with the slot owners. ``used`` has a bit per non-empty slot.
 
-        Outdated keys are deleted, as they would have been without the restart. Otherwise a master
-        claims each non-empty slot that is unassigned. A non-empty slot of another node is marked as
-        importing, in case this node has the only copy of its keys.
+        Keys in ``stale_slots`` are deleted, as they would have been without the restart. Apart from
+        those slots, a master claims each non-empty slot that is unassigned. A non-empty slot of
+        another node is marked as importing, in case this node has the only copy of its keys.
         (``verifyClusterConfigWithData``.)
         """
         machine = self._machine
@@ -272,8 +273,8 @@ class Ownership:
     def send_update(self, to: ClusterNode, about: ClusterNode) -> None:
         """Send ``to`` the slots and the epoch of another node.
 
-        Slots that the other node no longer claims are left out. Its epoch may be larger than that
-        of their new owner, which would lose them.
+        Slots that the other node no longer claims are left out. That node's epoch may be larger
+        than the new owner's, so including those slots could take them from their new owner.
         """
         if to.link is None:
             return
@@ -335,7 +336,7 @@ class Ownership:
         self._follow_slots(claimant, mine, taken, claimed, dirty_slots)
 
     def _find_imports(self, source: ClusterNode, claims: int) -> int:
-        """Return imported slots, as bits, that stay here although their source claims them.
+        """Return the imported slots, as bits, that this node keeps although ``source`` claims them.
 
         CLUSTER SETSLOT gave this node the largest epoch that it knew. If the source had a larger
         epoch by then, its old claims would take the slots back, although it has given them away.
@@ -365,8 +366,8 @@ class Ownership:
     def _protect_imports(self, source: ClusterNode) -> None:
         """Raise this node's config epoch above that of the source of imported slots.
 
-        This invalidates the source's old claims. It is done only once, so that two nodes cannot
-        keep raising their epochs.
+        The higher epoch invalidates the source's old claims. The epoch is raised only once per
+        import, so that two nodes cannot keep raising their epochs.
         """
         myself = self._state.myself
         if (
@@ -380,7 +381,7 @@ class Ownership:
             source.transferred_slots &= slot_bits(source.claims)
 
     def _free_unclaimed(self, claimant: ClusterNode, claims: int, is_new: bool) -> None:
-        """Let any master claim the slots that the claimant owns here, but no longer claims.
+        """Let any master win the slots that are assigned to the claimant but absent from its claim.
 
         The new owner of such slots is unknown, and may have a smaller epoch than the claimant has
         by now.
@@ -456,7 +457,7 @@ class Ownership:
             machine.replicate(master.master, machine.now)
 
     def _find_successor(self, master: ClusterNode) -> ClusterNode | None:
-        """Return the node that has replaced a master without slots in its shard, or None.
+        """Return the node of the same shard that replaced ``master``, which has no slots, or None.
 
         The successor need not be the node that took the master's last slot: slots may have moved
         between shards shortly before the failover, or since.

@@ -73,7 +73,7 @@ class ReplicaMigration:
         return found
 
     def _candidate(self, max_replicas: int) -> ClusterNode | None:
-        """Return the replica with the smallest name among the masters with ``max_replicas``."""
+        """Return the replica with the smallest name whose master has ``max_replicas`` replicas."""
         candidates = [
             replica
             for node in self._state.masters()

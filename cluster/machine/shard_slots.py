@@ -83,7 +83,7 @@ class ShardDriver:
         return ""
 
     def master_epoch(self) -> int:
-        """Return the record's epoch in which this node was promoted, or 0 if not a master."""
+        """Return the epoch of the record that promoted this node, or 0 if it is not a master."""
         return 0
 
     def list_sentinels(self) -> tuple[str, ...]:
@@ -91,7 +91,7 @@ class ShardDriver:
         return ()
 
     def send_to_sentinel(self, sentinel: str, request: CatalogRequest) -> None:
-        """Send a request. :meth:`.catalog.client.CatalogClient.receive` gets the response."""
+        """Send a request. The response goes to :meth:`.catalog.client.CatalogClient.receive`."""
         raise NotImplementedError
 
     def voters(self) -> tuple[str, ...]:
@@ -111,9 +111,10 @@ class ShardDriver:
         raise NotImplementedError
 
     def confirm(self, then: Callable[[], None], *, is_durable: bool = False) -> None:
-        """Call ``then`` as an event once the log so far is committed, unless the node is deposed.
+        """Call ``then`` once the log so far is committed, unless this node is deposed first.
 
-        With ``is_durable``, first sync this node's append-only file, if it has one.
+        The call counts as an event, so :meth:`.Machine.settle` follows it. With ``is_durable``,
+        first fsync this node's append-only file, if it has one.
         """
         raise NotImplementedError
 
@@ -122,7 +123,7 @@ class ShardDriver:
         raise NotImplementedError
 
     def is_writable(self) -> bool:
-        """Return whether this master can keep new data on enough nodes or disks."""
+        """Return whether enough in-sync nodes or disks are available for this master to commit."""
         raise NotImplementedError
 
     def has_aof(self) -> bool:
@@ -130,7 +131,7 @@ class ShardDriver:
         raise NotImplementedError
 
     def is_stalled(self) -> bool:
-        """Return whether this master has been unable to commit for seconds."""
+        """Return whether this master has been unable to commit for several seconds."""
         raise NotImplementedError
 
     def poll_record(self) -> None:
@@ -140,7 +141,8 @@ class ShardDriver:
     def is_redundant(self) -> bool:
         """Return whether the in-sync set can spare this replica.
 
-        That requires two other members, and a working link from this replica to its master.
+        That requires two other nodes in the set, and a working link from this replica to its
+        master.
         """
         raise NotImplementedError
 
@@ -161,14 +163,18 @@ class ShardSlots:
         self.is_registered = False
         self.is_decided = False
         self.assignments: list[PendingAssignment] = []
-        # The fields of the slot table that `State` does not hold. Used while `is_serving`.
+        # The current values of `SlotTable.sent` and `SlotTable.fences`, which `State` does not
+        # hold. They are used only while `is_serving` is set.
         self.sent: dict[str, str] = {}
         self.fences: dict[str, str] = {}
         self._machine = machine
         self._state = machine.state
-        # Slots, as bits, that a previous master may have given away. Cleared once `is_decided`.
+        # Slots, as bits, that a previous master may have given away. They are cleared when
+        # `is_decided` becomes True.
         self._inherited_offer = 0
-        self._is_unverified = False  # whether the slot table may be stale, until `is_decided`
+        # Whether the slot table may be stale, because this node was promoted with a possibly
+        # incomplete log. It is cleared when `is_decided` becomes True.
+        self._is_unverified = False
         self._withheld_since = 0
         # The master of another shard that this node will replicate once its shard has no slots.
         self.next_master: ClusterNode | None = None
@@ -205,7 +211,7 @@ class ShardSlots:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether a client, or serving some slots, has to wait for a change of the catalog."""
+        """Whether this master awaits the catalog, to answer a client or to learn its own slots."""
         if not self.is_serving:
             return False
         moves = self._machine.slot_moves
@@ -444,7 +450,8 @@ class ShardSlots:
         for name, other in view.topology.shards.items():
             if other is not entry and (lost := other.slots & mine):
                 self._give_up(lost, view.find_head(name))
-        # The planner releases the slots that a master without synchronous replication has won.
+        # Do not take back slots that a master without synchronous replication has won.
+        # `CatalogPlanner` proposes to remove those slots from this shard's entry.
         if gained := entry.slots & ~mine & ~view.find_foreign_slots():
             state.move(gained, myself)
             for slot in [slot for slot in state.importing if gained >> slot & 1]:
@@ -556,7 +563,8 @@ class ShardSlots:
         machine = self._machine
         rival = self._find_newest_sibling()
         if rival is not None and rival.config_epoch >= machine.myself.config_epoch:
-            # Either this node or the rival has been deposed, and a deposed master cannot commit.
+            # The shard has two masters, so one of them has been deposed. A deposed master cannot
+            # commit, so if this node is stalled and the rival is reachable, follow the rival.
             if self.driver.is_stalled() and not rival.flags & (PFAIL | FAIL):
                 machine.replicate(rival, machine.now)
                 return
@@ -621,8 +629,8 @@ class ShardSlots:
     def advance(self) -> None:
         """Request a promotion if the master is unreachable and has no slots. Called in each tick.
 
-        The sentinels monitor only shards with slots, but a shard that is importing its first slot
-        has data too.
+        The sentinels monitor only shards with slots, so they start no failover here. A shard that
+        is importing its first slot still needs one, because it has data.
         """
         machine = self._machine
         master = machine.myself.master
@@ -652,8 +660,9 @@ class ShardSlots:
                 for slot in [slot for slot, node in slots.items() if node is old]:
                     slots[slot] = new
                 machine.save()
-        # Claims do not change a slot that is being imported, so a failover of either shard may have
-        # left it unassigned, or with a former master.
+        # Claims on the bus do not change the owner of a slot that is being imported. After a
+        # failover of either shard, such a slot may be unassigned or still assigned to a former
+        # master, so assign it to the source here.
         for slot, source in state.importing.items():
             owner = state.owners[slot]
             if owner is source or not source.is_master or not source.claims_slot(slot):

@@ -28,7 +28,7 @@ def _is_confirmed(machine: Machine, move: SlotMove) -> bool:
 def check_state(machine: Machine, inherited_offer: int) -> None:
     """Raise AssertionError if the state after an event is impossible.
 
-    ``inherited_offer`` are the slots, as bits, that a predecessor may have given away.
+    ``inherited_offer`` holds the slots, as bits, that a previous master may have given away.
     """
     shard, moves = machine.shard, machine.slot_moves
     if not shard.is_serving:

@@ -12,20 +12,20 @@ Valkey 9. Each message is a request, ``CLUSTER SYNCSLOTS`` and the word below::
     target: takes the slots in a new epoch, announces that on the cluster bus, and disconnects
 
 Both send an ACK each second. If anything goes wrong before FAILOVER-GRANTED, the source keeps the
-slots, and the target deletes what it has received. After it, only the target decides, within
-``GRANT_TIMEOUT_MS``. The source postpones writes for at least twice as long. It continues to serve
-the slots, in a new epoch, once it knows that the target has not taken them. So no write is accepted
-by both.
+slots, and the target deletes what it has received. After that message, the target alone decides,
+and must do so within ``GRANT_TIMEOUT_MS``. The source postpones writes for at least twice as long.
+It continues to serve the slots, in a new epoch, once it knows that the target has not taken them.
+So no write is accepted by both.
 
 A target's replicas, and its append-only file, get ESTABLISH and all commands as well. FINISH tells
 them the result. If the target fails, restarts or becomes a replica before that, the move fails.
 
-Between two shards with synchronous replication, the sentinels' catalog decides instead, and no
-timeout does (:mod:`.shard_slots`). Each side sends ``CAPA in-sync <shard> <epoch> <catalog>``
-before REQUEST-FAILOVER and FAILOVER-GRANTED. The source commits that it has stopped serving the
-slots before it grants them. The target commits their keys, and then has the catalog transfer them,
-unless the source's entry has a later *fence* than the grant's epoch. A source that has waited too
-long, or its successor, sets such a fence, and then reads the outcome from the catalog.
+Between two shards with synchronous replication, the sentinels' catalog decides the outcome instead
+of timeouts (:mod:`.shard_slots`). Each side sends ``CAPA in-sync <shard> <epoch> <catalog>`` before
+REQUEST-FAILOVER and FAILOVER-GRANTED. Before it grants the slots, the source stops serving them and
+commits that change to its log. The target commits their keys, and then has the catalog transfer
+them, unless the source's entry has a later *fence* than the grant's epoch. A source that has waited
+too long, or its successor, sets such a fence, and then reads the outcome from the catalog.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ LOST: Final = (
 )
 
 GRANT_TIMEOUT_MS: Final = 5_000
-"""How long a target waits for FAILOVER-GRANTED, and how long a source waits for the request."""
+"""How long a target waits for FAILOVER-GRANTED, and a paused source for REQUEST-FAILOVER."""
 ACK_INTERVAL_MS: Final = 1_000
 REVOCATION_DELAY_MS: Final = 2_000
 """How long a source with synchronous replication waits for the target before it revokes a grant."""
@@ -290,7 +290,7 @@ class SlotMoves:
 
     @property
     def any_observed(self) -> bool:
-        """Whether an import of a former master, or from before a restart, is unresolved."""
+        """Whether an import that this node knows only from a replication stream or file is open."""
         return any(move.state == OBSERVED for move in self.all)
 
     def list_overdue(self) -> list[SlotMove]:
@@ -386,8 +386,9 @@ class SlotMoves:
     def import_refusal_reason(self) -> str:
         """Return why this master must not take a slot now, or "" if it may.
 
-        A replica that replaces this master would get the slot without its keys. The import's new
-        epoch would also win all other slots back from that replica, with outdated keys.
+        Importing is unsafe while a replica may be replacing this master, because that replica would
+        get the slot without its keys. The new config epoch of the import would also win all other
+        slots back from the replica, although this master's keys in them are outdated.
         """
         machine = self._machine
         if machine.failures.may_be_replaced:
@@ -457,9 +458,9 @@ class SlotMoves:
             return
         if move.is_export and move.state == GRANTED:
             move.is_lost = True
-            # The target has decided by now, and writes stay paused until its claim arrives. The
-            # target's own bus link to this node may have failed, so ping it: the pong comes back on
-            # the link that this node opened.
+            # The target has probably taken the slots, and writes stay paused until its claim
+            # arrives on the bus. The target's own link to this node may be broken, so ping the
+            # target. Its pong carries the claim, and comes back on the link that this node opened.
             target = self._state.find(move.target)
             if target is not None and target.link is not None:
                 self._machine.gossip.ping(target.link, PING)
@@ -753,9 +754,9 @@ class SlotMoves:
     def _resolve_grant(self, move: SlotMove) -> None:
         """Keep the slots of an expired grant, if the target has not taken them.
 
-        That is certain once the target answers a ping sent after the grant expired, without
-        claiming the slots. It is also assumed if the target is unreachable while this node reaches
-        a majority of masters, which would have relayed a claim.
+        The target has certainly not taken them if it answers a ping sent after the grant expired,
+        and does not claim them. The same is assumed if the target is unreachable while this node
+        reaches a majority of masters, because those masters would have relayed a claim.
         """
         target = self._state.find(move.target)
         if self._machine.shard.is_frozen:
@@ -814,14 +815,18 @@ class SlotMoves:
     def abandon_grants(self) -> None:
         """End the granted exports of an earlier term as master.
 
-        The slot table still tracks their slots.
+        The slots stay listed as ``offered`` in the slot table, so the catalog still decides who
+        owns them.
         """
         for move in self.active():
             if move.is_export and move.state == GRANTED:
                 self._end(move, FAILING_OVER.format("source"))
 
     def review(self) -> None:
-        """End moves that a change of owners or roles has decided. Called after each event."""
+        """End the moves that new slot owners or node roles have completed or made impossible.
+
+        Called after each event.
+        """
         state = self._state
         myself = state.myself
         shard = self._machine.shard

@@ -27,7 +27,7 @@ class SlotTable:
     stale       see ``State.stale_slots``
     migrating   by slot, the ID of the target of a key-by-key move
     importing   by slot, the ID of the source of a key-by-key move
-    sent        a set of "database key" names: keys that MIGRATE may have copied to the target
+    sent        the keys that MIGRATE may have copied to the target, each as "<database> <key>"
     fences      by source shard, the greatest fencing token that a MIGRATE from it has presented
 
     >>> old, new = SlotTable("s", owned=0b0111), SlotTable("s", owned=0b1110, migrating={"1": "n"})

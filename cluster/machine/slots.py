@@ -15,7 +15,8 @@ _WILDCARD: Final = re.compile(rb"[*?[\\]")
 def pattern_slot(pattern: bytes) -> int | None:
     """Return the slot of all keys that match a glob-style pattern, or None if there are several.
 
-    There is one slot if the pattern names a key, or if a hash tag precedes its first wildcard.
+    All matches are in one slot if the pattern has no wildcard, or if a complete hash tag precedes
+    its first wildcard.
 
     >>> pattern_slot(b"{foo}:*")
     12182

@@ -9,7 +9,7 @@ Two invariants hold between calls, and :meth:`State.check` asserts them:
   :attr:`ClusterNode.replicas`. Only :meth:`State.set_master`, :meth:`State.make_master` and
   :meth:`State.remove` change them.
 
-All times are Unix milliseconds of the machine's clock, 0 for never.
+All times are Unix milliseconds, taken from ``Machine.now``. 0 means never.
 """
 
 # Compiled by mypyc.
@@ -94,8 +94,8 @@ class ClusterNode:
         self.name = name
         self.flags = flags  # a set of MYSELF, MASTER etc.; never both MASTER and REPLICA
         self.created = now
-        # The name of the node's shard, which a master and its replicas share. Random until the node
-        # sends it, which Redis 7.0 never does.
+        # The name of the node's shard, which a master and its replicas share. The name is random
+        # until the node announces one. Redis 7.0 never announces it.
         self.shard = ""
 
         # The address that other nodes and clients connect to. Empty and 0 while it is unknown.
@@ -103,7 +103,7 @@ class ClusterNode:
         self.port = 0
         self.bus_port = 0
         self.tls_port = 0  # 0: no TLS
-        # What the node announces by cluster-announce-hostname and -human-nodename.
+        # The node's cluster-announce-hostname and cluster-announce-human-nodename.
         self.hostname = ""
         self.human_name = ""
         # The addresses that the node announces to clients (cluster-announce-for and
@@ -126,9 +126,9 @@ class ClusterNode:
         # Slots, as bits, that CLUSTER SETSLOT has assigned to the node here, and that the node has
         # not claimed since.
         self.unconfirmed_slots = 0
-        # Slots, as bits, that CLUSTER SETSLOT has moved from the node to the local node, and that
-        # the node has kept claiming in every packet since. `transferred_at` is when the last one
-        # moved.
+        # Slots, as bits, that CLUSTER SETSLOT or a migration has moved from the node to the local
+        # node, and that the node has kept claiming in every packet since. `transferred_at` is when
+        # the last one moved.
         self.transferred_slots = 0
         self.transferred_at = 0
         # Cache of `slot_ranges`: the ranges of the bitmap `_cached_bitmap`.
@@ -173,7 +173,7 @@ class ClusterNode:
 
     @property
     def failed(self) -> bool:
-        """Return whether a majority of masters agreed that the node has failed (FAIL)."""
+        """Whether the node is marked as FAIL, by a majority of the masters or by the sentinels."""
         return self.flags & FAIL != 0
 
     @property
@@ -237,7 +237,8 @@ class ClusterNode:
         self.ip, self.port, self.bus_port, self.tls_port = address
 
 
-# The bus, which mypyc does not compile, subclasses this class.
+# Interpreted subclasses must be allowed, because `cluster.mode.bus` subclasses this class and is
+# not compiled.
 @mypyc_attr(allow_interpreted_subclasses=True)
 class ClusterLink:
     """A connection to or from another node's bus."""
@@ -246,7 +247,7 @@ class ClusterLink:
         # The node at the other end. None for an inbound link until its sender is identified.
         self.node = node
         self.inbound = inbound  # opened by the other node
-        self.created = now  # when connecting began, in the machine's time
+        self.created = now  # when connecting began, in Unix milliseconds
         self.open = False  # whether packets can be sent
         # The IP addresses of the other end and of this end, as this node sees them.
         self.peer = ""
@@ -268,10 +269,10 @@ class State:
         # unknown. Any master's claim to them is accepted, whatever its epoch.
         self.unclaimed = 0
 
-        # Slots, as bits, that this master has lost along with their keys. Any keys that it still
-        # has in these slots, even from an old file, are stale. A bit is cleared when the node gets
-        # the slot back or imports it again. A promoted replica does not know which keys are stale,
-        # so it deletes none.
+        # Slots, as bits, that this master has lost to another node. Any keys that it still has in
+        # these slots, even from an old file, are stale and must be deleted. A bit is cleared when
+        # the node gets the slot back or imports it again. A promoted replica does not know which
+        # keys are stale, so it deletes none.
         self.stale_slots = 0
 
         # Open slots of this node (CLUSTER SETSLOT): the target of each slot that is being
@@ -303,7 +304,7 @@ class State:
         self.awaits_replicas = False
         self.size = 0  # the number of masters with slots; the quorum is a majority of them
 
-        # Slots whose owner has changed, as bits. The component that reads them clears them.
+        # The slots, as bits, whose owner has changed since this field was last read and reset.
         self.moved = 0
 
     # Nodes.
@@ -444,7 +445,8 @@ class State:
     def move(self, bits: int, node: ClusterNode) -> None:
         """Assign slots, as bits, to ``node``, whether or not they have another owner.
 
-        This takes about as long for thousands of scattered slots as for a few.
+        This is much faster for many slots than calling :meth:`assign` for each, because each node's
+        bitmap is rebuilt only once.
         """
         self.unclaimed &= ~bits
         if node is self.myself:

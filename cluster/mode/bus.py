@@ -1,11 +1,11 @@
-"""The cluster bus's connections: they pass packets between sockets and the machine.
+"""The cluster bus's connections: they pass packets between sockets and :class:`Machine`.
 
 Two tasks serve each link: one reads, and one writes what the socket did not accept at once. Most
 packets are written directly, because on an idle node waking a task costs more than sending the
 packet. The remaining data wait in the link's queue.
 
-Packets that are sent while the machine has unsaved state are held by a barrier until that state is
-on disk. Later packets wait behind them, which preserves the order.
+Packets that are sent while the cluster state machine has unsaved state are held by a barrier until
+that state is on disk. Later packets wait behind them, which preserves the order.
 
 With `cluster-secret`, the machine learns of a link only once it is authenticated
 (:mod:`.bus_auth`), and packets are encrypted as they enter the link's queue.
@@ -40,7 +40,8 @@ if TYPE_CHECKING:
     from sentrio.node.system.network import Connector
 
 READ_BYTES: Final = 65536
-# About how many bytes are written at once. They count as queued until all are written.
+# Queued packets are joined into writes of about this size. The bytes of a write count as queued
+# until the whole write has finished.
 WRITE_BYTES: Final = 65536
 # How many inbound links of unidentified senders may be open at once.
 MAX_UNIDENTIFIED_LINKS: Final = 1000
@@ -60,9 +61,8 @@ class BusLink(ClusterLink):
         self.write: Callable[[bytes], int] | None = None
         self.queue: deque[bytes] = deque()  # packets that the writing task has not taken yet
         self.queued = 0  # bytes not written yet, including those that the task is writing
-        self.tls: LinkTls | None = (
-            None  # the TLS of `cluster-secret`; None if plain or not authenticated yet
-        )
+        # The TLS session for `cluster-secret`. None if the link is plain or not authenticated yet.
+        self.tls: LinkTls | None = None
         self.splitter = PacketSplitter()
         self.wake = trio.Event()  # set when `queue` has packets
         self.scope = trio.CancelScope()  # cancels the link's tasks
@@ -71,8 +71,8 @@ class BusLink(ClusterLink):
 class Bus:
     """All links of a node.
 
-    ``now`` returns the machine's time in Unix milliseconds. The bus calls ``after_event`` after
-    reporting an event to the machine.
+    ``now`` returns the time in Unix milliseconds. The bus calls ``after_event`` each time it has
+    reported an event to the cluster state machine (:class:`Machine`).
     """
 
     def __init__(
@@ -105,7 +105,7 @@ class Bus:
         return self._machine
 
     def serve(self, machine: Machine) -> None:
-        """Set the machine that receives packets and events."""
+        """Set the cluster state machine that receives packets and events."""
         self._machine = machine
 
     @property
@@ -149,7 +149,7 @@ class Bus:
     # Links.
 
     def open(self, node: ClusterNode) -> BusLink:
-        """Begin to connect to a node. The machine decides how long the attempt may take."""
+        """Begin to connect to a node. :class:`Machine` closes the link if that takes too long."""
         link = BusLink(node, False, self._now())
         self.links[link] = None
         # On a busy host, the first tick can come before `run` starts. `run` then connects the link.
@@ -158,7 +158,7 @@ class Bus:
         return link
 
     def close(self, link: ClusterLink) -> None:
-        """Close a link without reporting it to the machine."""
+        """Close a link without reporting it to the cluster state machine."""
         assert isinstance(link, BusLink)
         self.links.pop(link, None)
         link.write = None
@@ -167,13 +167,13 @@ class Bus:
         link.scope.cancel()
 
     def close_unauthorized(self) -> None:
-        """Close the links that the authenticator no longer admits. The machine reconnects."""
+        """Close the links that the authenticator no longer admits. They are reopened as usual."""
         for link in list(self.links):
             if link.open and not self.authenticator.admits(link.tls):
                 self._handle_loss(link)
 
     def _handle_loss(self, link: BusLink) -> None:
-        """Report a lost link to the machine, unless the machine closed the link itself."""
+        """Close a lost link and report it to :class:`Machine`, unless it is already closed."""
         if link in self.links:
             self.close(link)
             self.machine.link_lost(link, self._now())
@@ -329,7 +329,8 @@ class Bus:
                     return
                 if link not in self.links:
                     return
-            # Only PUBLISH packets are this large. Skip them if the sender is unknown.
+            # Do not buffer a large packet from an unknown sender. Only handshake packets are
+            # accepted from such senders, and those are smaller.
             if splitter.size > MAX_UNKNOWN_BYTES:
                 if splitter.peek_sender() not in machine.state.nodes:
                     splitter.skip()

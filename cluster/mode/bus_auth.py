@@ -11,8 +11,9 @@ no secret                  plain links                        a plain link
 `cluster-secret-optional`  plain links as well                a plain link if refused
 ========================== ================================== ==============================
 
-A node in one of the last two rows works with nodes before and after a change. So a change is made
-in passes over the nodes, in any order, and no two nodes ever fail to connect.
+The last two rows are for changing the secret: such a node can connect both to nodes with the old
+setting and to nodes with the new one. A change is rolled out in several passes over the nodes, in
+any order within a pass, and no two nodes ever fail to connect.
 """
 
 from __future__ import annotations
@@ -39,8 +40,8 @@ MAX_WARNINGS_PER_INTERVAL: Final = 20
 class BusAuthenticator:
     """Authenticates bus links with this node's secrets. ``now`` returns milliseconds.
 
-    :mod:`.bus_tls` is imported only if a secret is set, which saves other nodes the time and memory
-    that the cryptography library takes.
+    :mod:`.bus_tls` is imported only if a secret is set, so that nodes without a secret do not spend
+    time and memory on loading the cryptography library.
     """
 
     def __init__(self, log: Log, now: Callable[[], int]) -> None:
@@ -115,7 +116,8 @@ async def _answer(stream: trio.abc.Stream, tls: LinkTls, data: bytes) -> bool:
     try:
         return tls.shake_hands(data)
     finally:
-        # After a failure the output is a TLS alert, which tells the other node what to log.
+        # Send the output even after a failure. It is then a TLS alert, from which the other node
+        # learns why the handshake failed.
         if output := tls.take_output():
             await stream.send_all(output)
 

@@ -31,7 +31,8 @@ from sentrio.cluster.machine.message import Malformed
 from sentrio.node.system.tls_wire import MAX_RECORD_BYTES, describe_tls_error
 
 SALT: Final = b"sentrio cluster bus"
-# The end is RFC 5280's value for a certificate that does not expire.
+# The certificate's validity period. Its end date is the one that RFC 5280 reserves for certificates
+# that do not expire.
 VALIDITY: Final = (
     dt.datetime(1970, 1, 1, tzinfo=dt.UTC),
     dt.datetime(9999, 12, 31, 23, 59, 59, tzinfo=dt.UTC),
@@ -53,7 +54,8 @@ class BusContexts:
         self._server.num_tickets = 0  # sessions are never resumed
         for context in (self._client, self._server):
             context.minimum_version = ssl.TLSVersion.TLSv1_3
-            # A system may prefer P-384, with which a handshake costs five times as much.
+            # Choose P-256 explicitly. The system's default may be P-384, with which a handshake
+            # takes five times as much CPU time.
             context.set_ecdh_curve("prime256v1")
             context.check_hostname = False
             context.verify_mode = ssl.CERT_REQUIRED

@@ -26,7 +26,9 @@ MAX_PREPARATION_MS: Final = 2_000
 CONFIRMATION_TIMEOUT_MS: Final = 2_500
 # How long an empty master waits for its replicas to join the in-sync set before it takes slots.
 MAX_JOIN_WAIT_MS: Final = 1_500
-REFUSAL_MS: Final = 100  # how long postponed commands are refused after they time out
+# Once postponed commands have timed out, commands that would have to wait are refused for this long
+# instead of being postponed again.
+REFUSAL_MS: Final = 100
 NO_QUORUM: Final = (
     b"TRYAGAIN The cluster cannot be changed, because no majority of sync-sentinels answers. Start "
     b"them, or check sync-sentinels and the credentials for them."
@@ -134,7 +136,8 @@ class CatalogChanges(Component):
         self._cluster.settle()
         reply = early if session.deny_blocking else find_reply()
         if reply is NO_REPLY:
-            # A router would retry after TRYAGAIN, so it gets a different error.
+            # A router would automatically resend the command after TRYAGAIN, although the change
+            # may still take effect. So a router gets an error that it does not retry.
             timeout_reply = UNCONFIRMED if session.is_proxy else NOT_CONFIRMED
             wait = self.engine.blocking.wait(session, argv, CONFIRMATION_TIMEOUT_MS, timeout_reply)
             wait.unblockable = False

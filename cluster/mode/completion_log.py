@@ -78,8 +78,9 @@ class CompletionLog(Component):
         # Streams with serial numbers up to this one were opened at earlier masters.
         self._inherited_serial = 0
         self._secrets = 0
-        # The key is derived from the random generator's state, without drawing a number, so that a
-        # simulation's seed determines it.
+        # The key from which stream secrets are made. It is derived from the state of the server's
+        # random generator, so it is reproducible in a seeded simulation, and leaves that
+        # generator's sequence unchanged.
         self._key = sha256(repr(self.engine.keyspace.random.getstate()).encode()).digest()
         self.engine.keyspace.logged_states[COMPLETIONS] = self
         self.engine.recorder.make_entry = self._make_entry
@@ -168,9 +169,9 @@ class CompletionLog(Component):
         The stream's first reply is the one after the ID.
 
         Without synchronous replication, the ID is empty. A node that is not the recorded master
-        replies null, and refuses all data requests on that connection. A user who cannot write
-        needs no records and also gets an empty ID, because that user could otherwise fill the table
-        and the log.
+        replies null, and refuses all data requests on that connection. A user who cannot write also
+        gets an empty ID. Such a user needs no records, and could otherwise fill the table and the
+        log by opening streams.
         """
         name = stream_id = b""
         is_recording = self._is_serving and self.table.epoch != b""
@@ -246,8 +247,8 @@ class CompletionLog(Component):
             return [UNKNOWN]
         if not self._is_serving or self.engine.suspension.is_active:
             return [LATER]
-        # The reply acknowledges writes, so those writes must be on enough nodes. Writes inherited
-        # from an earlier master already are.
+        # Returning a stored reply acknowledges its write to the client, so the write must be stored
+        # on enough nodes. Writes that were inherited from an earlier master already are.
         is_inherited = read_serial(name) <= self._inherited_serial
         is_safe = is_inherited or self._shard_log.is_writable()
         if not is_safe and sync.availability.is_postponing:
@@ -262,7 +263,7 @@ class CompletionLog(Component):
         floor, replies = found
         for runaway in sync.stalls.runaways.values():
             # A request that hung its master has no record, since it had no effect. Report an error
-            # for it, or the router would send it again.
+            # for the request. Otherwise the router would resend it, and hang this master too.
             if runaway.stream == tag_stream(name) and runaway.index >= floor:
                 replies = {runaway.index: encode_error(RUNAWAY_REQUEST)} | replies
         items: list[Reply] = [FOUND, floor]

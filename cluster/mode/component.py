@@ -1,8 +1,8 @@
 """The cluster component, which connects the cluster's state machine with the server.
 
-The component is the machine's :class:`.machine.machine.ClusterDriver`. It gives the machine access
-to the clock, the bus, replication and the keys of each slot, and saves the machine's state
-(:mod:`.saving`). The parts that the component creates see it only as a
+The component is the state machine's :class:`.machine.machine.ClusterDriver`. It gives the state
+machine access to the clock, the bus, replication and the keys of each slot, and saves the machine's
+state (:mod:`.saving`). The parts that the component creates see it only as a
 :class:`.context.ClusterContext`.
 """
 
@@ -168,7 +168,7 @@ class ClusterMode(Component, ClusterDriver):
         return (Section("Memory", lambda: fields, watch=int),)
 
     def now(self) -> int:
-        """Return the machine's time: Unix milliseconds, counted by the monotonic clock."""
+        """Return the time in Unix milliseconds, advanced by the monotonic clock since startup."""
         return self._epoch_ms + self._clock.monotonic_ns() // 1_000_000
 
     # Loading the cluster configuration file.
@@ -235,7 +235,7 @@ class ClusterMode(Component, ClusterDriver):
         return parse_state(content, self.now()) if content else None
 
     def settle(self) -> None:
-        """Run the machine's pending decisions, and schedule a save if its state has changed."""
+        """Let the state machine act on recent events, and schedule a save if its state changed."""
         machine = self.machine
         machine.settle(self.now())
         # Some decisions cannot be made while a script runs, so settle again when it ends.
@@ -270,7 +270,7 @@ class ClusterMode(Component, ClusterDriver):
 
     def _take_over(self) -> None:
         """Replace the master, since the sentinels have recorded this node's promotion."""
-        self.settle()  # an election may have been waiting for the record
+        self.settle()  # a pending election or manual failover may now complete
         if self.machine.myself.is_replica:
             self.machine.ownership.force_take_over(self.now())
             self.settle()
@@ -363,12 +363,13 @@ class ClusterMode(Component, ClusterDriver):
                 nursery.start_soon(self.saver.run)
                 nursery.start_soon(self._delete_lost_keys)
         finally:
-            # The same process may start the node again.
+            # Unlock the file explicitly, because this process may go on to start the node again.
             self.file.close()
 
     def tick(self, now_ns: int) -> None:
-        # A separate timer task would double an idle node's wakeups. The machine ticks ten times a
-        # second, or ``hz`` times if that is lower (as in Redis).
+        # The state machine is ticked from the server's tick, because a timer task of its own would
+        # double an idle node's wakeups. It ticks ten times a second, or ``hz`` times if that is
+        # lower (as in Redis).
         if now_ns < self._next_tick_ns:
             return
         self._next_tick_ns = max(self._next_tick_ns + TICK_NS, now_ns)
@@ -391,7 +392,8 @@ class ClusterMode(Component, ClusterDriver):
         while True:
             await self._deletion_requested.wait()
             self._deletion_requested = trio.Event()
-            # First redirect the clients that were waiting for the slots' handover.
+            # Yield before deleting, so that the clients that were waiting for the slots' handover
+            # are redirected first.
             await trio.lowlevel.checkpoint()
             while self._slots_to_delete:
                 slots, self._slots_to_delete = self._slots_to_delete, 0
@@ -402,8 +404,9 @@ class ClusterMode(Component, ClusterDriver):
     def _is_lost(self, slot: int) -> bool:
         """Return whether this master must still delete the keys of a slot that it has lost.
 
-        Meanwhile, the slot may have been reassigned to this node, or be migrating back, atomically
-        or key by key. A replica deletes nothing by itself, because it mirrors its master.
+        Since the loss, the slot may have been assigned to this node again, or may be migrating
+        back, atomically or key by key. A replica deletes nothing by itself, because it mirrors its
+        master.
         """
         myself = self.machine.myself
         if slot in self.hidden_slots or slot in self.state.importing:
@@ -414,7 +417,8 @@ class ClusterMode(Component, ClusterDriver):
 
     def _check_data(self) -> None:
         """Check the loaded keys against slot ownership, then wait for replicas to reconnect."""
-        # With an in-sync set, the slots are restored when this node is promoted instead.
+        # With synchronous replication, skip the check: `ShardSlots.restore` determines the slots
+        # when the sentinels promote this node.
         if not self.machine.shard.is_active:
             self.machine.ownership.verify_with_data(self.contents.used())
         self.machine.failures.await_replicas(self.now())
@@ -458,7 +462,8 @@ class ClusterMode(Component, ClusterDriver):
 
     def promote(self) -> None:
         if self.sync.is_enabled and not self._replication.is_replica:
-            # CLUSTER RESET of a master calls leave_shard(), which has set this flag.
+            # This is a CLUSTER RESET of a master. leave_shard() has just set `lacks_data`, but a
+            # master that starts a new shard has no data to wait for.
             self._replication.history.lacks_data = False
         self._replication.become_master()
 
@@ -542,7 +547,8 @@ class ClusterMode(Component, ClusterDriver):
         """Tell clients that slots have moved to another shard.
 
         Clients are unsubscribed from the slots' shard channels, and their caches are invalidated.
-        Their watches fail, because a slot may be back by the time of EXEC.
+        WATCHes of the slots' keys fail now, because a slot could be modified elsewhere and move
+        back before EXEC.
         """
         moved = self.state.moved
         self.state.moved = 0

@@ -64,7 +64,8 @@ FLAGS: Final = {
     "noflags": 0,
 }
 
-# Packets carry epochs up to MAX_EPOCH_OR_OFFSET, but local bumps may exceed that.
+# A packet may carry an epoch of up to MAX_EPOCH_OR_OFFSET, and this node may then increment it. The
+# file must be able to hold the result.
 MAX_STORED_EPOCH: Final = MAX_EPOCH_OR_OFFSET + (1 << 32)
 
 STALE_SLOTS_VAR: Final = "left"  # the variable that stores State.stale_slots
@@ -384,7 +385,7 @@ class ClusterConfigFile:
         finally:
             replacement.close()
         # Sync the folder even if another thread has installed newer content, because that thread
-        # may not have synced it yet.
+        # may not have synced the folder yet.
         replacement.sync_folder()
         self._update_copy(content)
 
@@ -419,8 +420,9 @@ class ClusterConfigFile:
     def _write_record(self, base: int) -> None:
         """Write the newest content as a journal record.
 
-        The record is valid for the current file, and for a file with the checksum ``base``. The
-        previous record stays intact, since a crash may truncate the new one.
+        The record is valid both for the current file and for the file with the checksum ``base``,
+        which may be about to replace it. The previous record stays intact, since a crash may
+        truncate the new one.
         """
         self._sequence += 1
         sums = (self._base, base, crc32(self._journal_content))

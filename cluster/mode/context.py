@@ -16,7 +16,7 @@ from sentrio.node.replication.sync.component import SyncReplication
 
 
 class ClusterContext(Protocol):
-    """A node's cluster state machine, its clock, and the objects that all parts share.
+    """A node's cluster state machine, its clock, and what all parts of cluster mode share.
 
     ``machine`` does not exist yet while its drivers are being constructed.
     """
@@ -28,10 +28,10 @@ class ClusterContext(Protocol):
     sync: SyncReplication
 
     def now(self) -> int:
-        """Return the machine's time, in Unix milliseconds."""
+        """Return the current time for the cluster state machine, in Unix milliseconds."""
 
     def settle(self) -> None:
-        """Run the machine's pending decisions. Call this after passing an event to the machine."""
+        """Let the state machine make its pending decisions. Call this after each of its events."""
 
     def describe_shard(self) -> None:
         """Tell synchronous replication the shard's ID, and whether the shard needs a record."""

@@ -58,7 +58,8 @@ def describe_node(
         bits = slot_bits(node.slots)
         if bits & state.unclaimed:
             ranges = SlotRanges(find_ranges(bits & ~state.unclaimed))
-    # A node to which no link is needed counts as connected, unless it has failed.
+    # In a large cluster, nodes link only to some of their peers (`LinkPolicy`). A node that is
+    # deliberately left without a link is shown as connected, unless it has failed.
     is_unneeded = node.link is None and not node.ping_sent and not node.failed and node.has_address
     connected = node is state.myself or is_unneeded or (node.link is not None and node.link.open)
     epoch = node.master.config_epoch if node.master is not None else node.config_epoch
@@ -77,7 +78,7 @@ def describe_node(
 
 
 def _sort_slots(table: dict[int, ClusterNode], hidden: int) -> list[tuple[int, ClusterNode]]:
-    """Return migrating or importing slots in order, except if the peer has a ``hidden`` flag."""
+    """Return sorted (slot, peer) pairs, omitting peers that have any of the ``hidden`` flags."""
     return [(slot, table[slot]) for slot in sorted(table) if not table[slot].flags & hidden]
 
 

@@ -109,7 +109,8 @@ def find_internal_address(state: State, session: Session, host: str, port: int) 
 def find_replication_port(config: Config, node: ClusterNode) -> int:
     """Return the port at which this node replicates another node, or sends it requests.
 
-    A Redis 7.0 node announces only one of its ports.
+    Fall back to the node's other port (TLS or plain), because a Redis 7.0 node announces only one
+    of the two.
     """
     secure = config.boolean("tls-replication")
     return node.client_port(secure) or node.client_port(not secure)

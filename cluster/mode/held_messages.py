@@ -46,8 +46,9 @@ class HeldMessages(Component):
     def publish(self, channel: bytes, text: bytes, is_sharded: bool) -> None:
         """Send a message to the other nodes, once all changes so far are committed."""
         size = len(channel) + len(text) + MESSAGE_OVERHEAD_BYTES
-        # Test `marks_replies` instead of the role: a script keeps running after this master has
-        # been replaced, and its replies still wait for a commit.
+        # `marks_replies` is set while replies wait for a commit. Checking whether this node is the
+        # master would not do, because a script keeps running after this master has been replaced,
+        # and its messages must still be held.
         if not self.engine.marks_replies and not self._size:
             self._send(channel, text, is_sharded)
         elif self._size > MAX_HELD_BYTES:

@@ -1,7 +1,7 @@
 """Restrictions of cluster mode on commands that reach beyond one slot or database.
 
 With one database, which is the default, errors are those of Redis. With several, they are those of
-Valkey, where SWAPDB is the only command on databases that is refused.
+Valkey, which allows SELECT, MOVE and COPY but still refuses SWAPDB.
 """
 
 # Compiled by mypyc.
@@ -52,7 +52,7 @@ def _refuse(text: bytes) -> Handler:
 
 
 def _check_first(command: Command, check: Check) -> None:
-    """Call ``check`` with the arguments before the handler. It may raise ReplyError."""
+    """Wrap a command's handler, so that ``check`` runs first and can raise ReplyError."""
     handler = command.handler
 
     def checked(ctx: Session, argv: list[bytes]) -> Reply:

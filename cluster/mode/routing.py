@@ -1,9 +1,10 @@
 """Routing: executes a request here, or redirects the client (MOVED, ASK and related errors).
 
 The redirector is a guard that looks at the keys of each request. All keys must be in one slot, and
-this node must serve the slot. It does if it owns the slot, if it is importing it and the client has
-sent ASKING, or if it is a replica of the owner and the client has sent READONLY. While a slot is
-migrating to another node, requests for keys that have moved already are redirected there.
+this node must serve the slot. This node serves a slot if it owns the slot, if it is importing the
+slot and the client has sent ASKING, or if it is a replica of the owner and the client has sent
+READONLY. While a slot is migrating to another node, requests for keys that have moved already are
+redirected there.
 
 A router's requests are not limited to one slot. They run here if this node serves all their slots.
 Otherwise they get DISTRIBUTED, and the router executes them as a transaction over several shards.
@@ -186,7 +187,7 @@ class Redirector:
     def serves_all_keys(self) -> bool:
         """Return whether this node serves all slots, and none is migrating or locked.
 
-        A request can then use any key, so it is sure to finish here.
+        A request can then use any key without having to be redirected or to wait for a lock.
         """
         state = self.state
         if not state.up or state.myself.slot_count != SLOTS or state.migrating or self.exports:
@@ -198,8 +199,8 @@ class Redirector:
         state = self.state
         if state.up and state.myself.slot_count == SLOTS and not (state.migrating or self.exports):
             return True
-        # A slot migration forwards the logged commands of its slots, and cannot split a command
-        # that spans slots.
+        # A write to several slots cannot run here if one of them is being exported. The migration
+        # forwards the logged commands of its slots, and cannot split a command that spans slots.
         is_logged = command.flags & (WRITE | MAY_REPLICATE) != 0
         for key in self._keys_of(command, argv):
             slot = key_slot(key)
@@ -222,10 +223,10 @@ class Redirector:
         return True
 
     def _may_be_overtaken(self, command: Command, argv: list[bytes]) -> bool:
-        """Return whether this is a PUBLISH whose message a router's later ones could overtake.
+        """Return whether this is a PUBLISH that could be delivered after a router's later ones.
 
-        Routers publish at the owner of slot 0. A message from any other node has to take the
-        cluster bus.
+        Routers send PUBLISH to the owner of slot 0. A message published at any other node travels
+        over the cluster bus first, so a later message could reach subscribers before it.
         """
         if command.name != b"publish" or self.state.owners[0] is self.state.myself:
             return False
@@ -281,15 +282,17 @@ class Redirector:
     def _sees_watched(self, session: Session) -> bool:
         """Return whether any change of the watched keys would happen on this node.
 
-        A key that migrates away fails its watches. But a key that does not exist may be created on
-        another node, and the client may not know yet that the key's slot is moving or has moved.
+        When an existing key migrates away, its deletion here fails the WATCH. But a key that does
+        not exist may be created on another node, and the client may not know yet that the key's
+        slot is moving or has moved.
         """
         state = self.state
         for watch in session.watched.watches:
             slot = key_slot(watch.key)
             owner = state.owners[slot]
             if owner is not state.myself:
-                # Only a cluster client watches keys at a replica, or after ASK.
+                # A cluster client may watch keys at a replica of the owner, or at an importing node
+                # after ASK. A router does neither, so its slot has moved away.
                 is_copy = owner is not None and owner is state.myself.master
                 if serves_router(session) or not (is_copy or slot in state.importing):
                     return False
@@ -411,9 +414,9 @@ class Redirector:
                     else:
                         present += 1
         if target is not None and missing:
-            # A router can follow ASK only if the request leaves no state on its connection. It
-            # cannot for a command that is being queued, since the transaction's other keys are not
-            # known yet.
+            # Report the requests for which a router must wait until the migration ends, because it
+            # cannot follow ASK: those with several keys, those that leave state on the connection,
+            # and commands queued in MULTI, whose other keys are not known yet.
             is_queued = session.transaction is not None and kind != TRANSACTION
             is_stateful = requests[0][0].name == b"watch" or session.gate & GATE_CACHING != 0
             if multi_key or is_queued or is_stateful:
@@ -468,9 +471,10 @@ class Redirector:
         return [key_slot(key) for key in self._keys_of(command, argv)]
 
     def redirect(self, session: Session, word: bytes, slot: int, node: ClusterNode) -> Error:
-        """Make a ``MOVED`` or ``ASK`` error that names the node, and its port for this client.
+        """Return a ``MOVED`` or ``ASK`` error with the node's address as seen by this client.
 
-        A node without an address cannot be named, and will soon be marked as failed.
+        If the node has no known address, return CLUSTERDOWN instead. Such a node will soon be
+        marked as failed.
         """
         if not node.has_address:
             return UNBOUND
@@ -557,7 +561,8 @@ def find_kind(command: Command) -> int:
         return CHANNELS
     if command.name == b"clusterscan":  # its cursor hashes to the next slot to scan
         return FIRST
-    # MOVE uses a second database, so it may have to wait even if its key can be served here.
+    # MOVE must not take the fast path of FIRST. It uses a second database, so it gets TRYAGAIN
+    # while its slot is being imported, even after ASKING.
     if command.name == b"move":
         return SPECIFIED
     if command.name in (b"sort", b"sort_ro"):

@@ -1,8 +1,8 @@
-"""Saves the machine's state to the cluster configuration file, and holds back what depends on it.
+"""Saves the cluster state to `nodes.conf`, and holds the packets and replies that depend on it.
 
-- A packet is sent only once the state that the machine had when it produced the packet is on disk
-  (rule 1 of :mod:`sentrio.cluster.machine.machine`). :class:`.bus.Bus` holds packets while a thread
-  writes the file.
+- A packet is sent only once the cluster state at the time it was produced is on disk (rule 1 of
+  :mod:`sentrio.cluster.machine.machine`). :class:`.bus.Bus` holds packets while a thread writes the
+  file.
 - Replies to commands that change the cluster are sent once the change is on disk. The file is
   written once for all clients of a batch.
 - Replies to CLUSTER SETSLOT, ADDSLOTS and DELSLOTS mostly wait only until the change is journaled
@@ -28,13 +28,17 @@ if TYPE_CHECKING:
     from sentrio.node.system.log import Log
 
 RETRY_SECONDS: Final = 1.0
-# How long changes are gathered before the file is written, if only packets wait for it.
+# How long further changes are collected before the file is written, once a change is journaled and
+# only bus packets still wait for it.
 DEBOUNCE_SECONDS: Final = 0.05
 CACHE_DELAY_SECONDS: Final = 1.0
 
 
 class Saver:
-    """Saves a machine's state. ``settle`` lets the machine first process pending decisions."""
+    """Saves the state of the cluster state machine to the cluster configuration file.
+
+    ``settle`` makes the state machine act on recent events, so that their effects are saved too.
+    """
 
     def __init__(
         self,
@@ -56,7 +60,8 @@ class Saver:
         self._version = file.latest_version
         self._wanted = trio.Event()  # set when the thread has to write the file
         self._may_debounce = False  # the state is journaled, so the thread may batch changes
-        self._is_cache = False  # whether the last change is only cached, so no packet waits for it
+        # Whether the file is only a cache of the catalog, so that no packet waits for the write.
+        self._is_cache = False
         self._must_save = False  # whether to save before the current batch's replies are sent
         self._must_flush = False  # whether that save must sync the file, not only journal
 
@@ -80,14 +85,14 @@ class Saver:
     def save_before_reply(self, flush: bool = True) -> None:
         """Have the state saved before the current command's reply is sent.
 
-        Without ``flush`` the state is only journaled, and synced a moment later. It is saved once
-        for all commands of a batch.
+        Without ``flush`` the state is only journaled, and synced a moment later. One save covers
+        all commands of a batch.
         """
         self._must_save = True
         self._must_flush = self._must_flush or flush
 
     def save_before_replies(self) -> None:
-        """Save the state if a command of the batch requested it. Runs as a hub barrier."""
+        """Save the state if a command asked for that. Called before a batch's replies are sent."""
         if not self._must_save:
             return
         self._settle()
@@ -115,12 +120,12 @@ class Saver:
                 self._log.warning(f"Could not save the cluster's state: {explain(error)}")
 
     def tick(self) -> None:
-        """Hand a requested save to the thread if no reply barrier has performed it."""
+        """Start a requested save in the background if :meth:`save_before_replies` has not run."""
         if self._must_save:
             self._wanted.set()
 
     def hold_packets(self) -> None:
-        """Hold packets that are sent from now on, if the machine has unsaved state."""
+        """If the cluster state has changed, schedule a save, and hold later packets for it."""
         machine = self._machine
         if machine.unsaved:
             machine.unsaved = False

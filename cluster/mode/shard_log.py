@@ -43,7 +43,7 @@ class ShardLog(TaskComponent, ShardDriver):
         self._cluster = cluster
         self._sync = sync = node.replication.sync
         self._confirmed_offset = -1
-        # Called after the machine has processed a sentinel's response about the catalog.
+        # Called after the cluster state machine has processed a sentinel's catalog response.
         self.on_catalog_response: list[Callable[[], None]] = []
         self._sentinels = SentinelConnections(
             server, "SYNC-CATALOG", CatalogResponse, self._receive
@@ -103,7 +103,7 @@ class ShardLog(TaskComponent, ShardDriver):
     # Helpers for command handlers.
 
     def check_master(self) -> None:
-        """Raise ReplyError if this master's shard has an in-sync set that it does not lead."""
+        """Raise ReplyError if this node is a master, but not the one recorded by the sentinels."""
         if self._cluster.machine.myself.is_master and self._shard.is_frozen:
             raise ReplyError(NOT_RECORDED)
 
@@ -133,7 +133,7 @@ class ShardLog(TaskComponent, ShardDriver):
         if not sync.is_enabled:
             return Membership.NONE
         if machine is None:
-            return Membership.MEMBER  # `sync-state-file` has not been read yet
+            return Membership.MEMBER  # assume so until `sync-state-file` has been read
         if machine.in_sync is not None:
             return Membership.MASTER
         if machine.record is None or not machine.has_members:
@@ -201,7 +201,8 @@ class ShardLog(TaskComponent, ShardDriver):
         self._shard.record()
         if is_durable and self.has_aof():
             sync.sync_aof()
-        # This offset includes any pings and messages after the last write, which need no commit.
+        # This offset may be beyond the one that `await_commit` waits for, because it includes any
+        # pings and Pub/Sub messages logged after the last write. Those need no commit.
         _, offset = sync.position()
         if await await_commit(sync):
             await wait_for_script(self.engine)

@@ -104,7 +104,9 @@ def _delete_keys(db: Database, keys: list[bytes], emit_events: bool) -> None:
 
     Watches fail and caches are invalidated. Events are emitted only with ``emit_events``.
     """
-    db.keyspace.hide_uncommitted()  # a later rollback would bring deleted keys back
+    # Undo the uncommitted writes of open transactions first. Undoing them later would bring deleted
+    # keys back.
+    db.keyspace.hide_uncommitted()
     event_class = EVENT_GENERIC if emit_events else 0
     for key in keys:
         db.delete(key)

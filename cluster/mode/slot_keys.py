@@ -65,7 +65,8 @@ class HiddenSlots:
 class ForeignSlots:
     """The slots that another shard owns, and that this node is not importing.
 
-    Redis also hides the keys of such slots, since 8.4.
+    Keys that this node still has in these slots are left out of listings such as SCAN, as in Redis
+    since 8.4.
     """
 
     __slots__ = ("_state", "_own", "_within_own")
@@ -73,8 +74,8 @@ class ForeignSlots:
     def __init__(self, state: State) -> None:
         self._state = state
         # A cache: the last bit mask that contained only this shard's slots, and the shard's slot
-        # bitmap at that time. Every SCAN calls select(), and arithmetic on 16,384 bits would take
-        # longer than the scan itself.
+        # bitmap at that time. Every SCAN calls select(). Without the cache, the arithmetic on
+        # 16,384 bits would take longer than the scan itself.
         self._within_own = 0
         self._own = b""
 
@@ -133,8 +134,9 @@ class SlotIndex(KeyIndex):
         self._select_foreign = select_foreign
         # None for a slot that has no keys. Indexes without any keys share one list.
         self._slots: list[list[Entry] | None] = unused_slots()
-        # ASCII digits of a binary number whose bit n is set if slot n has keys. Parsing it is
-        # faster than scanning the lists, which matters while clients wait for a slot handover.
+        # ASCII digits of a binary number whose bit n is set if slot n has keys. used() parses these
+        # digits, because that is faster than checking 16,384 lists. The speed matters because
+        # used() runs while clients wait for a slot handover.
         self._digits = bytearray()
         self._used = 0  # `_digits` as an integer, or -1 if it must be parsed again
         self._drained = 0  # slots below this one have been freed by drain()

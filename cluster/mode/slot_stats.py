@@ -79,7 +79,7 @@ class SlotStats:
             self._logging = -1
         if nested:  # a script's costs include those of its commands
             return
-        if session.in_exec:  # the meter's sizes refer to EXEC, not to the queued command
+        if session.in_exec:  # `request` and `reply` are EXEC's sizes, not this command's
             request = request_size(argv)
             reply = session.exec_size - self._replied
             self._replied = session.exec_size
@@ -102,7 +102,7 @@ class SlotStats:
         self._replied = 0
 
     def count_message(self, channel: bytes, message: bytes, receivers: int) -> None:
-        """Add a message that subscribers of a shard channel get."""
+        """Count the bytes of a shard channel's message, once for each subscriber."""
         slot = key_slot(channel)
         self.sent[slot] += receivers * request_size([b"smessage", channel, message])
 

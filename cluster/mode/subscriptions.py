@@ -62,9 +62,10 @@ class AnnouncedSubscriptions(Component):
         Unlike blocking the client, this also works inside MULTI.
         """
         if serves_router(session):
-            # A router forwards a client's subscriptions one at a time, so make sure that the next
-            # ones need not wait. Celery subscribes to each task's result without waiting for the
-            # reply, so a backlog of subscriptions would lose results.
+            # A router forwards a client's subscriptions one at a time, so holding each reply would
+            # build up a backlog. Celery subscribes to each task's result without waiting for the
+            # reply, and would miss results published meanwhile. So ask the other nodes for all
+            # messages, and confirm the next subscriptions at once.
             self._announcer.expect_more(self._now())
         if self._announcer.has_subscribers:
             self._links.link_to_all(self._now())

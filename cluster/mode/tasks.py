@@ -25,7 +25,8 @@ class TaskComponent(Component):
             try:
                 await trio.sleep_forever()
             finally:
-                # Clear this before the nursery closes, since the hub may still call spawn().
+                # Requests may still call spawn() during shutdown. It must then return False,
+                # instead of starting a task in a closed nursery.
                 self._nursery = None
 
     def spawn(self, work: Callable[..., Awaitable[None]], *arguments: object) -> bool:

@@ -1,6 +1,6 @@
 """The operator's programs, which share one model of a running deployment.
 
-- :mod:`.up`: `sentrio up`. It forms its cluster with :mod:`.tool`, and shows it with :mod:`.top`.
+- :mod:`.up`: `sentrio up`. Forms a local cluster with :mod:`.tool`, and shows it with :mod:`.top`.
 - :mod:`.tool`, :mod:`.top`, :mod:`.chaos`: `sentrio cluster`, `sentrio top` and `sentrio chaos`.
 - :mod:`.console`: `sentrio console`, which offers all of the above in a browser.
 - :mod:`.cli`: the options and the output that these programs' command lines share.

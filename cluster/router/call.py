@@ -1,4 +1,4 @@
-"""A client's request, with the routing facts that are worked out once for it."""
+"""A client's request, with routing information that is computed only once."""
 
 # Compiled by mypyc with -O2.
 from __future__ import annotations

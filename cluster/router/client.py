@@ -66,7 +66,8 @@ class Client(Sender):
     - ``user``, ``password``: its credentials; empty if it has not authenticated.
     - ``is_admitted``: a node has accepted the client, with or without a password.
     - ``blocking_pool``: connections borrowed for blocking commands, or None.
-    - ``withdraw``: a callback that tries to end its blocking command without an effect, or None.
+    - ``withdraw``: a callback that tries to cancel its blocking command before the command takes
+      effect, or None.
     - ``pop_depth``: the 1-based position of the key that served its last cross-shard blocking pop.
     - ``skipped_attempts``: how many of its next blocking commands skip the non-blocking attempt,
       because they are expected to find nothing.
@@ -81,7 +82,8 @@ class Client(Sender):
     - ``is_fenced``: its next request waits for all pending replies (:meth:`try_fence`).
     - ``has_unordered``: some in-flight requests may have been sent without ordering (``router-order
       key``).
-    - ``needs_plan``: a node has refused its last watched transaction, so the next is distributed.
+    - ``needs_plan``: a node has refused its last watched transaction, so the next one runs as a
+      distributed transaction.
     - ``window``: the maximum number of its requests in flight.
     """
 
@@ -176,8 +178,8 @@ class Client(Sender):
     def note_failure(self, command: Command, wire: bytes) -> None:
         """Disconnect the client after the reply ``wire`` if an outage failed a STATEFUL command.
 
-        The client may have pipelined more requests. They would run in the wrong database, as the
-        wrong user, or outside their transaction.
+        The client may have pipelined more requests. Without the failed command, those requests
+        would run in the wrong database, as the wrong user, or outside their transaction.
         """
         if command.name in STATEFUL and wire.startswith(CLUSTER_FAULTS):
             self.session.closing = True
@@ -185,7 +187,7 @@ class Client(Sender):
     def note_request(self, command: Command, argv: list[bytes]) -> None:
         """Apply a pending CLIENT CACHING to one request or transaction, and drop it afterwards.
 
-        It stays pending if the same request is postponed and routed again.
+        The CLIENT CACHING stays pending if the same request is postponed and routed again.
         """
         if not self.caching_target:
             if command.name != b"multi" and not command.name.startswith(b"client|"):
@@ -268,7 +270,8 @@ class Client(Sender):
         """Send a request so that it takes effect after the client's earlier ones."""
         if self.own_pool is not None and self.pool is self.own_pool:
             # Tracking and CLIENT NO-TOUCH apply only to requests on the client's private
-            # connections, so a request that one node can execute must not join a batch.
+            # connections, so a request that one node can execute must not be added to a cross-shard
+            # batch that other clients share.
             request.may_share = request.may_share and request.is_distributed
         request.earlier = self.last
         self.last = request

@@ -1,4 +1,4 @@
-"""The composition of `sentrio router`: a node's engine and hub, without data of its own."""
+"""Builds `sentrio router` from a node's command engine and network layer, without any data."""
 
 from __future__ import annotations
 

@@ -11,8 +11,8 @@ if TYPE_CHECKING:
     from sentrio.node.client.address import Address
     from sentrio.node.config import Config
 
-# The configuration sections about data, which a router refuses. ROUTER_DIRECTIVES are the
-# exceptions: directives in these sections that also apply to a router.
+# A router keeps no data, so it refuses the directives in these configuration sections.
+# ROUTER_DIRECTIVES are the exceptions: directives in these sections that also apply to a router.
 NODE_SECTIONS: Final = (
     *(directives.MONITORING, directives.MEMORY, directives.ENCODINGS),
     *(section for _, section in (*durability.SECTIONS, *replication.SECTIONS, *cluster.SECTIONS)),

@@ -239,7 +239,7 @@ class Router(Component):
             self._nursery.start_soon(self._run_guarded, task)
 
     async def _run_guarded(self, task: Callable[[], Awaitable[None]]) -> None:
-        """Run a client's task. A bug in it must not end the server."""
+        """Run a background task, and log its exceptions so that a bug does not end the server."""
         try:
             await task()
         except Exception:

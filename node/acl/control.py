@@ -39,8 +39,8 @@ UNRESERVED: Final = frozenset(
 # Commands for slot migration, which are reserved although Redis does not flag them as
 # administrative. MIGRATE also makes the node connect to any address and wait for it.
 SLOT_MOVE_COMMANDS: Final = (b"migrate", b"restore-asking", b"trimslots")
-# Commands with which a user can cause a failover. The user of every sentinel is allowed at least
-# one of them.
+# Commands with which a user can cause a failover. Every ACL user that a sentinel logs in as is
+# allowed at least one of these commands.
 FAILOVER_COMMANDS: Final = (
     *(b"slaveof", b"replicaof", b"cluster|failover"),
     *(b"sentinel|is-master-down-by-addr", b"sentinel|is-primary-down-by-addr"),

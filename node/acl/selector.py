@@ -25,16 +25,16 @@ BOTH: Final = READ | WRITE
 MAX_DATABASE: Final = 2**31 - 1
 
 # Some of Sentrio's own commands are implied by other permissions (`Selector._implies`), because ACL
-# rules that were written for Redis do not name them. A router sends these three under its client's
-# login.
+# rules that were written for Redis do not name them. A router sends the following three commands
+# under its client's login.
 COMPLETIONS: Final = b"cluster|completions"
 COVERAGE: Final = b"cluster|coverage"
 RESUBSCRIBED: Final = b"cluster|resubscribed"
-# A node sends this command as its replication user. Slots stay locked until the node gets an
-# answer.
+# A node sends this command as its replication user. If the command were denied, the slots of an
+# undecided transaction would stay locked.
 TRANSACTION_STATUS: Final = b"cluster|transaction_status"
-# A node sends this command as its replication user after a power cut. Like a slot import, it can
-# change keys.
+# A node sends this command as its replication user after a power cut. The command can change keys,
+# so it is implied only by the right to import slots (CLUSTER SYNCSLOTS).
 TRANSACTION_RECOVERY: Final = b"cluster|transaction_recovery"
 # The commands that count or list all keys. A router sends COVERAGE before them.
 KEY_REPORTS: Final = (b"dbsize", b"info", b"keys", b"randomkey")
@@ -77,8 +77,9 @@ class Patterns:
     def __init__(self, patterns: Sequence[bytes]) -> None:
         self._texts: set[bytes] = set()  # patterns without a special character
         self._prefixes: set[bytes] = set()  # patterns of the form ``prefix*``, without the star
-        # For each first byte, the index in ``_groups`` of the prefixes that begin with it. The
-        # index fits into a byte, because no pattern begins with a zero byte or a space.
+        # For each first byte, the index in ``_groups`` of the prefixes that begin with it. Index 0
+        # is an empty group. The index still fits into a byte, because some bytes, such as zero and
+        # space, cannot begin a pattern.
         self._starts = bytes(256)
         self._groups = [_Group()]
         self._others: list[Callable[[bytes], bool]] = []

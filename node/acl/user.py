@@ -29,9 +29,9 @@ COMMAND: Final = 2
 KEY: Final = 3
 CHANNEL: Final = 4
 
-# Strategies for checking a command against a user's first selector. A bare access mask (READ,
-# WRITE) checks the first argument as a key. Adding _EACH checks every argument, and adding it twice
-# checks every second one.
+# Strategies for checking a command against a user's first selector. A strategy is an integer. An
+# access mask (READ, WRITE) alone means that the first argument is checked as a key. With `mask +
+# _EACH`, every argument is checked, and with `mask + 2 * _EACH`, every second argument.
 _EACH: Final = 1 << 2
 _ALWAYS: Final = 3 << 2  # allowed with any arguments
 _FULL_CHECK: Final = _ALWAYS + 1  # no shortcut: check all selectors
@@ -274,7 +274,7 @@ class User:
             return _FULL_CHECK
         only = keys[0]
         # If the flags depend on the arguments, the key spec has all possible flags. So a request
-        # that passes with them is certainly allowed.
+        # that passes the check with all these flags is certainly allowed.
         access = find_access(only.flags)
         if only.last == 0:
             return access
@@ -285,7 +285,8 @@ class User:
     def _check_all(self, command: Command, argv: list[bytes], database: int) -> Denial | None:
         """Return None if any selector allows a request, and otherwise the denial to report.
 
-        That is the denial of the highest kind, and among these the one for the latest argument.
+        The denial with the highest ``kind`` is reported. Among denials of the same kind, the one
+        about the latest argument is chosen.
         """
         worst: Denial | None = None
         keys: list[tuple[int, int]] | None = None
@@ -432,8 +433,8 @@ def find_keys(command: Command, argv: list[bytes]) -> list[tuple[int, int]]:
 def _begins_request(keys: KeySpec, has_finder: bool) -> bool:
     """Return whether a key spec locates its keys exactly, starting at argument 1.
 
-    A key finder rules that out, unless the spec has variable flags: the finder then determines only
-    the flags.
+    If the command has its own function for finding keys (``has_finder``), the spec is not exact.
+    The exception is a spec with `variable_flags`, where that function determines only the flags.
     """
     if keys.index != 1 or keys.unknown or keys.keyword is not None or keys.keynum is not None:
         return False

@@ -40,7 +40,8 @@ class Users:
         # The key with which routers sign login tokens if they do not know `cluster-secret`.
         self.requirepass = b""
         # The names of deleted users. Each name maps to the hashes of all passwords that a recreated
-        # user of that name has had, so that the deleted user's clients cannot become the new user.
+        # user of that name has had, so that the login tokens of the deleted user's clients are not
+        # valid for the new user.
         self._deleted: dict[bytes, set[bytes]] = {}
         self.is_control_protected = False  # the value of `protected-control` (:mod:`.control`)
         # All commands by their original names, which ACL rules use. Set when the commands are

@@ -72,7 +72,8 @@ class BlockingConnection:
         The next call must be :meth:`receive`.
         """
         with self._close_on_failure():
-            # No reply is pending, so a readable socket means that the server has closed it.
+            # No reply is pending, so a readable socket means that the server has closed the
+            # connection.
             if self._socket is None or select.select([self._socket], [], [], 0)[0]:
                 self._open()
             self._write(*requests)

@@ -26,17 +26,17 @@ from sentrio.node.client.login import Credentials, check_login, plan_login
 from sentrio.node.system.network import Connector, describe_failure, socket_of
 
 MAX_IN_FLIGHT: Final = 256
-"""Requests that are sent at once, so that neither side buffers a whole long pipeline."""
+"""The maximum number of requests sent at once, so that neither side buffers a long pipeline."""
 
 
 class AsyncConnection:
     """A connection for one task at a time. It opens on first use, and again after a failure.
 
-    ``network`` decides about TLS, and is the simulator's in tests. ``timeout``, in seconds, limits
-    connecting and each wait for replies; a method's ``extra_timeout`` is added to it. All requests
-    apply to ``database``. If ``address`` is a NodeAddress, only that node is sent requests. A
-    reply of more than ``max_reply_bytes`` is not read to its end, and counts as a failure.
-    ``source`` is the local address to connect from.
+    ``network`` opens the stream, with or without TLS. Tests pass a simulated network. ``timeout``,
+    in seconds, limits connecting and each wait for replies; a method's ``extra_timeout`` is added
+    to it. All requests apply to ``database``. If ``address`` is a NodeAddress, requests are sent
+    only after the server has confirmed that node ID. A reply of more than ``max_reply_bytes`` is
+    not read to its end, and counts as a failure. ``source`` is the local address to connect from.
 
     All methods raise Unreachable if the server cannot be used. Any failure or cancellation closes
     the connection, so a late reply is never taken for that of the next request.

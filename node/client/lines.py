@@ -1,7 +1,8 @@
 """Reads replies that have one line each, as in MIGRATE and in a replica's handshake.
 
-Like Redis, these exchanges judge a line by its first byte, and are not strict RESP: a master sends
-empty lines to keep the connection alive, and a snapshot may follow the last reply.
+As in Redis, callers look at a line's first byte instead of parsing RESP. These exchanges are not
+strict RESP: a master sends empty lines to keep the connection alive, and a snapshot may follow the
+last reply.
 """
 
 # Compiled by mypyc.

@@ -197,7 +197,8 @@ CLUSTER: Final[list[Directive]] = [
         "cluster-transaction-chunk-size",
         128 * 1024,
         128,
-        # Two chunks of the maximum size fit the lowest `proto-max-bulk-len` and query buffer limit.
+        # This maximum lets two chunks fit within the lowest allowed values of `proto-max-bulk-len`
+        # and of the query buffer limit.
         256 * 1024,
         "A larger value moves between shards in chunks of about this size.",
     ),

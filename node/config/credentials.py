@@ -1,8 +1,9 @@
 """The file in which a server records the last change of the password and of the cluster secret.
 
 A server often cannot change the place that its credentials come from: a command line, an
-environment variable or a read-only file. So it records what has replaced them, and applies that
-whenever it starts with a former value. The operator's programs can follow the same file.
+environment variable or a read-only file. So the server records the new values in this file, and
+uses them whenever it is started with a former value. The operator's programs can read the current
+values from the same file.
 
 A change has three stages. Each must have reached all servers before the next one begins, so that no
 server ever presents a value that another refuses:

@@ -48,7 +48,7 @@ class Directive:
 
     name          the name in config files, CONFIG GET and CONFIG SET; lower case
     default       the value when nothing sets it
-    help          a short description for the reference, in our own words
+    help          a short description for the reference documentation
     aliases       other names for the same directive; CONFIG GET lists them, too
     mutable       CONFIG SET may change it
     hidden        CONFIG GET returns it only for its exact name, not for a pattern
@@ -57,7 +57,7 @@ class Directive:
     deny_loading  CONFIG SET is refused while a dataset is being loaded
     multiple      takes any number of arguments; otherwise exactly one
     has_effect    if False, the value is accepted, kept and reported, but has no effect
-    volatile      CONFIG SET takes effect even with the same value, because it names a file
+    volatile      CONFIG SET notifies listeners even if the value is unchanged (to reload a file)
     """
 
     __slots__ = (
@@ -313,8 +313,8 @@ class Memory(Integer):
 class Enum(Directive):
     """One of several words, matched case-insensitively and stored as spelled in `choices`.
 
-    `synonyms` maps further words to choices. `listed` has the words that error messages and the
-    reference documentation show.
+    `synonyms` has (alternative spelling, choice) pairs. `listed` has the words that error messages
+    and the reference documentation show.
     """
 
     __slots__ = ("choices", "listed", "synonyms")

@@ -1,4 +1,4 @@
-"""The directives of a data node that have an effect, in the sections of the reference.
+"""The directives of a data node that have an effect, grouped as in the reference documentation.
 
 The directives of larger components (replication, persistence, the cluster) are in modules of their
 own. Defaults and bounds are those of Redis 7.4.

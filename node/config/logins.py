@@ -13,7 +13,7 @@ CONTROL_DIRECTIVES: Final = ("protected-control", "cluster-secret", "cluster-pre
 
 
 def find_control_secret(config: Config) -> str:
-    """Return the password for all control traffic, or "" if `protected-control` is off."""
+    """Return the password for server-to-server logins, or "" if `protected-control` is off."""
     return config.text("cluster-secret") if config.boolean("protected-control") else ""
 
 

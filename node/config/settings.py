@@ -150,7 +150,7 @@ class Config:
             self._log_warning(line)
 
     def log_warnings(self, log_warning: Callable[[str], None]) -> None:
-        """Pass past and future warnings to the log, which is opened after the file is read."""
+        """Pass past and future warnings to the log. It opens only after the config file is read."""
         self._log_warning = log_warning
         for line in self._early_warnings:
             log_warning(line)
@@ -158,7 +158,7 @@ class Config:
 
     @property
     def snapshot(self) -> Mapping[str, Value]:
-        """The values of all directives. Every change creates a new mapping, which `is` detects."""
+        """All values by directive name. Each change creates a new mapping, so compare with `is`."""
         return self._values
 
     def _store(self, values: Mapping[str, Value]) -> None:
@@ -244,8 +244,8 @@ class Config:
         """Return the hard limit, soft limit (both in bytes) and soft seconds of each client class.
 
         The classes are `normal`, `slave` and `pubsub`; 0 means no limit. A replica's hard limit is
-        at least `repl-backlog-size`, since a partial resync could otherwise exceed it and be
-        disconnected (``checkClientOutputBufferLimits``).
+        at least `repl-backlog-size`. Otherwise the data of a partial resync could exceed the limit
+        and disconnect the replica (``checkClientOutputBufferLimits`` in Redis).
         """
         words = self.values("client-output-buffer-limit")
         limits: dict[str, tuple[int, int, int]] = {}
@@ -271,9 +271,10 @@ class Config:
         return resolve_module(source, self._directory, self.text("dir"))
 
     def pin_path(self, name: str) -> None:
-        """Make an immutable file directive absolute when `dir` changes, so the file stays put.
+        """Keep an immutable file directive pointing at the same file when `dir` changes.
 
-        Otherwise a restart after CONFIG REWRITE would look for the file in the new folder.
+        The directive's value then becomes an absolute path. With a relative path, a restart after
+        CONFIG REWRITE would look for the file in the new folder.
         """
         path = self.path(name)
         self.on_change("dir", lambda: self.adopt(name, path))
@@ -468,7 +469,7 @@ class Config:
         return [statement for statement in self._statements if statement.name == name]
 
     def overrides(self, name: str, statement: Statement) -> bool:
-        """Return whether the directive ``name`` was set after ``statement``, by another source.
+        """Return whether another source set the directive ``name`` after ``statement`` was read.
 
         A source is a config file or the command line.
         """

@@ -40,7 +40,7 @@ def encode(text: str) -> bytes:
 
 
 def until_zero(text: str) -> str:
-    """Return the text up to its first zero byte, where C strings end for Redis and the system."""
+    """Return the text before its first zero byte, which is all that C code would see."""
     return text.partition("\0")[0]
 
 

@@ -4,8 +4,8 @@ The checks are made in the order of Redis's ``processCommand``: authentication, 
 the guards of components (:mod:`.guards`), then the restrictions of subscribers, monitors and
 replicas. Inside MULTI, a request that passes them all is queued.
 
-Most requests skip these checks. They run only if ``Session.gate`` is not 0, a guard is
-installed, or the command is protected.
+Most requests skip these checks. They run only if the client is in a special state (``Session.gate``
+is not 0), a guard is installed, or the command is protected.
 """
 
 # Compiled by mypyc with -O2.
@@ -101,7 +101,7 @@ def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
                 break
             if refusal is NO_REPLY:
                 if session.blocked is not None:
-                    # A postponed request will be routed again, so it keeps its ASKING.
+                    # A postponed request will pass these guards again, so restore its ASKING flag.
                     session.asking = asking
                 return refusal
             return refuse(session, command, refusal)

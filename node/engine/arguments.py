@@ -136,7 +136,7 @@ def prepare_draws(ctx: Session, value: Collection, count: int) -> bool:
     """Prepare to draw ``count`` random elements of ``value``, offloading the read if it is slow.
 
     ``count`` comes from :func:`random_count`. Return False if it is so large that the reply would
-    be OVERSIZED whichever elements are drawn.
+    exceed the client's output limit whichever elements are drawn.
     """
     if -count >= max_reply_items(ctx):
         return False
@@ -254,6 +254,6 @@ def subcommand_error(argv: Sequence[bytes]) -> ReplyError:
 
 
 def help_reply(name: str, lines: Sequence[str]) -> Reply:
-    """Return the reply of a container's HELP: syntax lines, each followed by explanations."""
+    """Return the reply to a HELP subcommand: syntax lines, each followed by explanations."""
     head = f"{name.upper()} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"
     return [Status(line.encode()) for line in (head, *lines, "HELP", "    Print this help.")]

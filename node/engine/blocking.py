@@ -79,7 +79,7 @@ class Wait:
         self.on_end: Callable[[Wait], None] | None = None  # called when the wait ends in any way
         # If set, the alarm calls this function instead of running the command again.
         self.on_alarm: Callable[[], None] | None = None
-        # Whether CLIENT UNBLOCK can end the wait. It cannot end a wait for a pause.
+        # Whether CLIENT UNBLOCK can end the wait. False for a postponed request, for example.
         self.unblockable = True
         # True if a client pause holds the request. The pause may outlast the client's timeout, so
         # the request is dropped if the client closes its side of the connection.
@@ -129,8 +129,8 @@ class Blocking:
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
-        # A wait is either in `waits`, after its command has run, or in `postponed`, if a guard has
-        # postponed the command (a pause, for example).
+        # `waits` has the clients that a command's handler has blocked. `postponed` has those whose
+        # command has not run yet, because a guard (such as CLIENT PAUSE) has postponed it.
         self.waits: dict[Wait, None] = {}
         self.postponed: dict[Wait, None] = {}
         # The waits on each key, in order of arrival. No entry is empty. `Database.blocking_keys`
@@ -189,8 +189,8 @@ class Blocking:
         With ``wakes_on_replace``, it also runs again when a value is replaced by one of class
         ``kind``. A ``timeout_ms`` of 0 means no timeout.
 
-        The handler must return the result: NO_REPLY, or ``timeout_reply`` if the client cannot
-        block (in a transaction, for example).
+        The handler must return this method's result: NO_REPLY, or ``timeout_reply`` if the client
+        cannot block (in a transaction, for example).
         """
         if session.deny_blocking or (timeout_ms == NO_WAIT_MS and session.is_proxy):
             return timeout_reply
@@ -268,7 +268,7 @@ class Blocking:
                 self.engine.execute(session, wait.argv)
 
     def end(self, wait: Wait, reply: Reply) -> None:
-        """End the wait with ``reply``. The client's further requests are executed."""
+        """End the wait with ``reply``, and let the client's next requests run."""
         self.cancel(wait)
         engine = self.engine
         size = engine.reply(wait.session, reply)
@@ -384,7 +384,8 @@ class Blocking:
     def serve_after_unit(self) -> None:
         """Like :meth:`serve`, after a transaction or a script.
 
-        The time was frozen during the unit. Update it first, so that expired keys serve no client.
+        The engine's time is frozen while a transaction or script runs. Update it first, so that no
+        client is served from a key that has expired in the meantime.
         """
         self.engine.refresh()
         self.serve()

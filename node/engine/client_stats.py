@@ -141,8 +141,8 @@ class ClientStatistics:
     def clients_memory(self) -> int:
         """The memory in bytes of all clients, without replicas.
 
-        The output buffers of replicas do not count against maxmemory, because every evicted key
-        adds a DEL to them.
+        The output buffers of replicas do not count against maxmemory. Otherwise eviction would feed
+        itself, because every evicted key adds a DEL to those buffers.
         """
         return self._bytes[CLIENT] + self._bytes[MASTER] + self.tracking_memory
 

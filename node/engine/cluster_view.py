@@ -35,7 +35,7 @@ class ClusterView(Protocol):
         """Translate a node's address as the client knows it to the address that this node uses."""
 
     def publish(self, argv: list[bytes]) -> bool:
-        """Forward a PUBLISH or SPUBLISH to the other nodes. Return False if no node can need it."""
+        """Forward a PUBLISH or SPUBLISH to the other nodes. Return False if none needs it."""
 
     def count_receivers(self, publisher: Session, channel: bytes) -> int:
         """Return how many subscribers on other nodes to add to the reply to a client's PUBLISH.

@@ -453,7 +453,7 @@ class Command:
     def needs_stream(self) -> bool:
         """True if the command reads or changes data, or publishes a message.
 
-        A router may send such a command only on a stream that has not ended (:mod:`.recording`).
+        A router may send such a command only while its request stream is open (:mod:`.recording`).
         """
         return self.access != 0 or self.flags & MAY_REPLICATE != 0
 

@@ -53,7 +53,7 @@ class CommandLog:
         self.message_readers: list[Reader] = []  # the subset of `readers` that also gets messages
         # The database that the log has last selected. -1: the next command needs a SELECT.
         self.selected = -1
-        # While `is_held` is set, commands wait in `held` for :meth:`release` (:mod:`.recording`).
+        # While `is_held` is set, commands accumulate in `held` until :meth:`release` logs them.
         self.is_held = False
         self.held: list[tuple[int, list[bytes]]] = []
         # Pairs of start and end indices into `held`, one pair for each request that has logged
@@ -68,7 +68,7 @@ class CommandLog:
         return sum(measure() for measure in self.file_buffers)
 
     def measure_backlog(self) -> tuple[int, int]:
-        """Return two sizes in bytes: the replication backlog, and the excess for slow replicas."""
+        """Return the size of the backlog and of the data kept beyond it for slow replicas."""
         within = beyond = 0
         for measure in self.backlogs:
             size, excess = measure()

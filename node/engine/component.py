@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 
 C = TypeVar("C", bound="Component")
 
-# The maximum result of `Component.idle_time`. It suits components whose periodic work has a
-# resolution of seconds, or depends only on what requests change.
+# The maximum result of `Component.idle_time`. A component returns it if its periodic work has a
+# resolution of seconds, or has nothing to do until a request arrives.
 MAX_IDLE_SECONDS: Final = 1.0
 
 
@@ -32,8 +32,8 @@ class Component:
 
     A component's life cycle:
 
-    1. The composition constructs it, passing in the components that it depends on. The constructor
-       registers callbacks, for example with ``config.on_change`` or ``engine.observers``.
+    1. The code that assembles the server constructs it, passing in the components that it depends
+       on. The constructor registers callbacks, such as ``config.on_change`` listeners.
     2. The engine installs the commands of :meth:`groups`, bound to the component.
     3. :meth:`installed` is called once all components have been installed.
     4. While the server runs, :meth:`run` is a task and :meth:`tick` is called periodically.
@@ -95,7 +95,7 @@ class Component:
 
         0 means that it must be called ``hz`` times a second. Wake-ups account for most of an idle
         server's CPU time, so the server sleeps for the minimum over all components that have a
-        :meth:`tick`. While idle, it calls this after each tick and each batch of requests.
+        :meth:`tick`. An idle server calls this method after each tick and each batch of requests.
         """
         return 0.0
 
@@ -111,8 +111,8 @@ class Component:
     async def run(self) -> None:
         """Run the component's background task, if it has one. It is cancelled at shutdown.
 
-        An exception ends the server. After each checkpoint, the task must await ``wait_for_script``
-        before it accesses the data.
+        An exception ends the server. After each ``await``, a script may be suspended mid-run, so
+        the task must await ``wait_for_script`` before it accesses the data.
         """
 
 
@@ -124,7 +124,8 @@ def has_periodic_work(component: Component) -> bool:
 def find_component(components: Sequence[Component], kind: type[C]) -> C:
     """Return the first component of class ``kind``. Raises LookupError.
 
-    This is for code that is given a finished server. Components get each other as arguments.
+    Use this only from outside a fully assembled server. A component gets the components that it
+    depends on as constructor arguments.
     """
     for component in components:
         if isinstance(component, kind):

@@ -16,7 +16,8 @@ from sentrio.node.protocol.resp import ReplyError
 
 T = TypeVar("T")
 
-# mypyc compiles `translate` to a direct call, but `lower` to a look-up of the method by its name.
+# A table for `bytes.translate`, which is faster than `bytes.lower` under mypyc: `translate` becomes
+# a direct call, while `lower` is looked up by name.
 _LOWER_CASE: Final = bytes(range(256)).lower()
 
 
@@ -25,8 +26,9 @@ class ArgumentCursor:
     """Reads the arguments of a request from left to right.
 
     Keywords match in any case, and the caller spells them in lower case. Taking an argument that
-    is missing raises ReplyError with Redis's "ERR syntax error", so a handler checks `remaining`
-    only where Redis has another error, or notices the missing argument before an invalid one.
+    is missing raises ReplyError with Redis's "ERR syntax error". So a handler needs to check
+    `remaining` first only if Redis has another error for the missing argument, or reports it
+    before an invalid argument that comes earlier.
 
     The options of ``COPY source destination [DB index] [REPLACE]``::
 
@@ -67,7 +69,7 @@ class ArgumentCursor:
     # Taking values.
 
     def take(self, error: bytes = SYNTAX_ERROR) -> bytes:
-        """Take the next argument. Raises ReplyError with the text ``error`` at the end."""
+        """Take the next argument. Raises ReplyError with the text ``error`` if none is left."""
         position = self.position
         if position == len(self._argv):
             raise ReplyError(error)
@@ -104,7 +106,7 @@ class ArgumentCursor:
     # Taking keywords.
 
     def take_keyword(self) -> bytes:
-        """Take the next argument, and return it in lower case. Raises ReplyError at the end."""
+        """Take the next argument, and return it in lower case. Raises ReplyError if missing."""
         return self.take().translate(_LOWER_CASE)
 
     def take_choice(self, choices: dict[bytes, T], error: bytes = SYNTAX_ERROR) -> T:

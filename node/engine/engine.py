@@ -137,7 +137,7 @@ class Engine:
         self.log = log
         self.keyspace = keyspace
 
-        # The stages that a request passes through. Each comes after the stages that it uses.
+        # The parts that a request passes through. Each is created after the parts that it uses.
         self.guards = Guards()
         self.blocking = Blocking(self)
         self.suspension = Suspension(self)
@@ -152,7 +152,7 @@ class Engine:
         self.output_limits = OutputLimits(keyspace, log)
         self.meter = SizeMeter(self.observers)
 
-        # Components and their commands. Only modules change them once the server runs.
+        # Components and their commands. At run time, only MODULE LOAD and UNLOAD change them.
         self.components: list[Component] = []  # in the order of installation
         self.table = CommandTable()
         # The loaded modules, as MODULE LIST and HELLO describe them.
@@ -223,8 +223,8 @@ class Engine:
             component.session_closed(session)
         self.sessions.pop(session.id, None)
         self.client_stats.remove(session)
-        # The promises and callbacks refer back to the session. Break these cycles so that it is
-        # freed.
+        # The pending replies (`promises`) and the callbacks refer back to the session. Break these
+        # reference cycles so that the session is freed.
         if session.promises is not None:
             session.promises.abandon()
         session.on_drained = None
@@ -259,8 +259,8 @@ class Engine:
     def begin_batch(self) -> None:
         """Read the time before the first request of a batch.
 
-        Otherwise the time since the last command would count as part of the next one. The time that
-        commands see (``Keyspace.now``) is updated only if it is more than a millisecond old.
+        Otherwise the idle time since the last command would count towards the next one's duration.
+        The time that commands see (``Keyspace.now``) is updated only if it is over 1 ms old.
         """
         now = int(self._monotonic() * 1e9 + 0.5)
         if now > self._refresh_ns:
@@ -370,7 +370,7 @@ class Engine:
             self.recorder.end()
 
     def _execute_gated(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        """Run a command of a session whose ``gate`` is not 0."""
+        """Run and reply to a command of a session in a special state (``gate`` is not 0)."""
         if session.gate & GATE_NO_TOUCH and command.name != b"touch":
             self.keyspace.touches_keys = False
         transaction = session.transaction
@@ -431,7 +431,7 @@ class Engine:
         if reply is NO_REPLY and session.blocked is not None:
             session.blocked.spent += duration_ns  # all attempts count as one call
             if session.marks.next and session.blocked.keys:
-                # A command that blocks on keys has written nothing yet. It has only found no data.
+                # A command that blocks on keys has only read so far, so mark it as a read.
                 session.marks.next = ACCESS_READ
         else:
             command.nanoseconds += duration_ns
@@ -491,7 +491,7 @@ class Engine:
             self.statistics.count_error(reply.text)
 
     def resume(self, wait: Wait) -> None:
-        """Run a blocked command again, because a key that it waits for has been created.
+        """Run a blocked command again, because one of its keys is ready or its alarm is due.
 
         All checks are repeated, as in Redis 7.2. For example, memory may have run out meanwhile.
         """

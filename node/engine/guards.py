@@ -24,12 +24,12 @@ from sentrio.node.protocol.resp import (
 # The stages in which guards are called, in the order of the checks in Redis's processCommand.
 STAGE_SHUTDOWN: Final = 0
 STAGE_ACL: Final = 10
-STAGE_ROUTER_PAUSE: Final = 16  # the requests that a router forwards reach no later stage
+STAGE_ROUTER_PAUSE: Final = 16  # router stages come early: forwarded requests skip later stages
 STAGE_ROUTER_MONITOR: Final = 18
 STAGE_ROUTE: Final = 20
 STAGE_MEMORY: Final = 30
-# Before STAGE_DISK, so that a master in a handover postpones the writes that the disk check would
-# refuse.
+# Before STAGE_DISK, so that a master that is handing over its role postpones writes before the disk
+# check can refuse them.
 STAGE_SYNC: Final = 35
 STAGE_DISK: Final = 40
 STAGE_LOSS_BOUND: Final = 45
@@ -41,8 +41,8 @@ STAGE_MIGRATION: Final = 65
 STAGE_PAUSE: Final = 70
 
 # A check that runs before a command. It returns None if the command may run. Otherwise it returns
-# the reply: an error, or NO_REPLY if the guard has postponed the request or drops it. QUEUED
-# skips the later guards for a request in MULTI that another server will execute.
+# the reply: an error, or NO_REPLY if the guard has postponed or dropped the request. For a request
+# in MULTI that another server will execute, a guard returns QUEUED to skip the later guards.
 Guard = Callable[[Session, Command, list[bytes]], Reply]
 
 
@@ -64,7 +64,7 @@ class Guards:
         self.ordered: list[Guard] = []
         self._staged: list[tuple[int, Guard]] = []  # the same guards, with their stages
         # The highest stage that has a guard. Scripts call :meth:`ask` for every command, usually
-        # for higher stages, and this value lets it return at once.
+        # for stages above this one, and `ask` then returns without a loop.
         self._last_stage = -1
         # Guards that run before all others, and only for PROTECTED commands such as DEBUG.
         self.protective: list[Guard] = []

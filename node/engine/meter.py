@@ -5,8 +5,8 @@ There are two ways to receive sizes:
 - :meth:`SizeMeter.observe` measures every command, which slows each of them down.
 - ``on_large_request`` and ``on_large_reply`` are called for sizes above a threshold. With
   thresholds of at least MIN_LARGE_REQUEST_BYTES and MIN_LARGE_REPLY_BYTES, small commands cost
-  nothing: the hub flags the sessions whose requests span several reads (GATE_LARGE), and the engine
-  only checks replies that miss its fast path.
+    nothing. The hub sets GATE_LARGE on a session whose request spans several socket reads, and the
+    engine measures only those requests, and the replies that miss its fast path.
 
 Sizes are those that Redis and Valkey report: bytes on the wire. So a suppressed reply has size 0,
 as does the request of a command that a script calls. A command in a transaction has the size of
@@ -30,7 +30,7 @@ from sentrio.node.protocol.resp import Encoded, Error, Map, Push, Reply, SetRepl
 
 NO_LIMIT: Final = (1 << 62) - 1  # a limit that no size exceeds
 
-# The minimum thresholds that cost nothing for small requests and replies, in bytes.
+# The lowest thresholds, in bytes, at which small requests and replies need not be measured.
 MIN_LARGE_REQUEST_BYTES: Final = 64 * 1024
 MIN_LARGE_REPLY_BYTES: Final = 4096
 # A query buffer of at most this size cannot hold a large request.
@@ -40,8 +40,8 @@ EXEC_REQUEST_BYTES: Final = 14  # the size of the request EXEC in RESP
 MAX_HEADER_BYTES: Final = 16  # more than the bytes that RESP adds to a string below 1 GB
 
 # A placeholder for a reply that exceeds `OutputLimits.find_reply_limit`. A handler may return it
-# instead of completing such a reply. The engine then disconnects an ordinary client, and sends this
-# error only to a proxy.
+# instead of completing such a reply. The engine then disconnects an ordinary client, but sends this
+# error to a proxy, whose connection is shared by many clients.
 OVERSIZED: Final = Error(refusals.REPLY_OVER_NODE_LIMIT)
 
 # Called with each command, its duration in nanoseconds, and the sizes of its request and reply.

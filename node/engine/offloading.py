@@ -34,7 +34,7 @@ from sentrio.node.structures.collection import Collection
 # about one nanosecond.
 COPY_NS: Final = 20  # an element that is copied to the reply, or compared
 LIST_NS: Final = 100  # an element that must first become a Python object
-LOOKUP_NS: Final = 300  # an element that is looked up, drawn, or has a number to format
+LOOKUP_NS: Final = 300  # an element that is looked up, picked at random, or has a number to format
 SORT_NS: Final = 1000  # an element that is sorted, or becomes a nested reply
 
 BATCH_BYTES: Final = 256 * 1024
@@ -108,7 +108,11 @@ class Offloader(Protocol):
         argv: list[bytes],
         read: Callable[[], Reply],
     ) -> Reply:
-        """Let a child call ``read``. Return a ticket for the proxy, CROWDED, or None on failure."""
+        """Fork a child that calls ``read``, one step of a proxy's request.
+
+        Return a ticket with which the proxy claims the result later, CROWDED if too many children
+        are running, or None on failure.
+        """
         ...
 
     def claim(self, session: Session, argv: list[bytes], ticket: bytes) -> Reply:
@@ -152,8 +156,8 @@ class Offloading:
             return True
         offloader = self.offloader
         client = self._proxy
-        # Offload only a request that the client has sent directly. A nested command differs from
-        # `last_command`.
+        # Offload only a request that the client has sent directly. If `running` is not
+        # `last_command`, the command is nested in a transaction or a script.
         if client is None and session.running is session.last_command and not session.deny_blocking:
             client = session
         if offloader is not None and client is not None and offloader.accepts(client, cost_ns):
@@ -171,9 +175,9 @@ class Offloading:
     ) -> Reply:
         """Run ``read``, one step of a proxy's request, in ``session``, and return its result.
 
-        ``read`` must change nothing. If it is slow, a forked child calls it again, and the result
-        is a ticket, or CROWDED if no child is free. The slow log then shows ``command`` with
-        ``argv``. Without ``may_fork``, the result of a slow read is always CROWDED.
+        ``read`` must change nothing. If it is slow, a forked child calls it again, and the slow log
+        shows ``command`` with ``argv``. This method then returns a ticket with which the proxy
+        claims the result later, or CROWDED if no child is free or ``may_fork`` is false.
         """
         self._proxy = proxy
         try:

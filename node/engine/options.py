@@ -109,7 +109,7 @@ def parse_random_pairs(ctx: Session, argv: list[bytes], keyword: bytes) -> tuple
 
 # SCAN and similar commands.
 
-# The numbers that strtoul accepts, without leading white space, which Redis refuses.
+# The numbers that C's strtoul accepts, except that Redis refuses leading white space.
 _CURSOR: Final = re.compile(rb"([+-]?)([0-9]+)")
 _ULONG_MAX: Final = (1 << 64) - 1
 
@@ -139,9 +139,10 @@ class ScanOptions:
 
 
 def scan_cursor(argument: bytes) -> int:
-    """Return the cursor of a scan.
+    """Parse the cursor argument of a scan.
 
-    Like Redis, call this before the key is looked up, and ``scan_options`` afterwards.
+    To report errors in Redis's order, call this before looking up the key, and ``scan_options``
+    after the look-up.
     """
     if is_integer(argument) and argument[0] != 45:  # 45 is a minus sign
         return to_integer(argument)

@@ -30,8 +30,8 @@ class ReplyBatch:
         self.replies = replies
         self.missing = 0
         self.size = 0  # bytes of the fulfilled replies
-        # The further chunks of long replies, by reply index. The first chunk is in `replies`. None
-        # if the batch has no chunked reply.
+        # For replies that are split into chunks: all chunks but the first, by reply index. The
+        # first chunk is in `replies`. None if no reply of the batch is split.
         self.chunks: dict[int, list[bytes]] | None = None
 
     def fulfill_chunks(self, index: int, chunks: list[bytes]) -> None:
@@ -48,7 +48,7 @@ class ReplyBatch:
         self.fulfill(index, chunks[0])
 
     def insert_chunks(self) -> None:
-        """Insert the further chunks of long replies into ``replies``, just before sending."""
+        """Insert the remaining chunks of each split reply after its first one, before sending."""
         if self.chunks is not None:
             for index in sorted(self.chunks, reverse=True):
                 self.replies[index + 1 : index + 1] = self.chunks[index]
@@ -109,7 +109,8 @@ class Promises:
         """Reserve a place for the next reply. Return its batch and its index in the batch.
 
         A reply that the client has turned off (CLIENT REPLY) has the index SUPPRESSED. Later
-        replies still wait for it, because they imply that all earlier requests have been executed.
+        replies still wait for it, because a client that gets a reply assumes that all its earlier
+        requests have been executed.
         """
         session = self.session
         out = session.out
@@ -124,7 +125,7 @@ class Promises:
         return batch, len(out) - 1
 
     def hold(self) -> ReplyBatch:
-        """Hold back all queued replies until the returned batch is fulfilled with SUPPRESSED."""
+        """Hold back all queued replies until the returned batch gets ``fulfill(SUPPRESSED)``."""
         out = self.session.out
         batch = self._current
         if batch is None:

@@ -54,7 +54,8 @@ class Propagation(KeyspaceObserver):
         self._log = log
         self._dirty_seen = 0  # ``keyspace.dirty`` when changes were last settled
         # Changes to log before the running command, as (database index, request): deletions of
-        # expired and evicted keys, and messages. Empty between two commands.
+        # expired and evicted keys, messages, and entries of :meth:`log_entry`. Empty between two
+        # commands.
         self._deletions: list[tuple[int, list[bytes]]] = []
         # The changes of the running transaction, which are logged together at its end. None: no
         # transaction is running.
@@ -133,7 +134,7 @@ class Propagation(KeyspaceObserver):
     def log_entry(self, name: bytes, entry: bytes) -> None:
         """Log a change of a :class:`LoggedState` after all earlier changes, even mid-command."""
         argv = encode_entry(name, entry)
-        # Any database will do, and the selected one needs no SELECT.
+        # The entry belongs to no database. Using the log's current one avoids a SELECT.
         db = max(self._log.selected, 0)
         if self._keyspace.pending or self._unit is not None:
             self._deletions.append((db, argv))
@@ -144,8 +145,8 @@ class Propagation(KeyspaceObserver):
     def log_message(self, argv: list[bytes]) -> None:
         """Send a request to replicas although it changes no data (PUBLISH).
 
-        A master whose role is unconfirmed sends nothing: its log must not grow, because it may be
-        compared with the logs of other nodes.
+        With `sync-replication`, a master that does not know yet whether it is still the real master
+        sends nothing. Its log must not grow, because it may be compared with other nodes' logs.
         """
         if self._log.message_readers and not self._keyspace.expiry_inhibitors & UNCONFIRMED_MASTER:
             self._deletions.append((MESSAGE, argv))

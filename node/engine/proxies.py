@@ -44,8 +44,8 @@ RETRYABLE_ERRORS: Final = tuple(
 )
 DISTRIBUTED: Final = Error(b"TRYAGAIN The request needs a distributed transaction")
 STOPPED: Final = Error(b"TRYAGAIN An earlier request on this connection was refused")
-# A prefix for the error of a script that has already written. Without it, the script could return
-# an error text that makes the proxy retry the script. The proxy removes the prefix.
+# A prefix for the error of a script that has already written. Without the prefix, an error text
+# such as TRYAGAIN would make the proxy run the script again. The proxy removes the prefix.
 EXECUTED: Final = b"EXECUTED "
 TICKET: Final = b"DEFERRED "
 UNKNOWN_TICKET: Final = Error(b"TRYAGAIN The ticket of the slow read has expired")
@@ -55,8 +55,8 @@ HELLO_IS_RESERVED: Final = (
     b"NOPERM Only sentinels may publish to __sentinel__:hello. Use another channel."
 )
 
-# With this timeout, a proxy's blocking command returns at once if it finds no data. That lets the
-# proxy try the command on a shared connection.
+# With this timeout, a proxy's blocking command returns at once if it finds no data. So the proxy
+# can first try the command on a shared connection, without blocking its other clients.
 NO_WAIT_MS: Final = 1
 
 ROUTER_NAME: Final = b"sentrio-router"  # the client name of a router's connections
@@ -91,8 +91,9 @@ def is_sentinel(session: Session) -> bool:
 def check_hello(session: Session) -> None:
     """Raise ReplyError unless a client may publish to HELLO_CHANNEL.
 
-    Sentinels and the operator's tools log in at the addresses announced there, and sentinels follow
-    the master that a hello names. No sentinel sends its hellos through a router.
+    A forged hello is dangerous: sentinels and the operator's tools send their passwords to the
+    addresses in it, and sentinels follow the master that it names. A router's clients are always
+    refused, because no sentinel sends its hellos through a router.
     """
     if serves_router(session) or not may_be_sentinel(session.caller or session):
         raise ReplyError(HELLO_IS_RESERVED)
@@ -137,7 +138,10 @@ def note_refusal(session: Session, error: Error) -> None:
 
 
 def check_stopped(command: Command, argv: list[bytes]) -> Reply:
-    """Return the error for a request on a stopped connection, or None if it may run."""
+    """Return the error for a request, or None if it may run although the connection is stopped.
+
+    A proxy's connection is stopped after a refusal that it will retry (:func:`note_refusal`).
+    """
     if command.flags & (MAY_REPLICATE | NO_MANDATORY_KEYS):
         return STOPPED
     try:

@@ -5,10 +5,10 @@ stream. The reply to a write is its *completion record* (RIFL, SOSP 2015).
 `docs/internals/exactly-once.md` has the protocol. This module keeps its invariant: **a change and
 its record are in one transaction of the command log.**
 
-To that end the log is held back while a stream's request runs, and then released together with the
-record. Consecutive requests for keys share one transaction and one log entry. While the log is
-held, it lags behind the data, so it is released before any command that could notice the lag, such
-as WAIT or BGSAVE.
+To that end, a request's changes are buffered while it runs, and then logged together with its
+record. Consecutive requests for keys share one transaction and one log entry. While changes are
+buffered (the log is *held*), the log lags behind the data. So they are written out (*released*)
+before any command that could notice the lag, such as WAIT or BGSAVE.
 
 A request that has changed nothing may safely run again, as long as no later request has changed
 anything. So its record is logged only with the stream's next change.
@@ -46,7 +46,7 @@ STREAM_ENDED: Final = Error(b"TRYAGAIN The node's role has changed. Open a new c
 
 
 def tag_stream(name: bytes) -> int:
-    """Return a positive number that identifies the named stream in reports of a stall."""
+    """Return a positive number that identifies the named stream when a stall is reported."""
     return crc32(name) + 1
 
 
@@ -54,7 +54,7 @@ class RecordedStream:
     """The replies on one router connection that the router has not acknowledged yet.
 
     - ``name``: the stream's ID in the shard. Empty if the node does not record the stream.
-    - ``tag``: a positive number that stands for the name in reports of a stall.
+    - ``tag``: a positive hash of the name, which identifies the stream when a stall is reported.
     - ``is_ended``: the node's role has changed since the stream was opened, so its requests are
       refused.
     - ``is_read_only``: the stream is not recorded, because its user could not write when it was
@@ -106,7 +106,7 @@ class RecordedStream:
         return self.size + INDEX_BYTES * len(self._wanted)
 
     def refuses(self, command: Command) -> bool:
-        """Return whether a request must not run, because it would not be recorded."""
+        """Return whether to refuse a request because this stream could not record its reply."""
         if not self.is_ended and not self.is_read_only:
             return False
         transaction = self.session.transaction
@@ -131,7 +131,7 @@ class RecordedStream:
         self._early = wire
 
     def keep(self, index: int) -> None:
-        """Include the reply with this index in the next log entry, although it is a read's."""
+        """Include the reply with this index in the next log entry, even if it answers a read."""
         if self.name and index >= self.floor and len(self._wanted) < MAX_WANTED:
             self._wanted.append(index)
 
@@ -174,11 +174,12 @@ class Recorder:
     """Holds back the command log while a router's requests run, and adds their replies to it.
 
     Calls of :meth:`begin` and :meth:`end` nest, because a write may serve another stream's blocked
-    request. The outermost :meth:`end` releases the log.
+    request. The outermost :meth:`end` writes the held commands to the log.
 
-    - ``make_entry``: returns the request that logs a stream's new completion records and its floor.
+    - ``make_entry``: returns the request that logs a stream's new completion records, and the index
+      of its first unacknowledged reply.
     - ``joins_requests``: whether consecutive requests may share a log entry.
-    - ``mark``: tells the server's stall watch which request is running.
+    - ``mark``: tells the server's stall watchdog which request is running, as (stream tag, index).
     """
 
     __slots__ = (
@@ -209,17 +210,17 @@ class Recorder:
         self._log.is_held = True
 
     def mark_running(self, stream: RecordedStream) -> None:
-        """Tell the stall watch that a stream's next request is running.
+        """Tell the stall watchdog, which notices a stuck server, that a stream's next request runs.
 
-        The outermost :meth:`end` clears the mark.
+        The outermost :meth:`end` tells it that no request is running any more.
         """
         self.mark(stream.tag, stream.next_index)
 
     def begin_request(self, command: Command) -> None:
         """Hold the log for a request, as :meth:`begin` does.
 
-        First release what is already held, if the command could notice that the log lags behind the
-        data.
+        First write out the commands that are already held, if this command could notice that the
+        log lags behind the data.
         """
         if self._writers or self._log.held:
             joins = self._joins.get(command)
@@ -228,8 +229,8 @@ class Recorder:
             if not joins or not self.joins_requests:
                 self._release()
         self._depth += 1
-        # Hold the log only for data commands and transactions. Other commands take snapshots or
-        # read offsets, and expect their own entries to be logged at once.
+        # Hold the log only for data commands and transactions. Other commands may take snapshots or
+        # read replication offsets, and so need their own entries to be logged at once.
         self._log.is_held = command.needs_stream or command.name in (b"exec", b"multi")
 
     def end(self) -> None:
@@ -269,8 +270,8 @@ class Recorder:
             if self._depth:
                 self._note_writer(stream)
         else:
-            # Record errors too: a refused write must not be retried after a later write has been
-            # executed.
+            # Record errors too. Without a record, the router might retry a refused write after a
+            # later write has been executed, and so reorder the two.
             stream.add(wire, len(wire) > 0 and wire[0] == MINUS)
 
     def note_blocked(self, session: Session) -> None:

@@ -35,7 +35,7 @@ class ReplyMarks:
         self.combined = 0  # the union of the bits of all marks; 0 if there are no marks
         self.was_used = False  # the client has read or written data on a master
         self._runs: list[tuple[int, int, int]] = []
-        # The last run, which is not in `_runs`, so that most batches allocate nothing.
+        # The last run is kept in these fields, so that a batch with a single run allocates nothing.
         self._access = 0
         self._start = 0
         self._end = 0
@@ -51,7 +51,7 @@ class ReplyMarks:
         self._end = end
 
     def add_reply(self, start: int, end: int) -> None:
-        """Mark the items of the reply that has just been queued."""
+        """Mark ``Session.out[start:end]``, the reply just queued, with the bits in ``next``."""
         self.add(self.next, start, end)
         self.next = 0
         self.was_used = True

@@ -184,13 +184,13 @@ class Session:
         self.stream: RecordedStream | None = None  # not None exactly if GATE_STREAM is set
         # Messages that the running command has caused for this client. They follow its reply.
         self.deferred: list[bytes] = []
-        self.defers_messages = False  # defer all messages while a child runs the client's slow read
+        self.defers_messages = False  # defer messages while a forked child runs the client's read
         self.reply_mode = REPLY_ON  # GATE_REPLY is set unless this is REPLY_ON
 
         # The connection. The hub sets these fields when a client connects. The link to a master
         # sets only `close` and `socket`.
         self.socket = ClientSocket()
-        # Schedules the client in the hub, after a message was queued or a wait has ended.
+        # Tells the hub to serve this client, after a message was queued or a wait has ended.
         self.wake: Callable[[], None] | None = None
         self.close: Callable[[], None] | None = None  # disconnects the client at once
         # Executes a postponed request once no command is running, ahead of the client's later
@@ -206,8 +206,8 @@ class Session:
         self.transaction: Transaction | None = None
         self.in_exec = False  # EXEC is running the queued commands
         self.exec_length = 0  # the number of commands of the last transaction
-        # The bytes of the transaction's replies so far. Counted only while the meter observes every
-        # command.
+        # The bytes of the transaction's replies so far. Counted only while `SizeMeter` measures
+        # every command.
         self.exec_size = 0
         # In the internal session of scripts: the client whose script is running.
         self.caller: Session | None = None
@@ -274,7 +274,8 @@ class Session:
     def may_disturb(self, other: Session) -> bool:
         """Return whether this client may kill, unblock or redirect invalidations to ``other``.
 
-        With `protected-control`, an application must not interfere with a control connection.
+        With `protected-control`, an ordinary client must not interfere with the connection of an
+        operator or of another server (see :attr:`is_application`).
         """
         return not self.is_application or other.is_application
 
@@ -315,9 +316,9 @@ class Session:
     def send(self, wire: bytes) -> None:
         """Queue a message that is not a reply (pub/sub, MONITOR) and wake the connection.
 
-        A message that a command causes for its own client is sent after the command's reply. The
-        engine sends it only if ``gate`` is not 0, so every client that may receive messages must
-        have a bit set (GATE_SUBSCRIBED, GATE_NO_KEYSPACE, GATE_PUSHED).
+        A message that a command causes for its own client is deferred until after the command's
+        reply. The engine sends deferred messages only if ``gate`` is not 0, so every client that
+        may receive messages must have a bit set (GATE_SUBSCRIBED, GATE_NO_KEYSPACE, GATE_PUSHED).
         """
         if self.running is not None or self.defers_messages:
             self.deferred.append(wire)

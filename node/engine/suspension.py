@@ -80,8 +80,8 @@ class Suspension:
         # set, those requests wait instead.
         self.refusal = BUSY
         self.is_refusing = False
-        # If set, sentinels' requests are refused instead of postponed. A sentinel whose PING waits
-        # behind a postponed INFO for long would start a failover.
+        # If set, sentinels' requests are refused instead of postponed. Otherwise a sentinel's PING
+        # could wait behind its postponed INFO for so long that the sentinel would start a failover.
         self.is_refusing_sentinels = False
         # How long after a handler's start a sentinel's PING is still answered, even if
         # `is_refusing` is set.
@@ -112,8 +112,8 @@ class Suspension:
     def defer_if_active(self, function: Callable[..., object], *arguments: object) -> bool:
         """If a handler is suspended, call a function when it has ended, and return True.
 
-        The call precedes the handler's reply and all postponed requests. An equal call that was
-        deferred before is dropped, so the arguments must be hashable.
+        The call precedes the handler's reply and all postponed requests. It replaces any deferred
+        call with the same function and arguments, so the arguments must be hashable.
         """
         if not self.is_active:
             return False
@@ -216,8 +216,8 @@ class Suspension:
             engine.recorder.mark_running(session.stream)
         outcome = self._enter()
         if session.stream is not None:
-            # Record the reply early, so that the changes are logged now. The deferred calls run
-            # before the reply is queued, and need the changes in the log.
+            # Record the reply before it is queued, so that the handler's changes are logged now.
+            # The calls in `_deferred` run before the reply is queued, and need them in the log.
             if outcome is not _PAUSED:
                 reply = NO_REPLY if type(outcome) is _Failed else outcome
                 engine.recorder.note_early_reply(session, reply)
@@ -233,9 +233,9 @@ class Suspension:
         self._wait = None
         self.is_refusing = self.is_refusing_sentinels = False
         engine.guards.remove(self.guard)
-        # Let a deferred call end the wait with an error. A master that was replaced during the
-        # handler does so for all waits, because it must not acknowledge writes that it is about to
-        # discard.
+        # Allow the deferred calls to end this wait with an error. If this master was replaced while
+        # the handler ran, one of them fails all blocked clients, because the node must not
+        # acknowledge writes that it is about to discard.
         wait.unblockable = True
         deferred, self._deferred = self._deferred, {}
         for function, arguments in deferred:
@@ -249,8 +249,8 @@ class Suspension:
         engine = self.engine
         if session.blocked is not wait:
             if session.id not in engine.sessions:
-                # The client has disconnected, but its transaction may have subscribed it to
-                # channels since then.
+                # The client has disconnected, but the rest of its transaction has still run, and
+                # may have subscribed it to channels. Remove that state.
                 engine.reset_session(session)
             return
         if type(outcome) is not _Failed:
@@ -267,8 +267,8 @@ class Suspension:
         if self._inside:
             return None
         if command.flags & ALLOW_BUSY:
-            # SHUTDOWN is postponed until other requests are refused, because the handler will
-            # probably end soon.
+            # Postpone SHUTDOWN until the handler has run long enough for requests to be refused
+            # (`is_refusing`). Before that, the handler will probably end soon.
             if self.is_refusing or command.name != b"shutdown":
                 return None
         elif self.is_refusing and not self._is_spared(session, command):

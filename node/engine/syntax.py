@@ -413,7 +413,7 @@ def infer_type(name: str) -> str:
 
 
 def _make_unique(arguments: list[ArgumentSyntax]) -> None:
-    """Make the names of siblings unique, by adding the token or, if necessary, a number."""
+    """Make the names of ``arguments`` unique, by adding the token or, if necessary, a number."""
     taken: set[str] = set()
     names = [argument.name for argument in arguments]
     for argument in arguments:

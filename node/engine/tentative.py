@@ -24,13 +24,14 @@ if TYPE_CHECKING:
 
 
 class Tentative:
-    """The state of a tentative run: a router's request that is rolled back at a foreign key.
+    """A router's request that is rolled back if it needs a key that is unavailable on this node.
 
-    An engine has at most one such run at a time.
+    An engine has at most one such tentative run at a time.
 
     - ``is_open``: a run is in progress, and can still be rolled back.
     - ``has_failed``: the run has needed a key that is not available on this node.
-    - ``messages``: the PUBLISH and SPUBLISH requests that any undo log has held back.
+    - ``messages``: the PUBLISH and SPUBLISH requests that are held back while an undo log is
+      active, whether it is this run's or another.
     - ``count_subscribers``: returns the reply that such a request would get. The pub/sub component
       sets it.
     - ``serves_all_keys``: returns whether this node owns all slots, and none of them is locked or
@@ -67,8 +68,8 @@ class Tentative:
     def begin(self, session: Session, has_digests: bool = False) -> None:
         """Begin a tentative run if the client is a router and the request might not finish here.
 
-        That is the case if this node does not serve all keys, or with ``has_digests``: the request
-        uses EVALSHA, and only the router may know the script.
+        The request might not finish here if this node does not serve all keys, or if
+        ``has_digests`` is true: the request uses EVALSHA, and the script may be unknown here.
         """
         serves_all_keys = self.serves_all_keys
         if (

@@ -44,7 +44,8 @@ class Transaction:
         self.queue.append(QueuedCommand(command, argv))
         for argument in argv:
             self.memory += len(argument) + ARGUMENT_MEMORY
-        # Include the command's own flags too, because a function may be replaced before EXEC.
+        # Include the command's own flags too, because FUNCTION LOAD may replace a function, and so
+        # change its declared flags, before EXEC.
         self.flags |= command.flags | flags
         if command.name == b"select":
             index = parse_integer(argv[1])

@@ -101,7 +101,8 @@ class DataType:
                     same on a replica whatever its encoding (:class:`Part`); by default none
     make_samples    returns a new instance of each class that its values and its index consist of.
                     Such objects are defragmented, and a snapshot copies none of their pages. The
-                    classes need ``__slots__``, no cycles, and no use for their identity
+                    classes need ``__slots__``, and their instances must not form reference cycles
+                    or be compared or hashed by identity
     """
 
     __slots__ = (

@@ -119,7 +119,7 @@ class Database:
         self.watches: dict[bytes, dict[WatchedKeys, Watch]] = {}
         self.has_observers = False  # changes must go through `_report_change`
         # The keys that clients are blocked on, each with the number of clients that must also be
-        # woken when the key is deleted or replaced. `Blocking` tracks the clients.
+        # woken when the key is deleted or replaced. `Blocking` has the clients themselves.
         self.blocking_keys: dict[bytes, int] = {}
         self.average_ttl = 0  # active expiry's estimate, in milliseconds; 0: unknown
 
@@ -315,8 +315,8 @@ class Database:
     def keep(self, key: bytes) -> None:
         """Let the undo log, if any, record ``key`` before its value is changed in place.
 
-        This has already happened for the keys that the running command declares as written. The
-        methods below do it themselves.
+        The engine has already done so for the keys that the running command declares as written.
+        Methods such as :meth:`put` and :meth:`take` call this method themselves.
         """
         undo_log = self.keyspace.undo_log
         if undo_log is not None:
@@ -355,7 +355,7 @@ class Database:
                 if keep_ttl:
                     self.set_deadline(key, deadline)
                 return
-            self.expire(key)  # even if expiry is inhibited, because the log needs the deletion
+            self.expire(key)  # even if expiry is inhibited: the command log needs the deletion
             counter = keyspace.lfu_initial()
             old = self.table.put(key, value, keyspace.boxed_now, keep_ttl)
         if old is True:
@@ -386,8 +386,8 @@ class Database:
         if count:
             if keyspace.lfu:
                 self.table.set_clock(words[1], keyspace.lfu_initial())
-            # Pass an empty string, because the table itself accounts for a packed value, as for a
-            # string.
+            # Pass b"" in place of the value, so that `_added` does not count its memory. The table
+            # itself counts the memory of packed values, as it does for strings.
             self._added(words[1], b"")
         return count
 
@@ -650,7 +650,7 @@ class Database:
         self.has_observers = keyspace.lrm or len(keyspace.key_observers) + len(self.watches) > 0
 
     def _report_change(self, key: bytes) -> None:
-        """Update the LRM clock of a changed key, fail its watches and notify the observers."""
+        """Update a changed key's modification clock (LRM), fail its watches, notify observers."""
         if self.keyspace.lrm:
             self._update_lrm_clock(key)
         if key in self.watches:

@@ -28,7 +28,7 @@ METHOD_COST: Final = 16
 """The budget, in elements, that one call of a `defragment` method consumes."""
 
 MAX_DICT_ITEMS: Final = 10_000
-"""A dict is rebuilt in one step, so a larger one stays as it is."""
+"""Larger dicts are not defragmented, because a dict has to be rebuilt in a single step."""
 
 
 class ClassLayout:
@@ -153,7 +153,7 @@ class Defragmenter:
         new: dict[object, object] = {}
         for key in list(old):
             cell = [old[key]]
-            old[key] = None  # so that the cell has the only reference
+            old[key] = None  # `move_part` moves only an object that has a single reference
             value = heap.move_part(cell, 0)
             old[key] = value
             if isinstance(value, dict):

@@ -64,7 +64,7 @@ class KeptKey:
             self.journal.close()
 
     def release(self) -> None:
-        """Free the old value if no key holds it."""
+        """Free the old value if it has been deleted or replaced in the database."""
         if self.journal is not None and self.journal.is_discarded:
             assert self.value is not None
             self.db.keyspace.trash.discard(self.value)
@@ -150,9 +150,9 @@ class KeptKeys:
 
     def restore(self) -> None:
         """Restore all keys."""
-        # A value may have moved to another key, so all keys are deleted first. A value's journal
-        # keeps the value out of the trash. Reattach each journal, because a journal created after a
-        # later flush or swap may have replaced it.
+        # A value may have moved to another key, so all keys are deleted before any is restored.
+        # Deletion does not free a value that has a journal attached. So first reattach each
+        # journal, which a journal created after a later flush or swap may have replaced.
         for kept in self.keys:
             if kept.journal is not None:
                 assert isinstance(kept.value, Collection)

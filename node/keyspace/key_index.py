@@ -60,7 +60,7 @@ class KeyIndex:
         return 0
 
     def sample_unlisted(self, limit: int) -> list[bytes]:
-        """Return the keys that :meth:`count_unlisted` counts, thinned evenly to about ``limit``."""
+        """Return about ``limit`` evenly spread keys of those that :meth:`count_unlisted` counts."""
         return []
 
     def list_staged(self) -> list[bytes]:

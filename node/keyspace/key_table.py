@@ -2,7 +2,8 @@
 
 In C, a 12-byte key with a 12-byte value takes 90 bytes, less than half of what Python objects take,
 and a forked child can read it without copy-on-write. Small collections that have not been used
-recently are packed like strings. The fallback, :class:`PlainTable`, wraps a :class:`Table`.
+recently are *packed*: stored as one string of bytes. The fallback, :class:`PlainTable`, wraps a
+:class:`Table`.
 ``native/key_table.pyi`` documents the methods of both.
 """
 
@@ -29,7 +30,7 @@ DEADLINE_MEMORY: Final = 18
 """The bytes that a deadline takes in the compiled table."""
 
 PREFETCH_BATCH: Final = 32
-"""The number of requests whose cache misses can overlap."""
+"""The number of requests whose keys are prefetched together, so that CPU cache misses overlap."""
 
 CLOCK_MASK: Final = 0xFFFFFF
 """Access clocks have 24 bits."""

@@ -134,14 +134,14 @@ class Keyspace:
         self.lfu_decay_minutes = 1
         self.touches_keys = True  # False while a command must not update access clocks (NO-TOUCH)
         self.is_shared = False  # a forked child is writing a snapshot, see `set_shared`
-        set_tables_shared(False)  # an earlier server in this process may have ended during a save
+        set_tables_shared(False)  # the flag is global, and an earlier server may have left it set
 
         # The record of changes, which the engine propagates after each command.
         self.dirty = 0  # number of changes since the start (``server.dirty``); never decreases
         # True if the running command has left work for `Propagation.settle`: changes to log, or
         # keys in `ready`.
         self.pending = False
-        # Keys that were created while clients are blocked on them, in the order of their creation.
+        # Keys whose blocked clients must be served, usually because the key was created. In order.
         self.ready: list[tuple[Database, bytes]] = []
         # Set while changes are recorded for a rollback, and their side effects are held back.
         self.undo_log: UndoLog | None = None
@@ -241,9 +241,9 @@ class Keyspace:
         """Set whether a forked child is writing a snapshot of the data.
 
         As in Redis, optional writes are suspended meanwhile, because they would cause
-        copy-on-write: access clocks, defragmentation and the resizing of tables. The children of
-        slow reads do not suspend them, because any client can keep such a child alive.
-        ``slow-read-max-memory`` bounds the memory that those children copy.
+        copy-on-write: access clocks, defragmentation and the resizing of tables. These writes go on
+        while a child runs a slow read, because any client could keep them suspended by keeping such
+        a child alive. ``slow-read-max-memory`` bounds the memory that those children copy.
         """
         self.is_shared = is_shared
         set_tables_shared(is_shared)
@@ -347,7 +347,10 @@ class Keyspace:
             observer.swapped(one, other)
 
     def replace_all(self, fresh: Keyspace) -> None:
-        """Replace all data by those of a :meth:`sibling`, which must not be used afterwards."""
+        """Replace all data by those of ``fresh``, which comes from :meth:`sibling`.
+
+        ``fresh`` must not be used afterwards.
+        """
         for db, other in zip(self.databases, fresh.databases, strict=True):
             exchange(db, other)
         for observer in self.observers:

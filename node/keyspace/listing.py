@@ -1,4 +1,4 @@
-"""Builds a database's key index, and counts, selects and draws the keys that it does not hide."""
+"""Builds a database's key index, and counts, filters and samples the keys that clients can see."""
 
 # Compiled by mypyc with -O2.
 from __future__ import annotations
@@ -83,7 +83,7 @@ def random_listed_key(db: Database) -> bytes | None:
 def random_key(db: Database) -> bytes | None:
     """Return a random key that is not hidden, or None if there is none.
 
-    The key may have expired. Each has the same probability, unless most keys are hidden.
+    The key may have expired. All keys are equally likely, unless most of them are hidden.
     """
     if len(db) == 0:
         return None

@@ -16,7 +16,7 @@ class KeyspaceObserver:
     """Receives changes once registered with `Keyspace.observe`. Override the methods you need.
 
     Each method is called after the change, within the command that made it, and must not change the
-    data. The two frequent ones cost nothing unless an observer asks for them:
+    data. The two most frequent callbacks are made only if these attributes ask for them:
 
     observes_keys   call :meth:`key_changed`
     event_classes   call :meth:`event_emitted` for these classes (the bits EVENT_...)

@@ -75,7 +75,8 @@ class Trash:
 
     def defer(self, item: Collection | ValueIndex, memory: int) -> None:
         """Add a large part of a database that is being freed. It occupies ``memory`` bytes."""
-        # Add the item on the left, because the rightmost item is being freed.
+        # Add the item on the left, because :meth:`drain` may be working on the rightmost item, and
+        # pops it when it is done.
         self._items.appendleft(item)
         self.memory += memory
 

@@ -64,9 +64,10 @@ class UndoLog:
         undo.suspend()      # other clients run
         undo.roll_back()    # or undo.commit()
 
-    From the first change of a key until the end, the caller must keep other clients away from the
-    key, pin it (``Keyspace.is_pinned``), and allow no snapshot. A flush or a swap needs the same
-    for all keys. The command log and published messages are the caller's matter, too.
+    From the first change of a key until the commit or rollback, the caller must keep other clients
+    away from the key, pin it (``Keyspace.is_pinned``), and allow no snapshot. A flush or a swap
+    needs the same for all keys. The caller must also hold back the command log and published
+    messages itself.
 
     Every deletion of a key is recorded while the log is resumed, including expiry and eviction.
     After a rollback, the caller must therefore drop the deletions from the command log as well.
@@ -104,7 +105,7 @@ class UndoLog:
         self._on_commit.append(function)
 
     def call_on_roll_back(self, function: Callable[[], None]) -> None:
-        """Call a function after a rollback has restored the keys, in reverse order of adding."""
+        """Call a function after a rollback has restored the keys. The last one added runs first."""
         self._on_roll_back.append(function)
 
     @property
@@ -130,7 +131,7 @@ class UndoLog:
     # Commit and rollback. Both leave this log suspended and empty, and do not affect another log.
 
     def commit(self) -> None:
-        """Release the side effects that were held, and free the old data.
+        """Perform the side effects that were held back, and free the old data.
 
         Keys that clients are blocked on are added to ``Keyspace.ready``. The caller must serve
         those clients, and must log the changes.

@@ -25,8 +25,8 @@ class ValueIndex:
 
     memory        its size in bytes; part of ``Database.value_memory``
     rdb_version   the oldest version of RDB files that can hold its values
-    expires       elements of its values expire: active expiry calls :meth:`expire`, and INFO counts
-                  its keys as `subexpiry`
+    expires       true if elements of its values expire. Active expiry then calls :meth:`expire`,
+                  and INFO counts the index's keys as `subexpiry`
     """
 
     __slots__ = ("memory", "rdb_version", "expires")
@@ -48,7 +48,7 @@ class ValueIndex:
         raise NotImplementedError
 
     def expire(self, db: Database, is_time_up: Callable[[], bool]) -> bool:
-        """Delete expired elements until time is up, but at least some.
+        """Delete expired elements until ``is_time_up()``, but always make some progress.
 
         Return whether expired elements may be left.
         """

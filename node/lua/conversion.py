@@ -135,8 +135,8 @@ def _make_typed(reply: Reply, kind: type) -> Value:
 
 def _read(wire: bytes, protocol: int) -> Value:
     """Return the Lua value for a reply that is already encoded as RESP."""
-    # Use our own parser where hiredis would lose information: it does not distinguish RESP3's
-    # types, or a status from a string.
+    # Parse RESP3, and replies that may contain a status, with our own parser. The faster hiredis
+    # would lose information: it distinguishes neither RESP3's types nor a status from a string.
     if protocol == 3 or b"\n+" in wire:
         return make_value(parse_reply(wire, 0)[0], protocol)
     import hiredis  # imported late, because few scripts get an encoded reply

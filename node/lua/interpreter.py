@@ -78,8 +78,8 @@ class Interpreter:
         self, make: Callable[[bytes, Any], Reply], pause: Callable[[], bytes | None]
     ) -> LuaMachine | PortableMachine:
         sandbox = self._sandbox
-        # The callers compute deadlines with this clock. C's CLOCK_MONOTONIC is another clock on
-        # macOS, where the two drift apart whenever the machine sleeps.
+        # Pass in Python's clock, because callers compute `pause_at` with it. The C code cannot use
+        # CLOCK_MONOTONIC instead: on macOS, the two drift apart whenever the computer sleeps.
         clock = time.monotonic_ns
         if sandbox.is_compiled:
             return LuaMachine(sandbox.runtime, make, pause, clock)
@@ -121,9 +121,9 @@ class Interpreter:
 def _choose_stack_limit() -> int:
     """Return how many bytes of the C stack a script may use.
 
-    A script may use up to twice this limit, since the iterator of ``gmatch`` may be called deeper
-    in the stack than where its pattern was checked. The rest is for Python, and for the calls that
-    Lua limits itself.
+    The limit is 3/8 of the stack. A script may actually use up to twice the limit, because the
+    iterator of ``gmatch`` may be called deeper in the stack than where its pattern was checked. The
+    remaining quarter is for Python, and for the nested calls that Lua limits itself.
     """
     size = resource.getrlimit(resource.RLIMIT_STACK)[0]
     if not 0 < size < DEFAULT_STACK_BYTES:

@@ -22,7 +22,7 @@ from sentrio.node.protocol.resp import Error, Reply
 
 MAX_REPLY_DEPTH: Final = 200
 INT64_MIN: Final = -(1 << 63)
-# The overhead that each value of a result counts towards the memory limit. As in machine.c.
+# The bytes that each value and table of a result adds towards the memory limit, as in machine.c.
 VALUE_BYTES: Final = 16
 TABLE_BYTES: Final = 56
 NO_MEMORY: Final[Failure] = (b"ERR not enough memory", False, None, 0)

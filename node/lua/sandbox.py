@@ -31,8 +31,8 @@ class Sandbox:
     """A Lua runtime for scripts.
 
     Until ``seal`` is called, ``runtime`` has all of Lua, and lupa's table ``python``. The caller
-    runs its own text there, which keeps in local variables what scripts must not reach. Scripts
-    are compiled by ``compile``, after ``seal``::
+    can run trusted Lua code there, which must keep anything that scripts may not reach in local
+    variables. Scripts are compiled by ``compile``, after ``seal``::
 
         sandbox = Sandbox()
         redis = sandbox.runtime.execute(b"return {sha1hex = python.as_function(...)}", sha1hex)

@@ -149,7 +149,7 @@ class KeyTransfer:
         self._queue = self.keys
         self._at = 0  # position of the next key to send in `_queue`
         self._retry_keys: list[bytes] = []  # keys to resend in the other payload format
-        self._preamble: list[bytes] = []  # AUTH, CLIENT SETNAME and SELECT, until they are sent
+        self._preamble: list[bytes] = []  # the unsent setup requests: AUTH, CLIENT SETNAME, SELECT
         if self.credentials:
             self._preamble.append(encode_request([b"AUTH", *self.credentials]))
         if self.client_name:
@@ -228,8 +228,8 @@ class KeyTransfer:
     def _is_serializing_large(self) -> bool:
         """Return whether a large value is being serialized.
 
-        This is a method because mypyc assumes that an attribute found to be None stays None across
-        calls.
+        Callers must not test ``_large`` directly, because mypyc assumes that an attribute found to
+        be None stays None across calls.
         """
         return self._large is not None
 

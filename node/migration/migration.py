@@ -19,11 +19,11 @@ clients, a migration looks like one atomic step at the moment when it ends:
 
 Most migrations move a few small keys to a target that replies at once. If there is a cached
 connection to the target, such a migration completes within the command itself: the keys are sent,
-and the server waits for the reply for at most one turn of the hub. If there is no reply by then, a
-task continues.
+and the server waits for the reply for at most INLINE_TIMEOUT_MS. If there is no reply by then, a
+task takes over.
 
-With synchronous replication, keys are sent only once their values are committed, and not deleted by
-a master that has been deposed meanwhile.
+With synchronous replication, keys are sent only once their values are committed. If another node
+has replaced this master in the meantime, the keys are not deleted.
 
 In a transaction nothing can be postponed. There MIGRATE blocks the server, for at most its timeout
 in each step. (``migrateCommand`` in Redis's cluster.c.)
@@ -305,8 +305,8 @@ class MigrateJob:
         self.connection: TargetConnection | None = None
         self.unsent: list[bytes] = []
         self.attempts_left = 2
-        # This master's in-sync set when the job began, or None. It is compared later to detect that
-        # the master has been deposed.
+        # This master's in-sync set when the job began, or None. If the object differs later,
+        # another node has replaced this master in the meantime.
         self.in_sync: object = None
         if wait is not None:
             wait.unblockable = False
@@ -617,7 +617,7 @@ class Migration(Component):
     async def _commit(self, job: MigrateJob) -> bool:
         """Log the start of the transfer, and wait until all changes so far are committed.
 
-        Return False after a timeout, or if this master has been deposed.
+        Return False after a timeout, or if another node has replaced this master.
         """
         await wait_for_script(self.engine)
         if self._is_deposed(job):
@@ -657,7 +657,7 @@ class Migration(Component):
         while not transfer.sent:
             await wait_for_script(engine)
             if keyspace.expiry_inhibitors & REPLICA_ROLE:
-                # The master's stream may change a value while it is being serialized.
+                # This node is now a replica. Its master could change a value during serialization.
                 raise TargetError(READ_ONLY, final=True)
             engine.refresh()
             chunks = transfer.next_batch()
@@ -756,7 +756,8 @@ class Migration(Component):
 def _connect_error(error: Exception) -> Error:
     """Return the client's error if the connection fails.
 
-    Redis connects asynchronously and detects a refused connection only when it writes.
+    A refused connection gets the error for a failed write, as in Redis, which connects
+    asynchronously and so notices the refusal only when it writes.
     """
     refused = isinstance(error, OSError) and error.errno in (errno.ECONNREFUSED, errno.EHOSTUNREACH)
     return WRITE_FAILED if refused else CONNECT_FAILED

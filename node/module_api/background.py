@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 SLICE_NS: Final = 1_000_000
 MAX_STEPS_PER_SLICE: Final = 64  # ends a slice even if a simulated clock stands still
 LOADING_POLL_SECONDS: Final = 0.05
-# The session ID of timers. It is not 0, because that ID would exempt a timer's writes from limits,
-# as it does a master's writes.
+# The session ID of timers. It is not 0, because a session with that ID counts as replaying
+# (`Session.is_replaying`), and its writes are exempt from limits.
 TIMER_SESSION_ID: Final = -1
 
 

@@ -37,8 +37,8 @@ class OpenValue:
     """A value that the running command may change in place.
 
     event       the keyspace event to emit for a change
-    saved       the serialized content as the replicas have it; None if the key is new to them, or
-                if their content is not known
+    saved       the serialized content as the replicas have it; None if the replicas lack the key,
+                or if it is not known what they have
     is_edited   the command has announced that it changes the value
     is_set      the command has stored the value, which is a change even if the content is equal
     """
@@ -91,7 +91,7 @@ class OpenValue:
         if self.saved is not None:
             self.value.content = self.methods.load(self.saved)
         elif session.db.delete(self.key):
-            # A new value that cannot be saved would make every snapshot fail.
+            # Delete the new key, because a value that cannot be saved would fail every snapshot.
             session.propagate([b"DEL", self.key])
             session.db.changed(self.key, None, EVENT_MODULE, b"del")
 

@@ -90,8 +90,8 @@ class Modules(Component):
         config = self.engine.config
         for module in self._bundled:
             self.load(module)
-        # Load each source only once. After CONFIG REWRITE, the file repeats the `loadmodule`
-        # options of the command line.
+        # Load each source only once. It may be named twice: CONFIG REWRITE copies the
+        # `--loadmodule` options of the command line into the file.
         statements = {
             config.find_module(each.words[0]): each for each in config.statements("loadmodule")
         }
@@ -235,7 +235,8 @@ class Modules(Component):
     def sections(self) -> Sequence[Section]:
         """Return the INFO section `Modules`, and the sections that the modules declare.
 
-        A router adds its modules' releases to the section `Router` instead of declared sections.
+        A router omits the declared sections, and lists its modules' releases in the section
+        `Router`.
         """
         sections = [Section("Modules", self._list_fields, watch=int)]
         if not self._runs:  # on a router, the Modules section describes the masters

@@ -269,8 +269,8 @@ class Context:
         """Return the slots and the keys that a shard function must leave out of its result.
 
         While slots move, two shards can store the same key. The excluded slots and keys are stored
-        here, but another call of the function covers them. The function must read its keys before
-        its next `await`.
+        here, but another call of the shard function covers them. The result is valid only until the
+        shard function's next `await`, so the function must read its keys before then.
 
         Example::
 

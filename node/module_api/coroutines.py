@@ -111,7 +111,7 @@ class Coroutines(Component):
                     if refusal is not None:
                         self._interrupt(execution, wait, refusal)
                         break
-                    execution.job = None  # ends the loop if the handler fails before the step
+                    execution.job = None  # so that the loop ends if `proceed` never runs the step
                     self.engine.proceed(wait)
         finally:
             execution.close()

@@ -47,8 +47,8 @@ def suspend(run: Callable[[], Awaitable[T]]) -> Generator[AwaitedOperation, T, T
 class AsyncExecution:
     """The coroutine of one async command, and its state between steps.
 
-    session           the client's session. `invocation` has a different session if it acts for a
-                      remote client
+    session           the client's session. `invocation` has a different session if the command acts
+                      for a client of another node
     can_suspend       False in a transaction, a script or a forked child
     can_offload       a shard function is running, and a forked child could repeat it
     is_on_shard       a shard function is running

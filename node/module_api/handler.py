@@ -20,7 +20,7 @@ from sentrio.node.protocol.resp import Reply, ReplyError
 if TYPE_CHECKING:
     from sentrio.node.module_api.server import Server
 
-# Replaces a stream's tag when a request that no router sent is marked for the stall watch.
+# Passed to the stall watchdog in place of a router stream's tag, for a request that no router sent.
 NO_STREAM: Final = -1
 
 
@@ -99,8 +99,8 @@ class Handler:
         function = self._function
         has_failed = True
         # Unlike built-in commands, a module's command may sleep or wait for the network. The stall
-        # watch counts such time as execution only if the request is marked as running. A router's
-        # request is already marked.
+        # watchdog counts such time as execution only if it has been told that a request is running
+        # (`recorder.mark`). For a router's request, the engine has already told it.
         session = invocation.session
         is_unmarked = (session.caller or session).stream is None
         if is_unmarked:

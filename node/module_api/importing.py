@@ -67,7 +67,7 @@ def describe_failure(error: BaseException) -> str:
 
 
 def _import_path(path: Path) -> ModuleType:
-    # Use a generated name, because the file's own name could shadow a package, as `queue.py` would.
+    # Use a generated name. The file's own name, such as `queue.py`, could shadow another package.
     name = f"sentrio_module_{zlib.crc32(bytes(path)):08x}"
     for loaded in [each for each in sys.modules if each.partition(".")[0] == name]:
         del sys.modules[loaded]
@@ -76,6 +76,6 @@ def _import_path(path: Path) -> ModuleType:
     if spec is None:
         raise ImportError("the name of a Python file must end in .py")
     code = sys.modules[name] = module_from_spec(spec)
-    # Cached bytecode would hide an edit made within the same second.
+    # Compile the source directly. Cached bytecode would hide an edit made within the same second.
     exec(compile(file.read_bytes(), file, "exec", dont_inherit=True), vars(code))
     return code

@@ -51,8 +51,8 @@ class SessionPool:
             raise ReplyError(TOO_DEEP % MAX_CALL_DEPTH)
         self._depth += 1
         session = self._idle.pop() if self._idle else _make_session(caller.engine)
-        # A transaction over several slots has its own engines, so a pooled session may have the
-        # wrong engine.
+        # A transaction over several slots runs in separate `Engine` objects, so a pooled session
+        # may still refer to another engine than the caller's.
         session.engine = caller.engine
         session.caller = caller.caller or caller
         session.db = caller.db
@@ -98,7 +98,8 @@ class Invocation:
     ) -> None:
         self.session = session
         self.command = command
-        # The name of the command that the client sent, which another shard may have received.
+        # The name of the command that the client sent. In a shard function, it differs from
+        # `command`, and the client may have sent it to another shard.
         self.requested = command.name
         self.argv = argv
         self.by_request = by_request
@@ -262,8 +263,8 @@ class Invocation:
                 keep_written_keys(session.db, command, argv)
             began_ns, spent_ns = engine.ended_ns, engine.statistics.spent_ns
             reply = engine.call(session, command, argv)
-            # Restore the timing counters, so that the duration of the module's command includes the
-            # nested command.
+            # Undo the nested command's update of the timing counters, so that its duration counts
+            # as part of the module's command.
             engine.ended_ns, engine.statistics.spent_ns = began_ns, spent_ns
         finally:
             self._pool.release(session)
@@ -356,7 +357,7 @@ class Invocation:
             for opened in self._open.values():
                 opened.report(self.session)
         except Exception:
-            # Log the values instead of the request, which would also fail on the replicas.
+            # Log the values instead of the request, because the request would fail on replicas too.
             self._replicate_values()
             raise
 
@@ -401,6 +402,7 @@ def _has_unnamed_keys(command: Command, argv: list[bytes]) -> bool:
 def _is_message(command: Command) -> bool:
     """Return whether a command is PUBLISH or SPUBLISH.
 
-    A read must not publish messages, because it may be executed more than once.
+    Such commands count as writes, because a read-only command may be executed more than once, and
+    would then publish its message again.
     """
     return command.flags & (MAY_REPLICATE | READONLY) == MAY_REPLICATE

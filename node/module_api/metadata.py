@@ -131,7 +131,7 @@ class Metadata(KeyspaceObserver):
         self._replace(revision)
 
     def forget(self, session: Session) -> None:
-        """Reset the metadata to the initial revision, which loses to any other node's revision."""
+        """Reset the metadata to the initial revision, which any other node's revision replaces."""
         if self.revision.version:
             self.store(session, INITIAL)
 
@@ -157,7 +157,7 @@ class Metadata(KeyspaceObserver):
             return
         if self.revision.entries and cluster.list_shard_slots():
             self._replace(Revision(self._extend_lineage(self.revision), {}))
-            self._engine.keyspace.pending = True  # logs it in one transaction with the flush
+            self._engine.keyspace.pending = True  # log the revision in the flush's transaction
             self._engine.propagation.log_entry(LOG_NAME, self.dump())
 
     def flushed(self, databases: list[Database]) -> None:

@@ -39,7 +39,7 @@ def make_word(argument: object) -> bytes:
 
 def _format_integer(number: int) -> bytes:
     """Return an integer's digits. Raises ValueError if they exceed Python's limit on digits."""
-    # In compiled code, formatting with % does not check for the ValueError, so use str().
+    # Use str() instead of b"%d", because mypyc's version of % formatting misses that ValueError.
     return str(int(number)).encode()
 
 

@@ -50,7 +50,7 @@ async def gather(ctx: Context, function: ShardFunction, request: bytes) -> list[
 async def update_metadata(coroutines: Coroutines, invocation: Invocation, changes: Changes) -> None:
     """Implement :meth:`Context.update_metadata`, for any number of modules.
 
-    Raises ReplyError and RuntimeError, and Restart if the command has seen stale metadata.
+    Raises ReplyError and RuntimeError, and StartOver if the command has seen stale metadata.
     """
     execution = _find_coordinator(coroutines, invocation, True)
     shards, metadata = coroutines.shards, coroutines.metadata

@@ -45,8 +45,8 @@ def make_parser(name: str, function: Callable[..., object]) -> Parser:
     for each in declared[1:]:
         hint = each.annotation
         try:
-            # Evaluate each hint separately. `get_type_hints` would fail if another hint uses a name
-            # that exists only for type checkers.
+            # Evaluate each hint separately. `get_type_hints` evaluates all of them, including the
+            # unused ones of `ctx` and the result, and fails on names imported under TYPE_CHECKING.
             parameter = _read_parameter(each, eval(hint, namespace) if type(hint) is str else hint)
             _check_order(parameter, each.kind is each.KEYWORD_ONLY, positional)
         except TypeError as error:

@@ -25,7 +25,7 @@ def estimate_memory(value: object) -> int:
     """
     total = 0.0
     seen: set[int] = set()
-    queue = deque([(value, 1.0)])  # each object, and the number of objects that it represents
+    queue = deque([(value, 1.0)])  # each sampled object, and how many objects it stands for
     while queue and len(seen) < MAX_OBJECTS:
         item, count = queue.popleft()
         if id(item) in seen or callable(item):  # classes and functions are shared

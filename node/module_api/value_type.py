@@ -130,8 +130,8 @@ class TypeMethods:
     def _read_part(self, value: ModuleValue, part: Part) -> list[bytes]:
         """Describe a value so that it can be compared between a master and its replica.
 
-        The whole value is one part. The description is empty if the master finds the value too
-        large for one step.
+        The master and the replica compare the whole value at once, as a single :class:`Part`. The
+        description is empty if the master finds the value too large for that.
         """
         if part.names is None:
             part.names = [self._version] if value.memory <= 4 * MAX_PART_BYTES else []

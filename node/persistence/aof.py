@@ -5,7 +5,7 @@ data as of the last rewrite, and *incremental* files with the changes since. The
 delivers each change to the writer (:mod:`aof_writer`), which appends it to the last incremental
 file.
 
-A rewrite keeps the size of the log proportional to the data, not to their history:
+A rewrite keeps the size of the log proportional to the dataset, not to the number of past writes:
 
 1. The server adds a new incremental file to the manifest, and appends to it from now on.
 2. A forked child writes the data as of the fork to a temporary file.
@@ -130,9 +130,9 @@ class AppendOnlyFile(Component):
         self.writer.on_progress.append(self._record_length)
         self.was_missing = False  # the AOF was enabled at startup, but no AOF existed on disk
         self.engine.command_log.file_buffers.append(lambda: self.writer.buffered)
-        # Callbacks for an AOF that was loaded at startup and records its replication position. They
-        # get the replication ID, the offset, and the number of the master's commands that had
-        # failed.
+        # Callbacks that run after loading at startup, if the AOF records its replication position.
+        # Each callback gets the replication ID, the offset, and the number of the master's commands
+        # that had failed.
         self.on_position: list[Callable[[bytes, int, int], None]] = []
         # An optional hook that can postpone the installation of a new base. It gets a time limit in
         # seconds and a function that installs the base. If the old files are still needed, the hook
@@ -207,7 +207,10 @@ class AppendOnlyFile(Component):
         self._update_group_commit()
 
     def set_group_commit(self, is_wanted: bool) -> None:
-        """Turn on group commit for any fsync policy, because the caller syncs each batch."""
+        """Set whether group commit is used even if ``appendfsync`` is not ``always``.
+
+        This is for callers that sync each batch themselves.
+        """
         self._wants_group_commit = is_wanted
         if self.state == ON:
             self._update_group_commit()
@@ -362,7 +365,8 @@ class AppendOnlyFile(Component):
             if self.state == WAIT_REWRITE:
                 self.writer.drop()  # the new base will include the buffered changes
             if self.writer.buffer:
-                # The new base would include these changes, and loading would apply them twice.
+                # The flush has failed. If the rewrite went ahead, the buffered changes would end up
+                # in both the new base and the new incremental file, and be loaded twice.
                 self._log.warning(
                     "Can't rewrite append only file in background: earlier changes cannot be "
                     f"written to it: {self.writer.write_error}"
@@ -386,7 +390,7 @@ class AppendOnlyFile(Component):
         self._fork_position = self.writer.mark()
         self._log.notice(f"Background append only file rewriting started by pid {pid}")
         self.scheduled = False
-        # The child's base ends at the fork. The log must have every later change.
+        # The new base has the data as of the fork, so every later change must be logged.
         if self.state != OFF:
             self._attach()
             self.engine.command_log.selected = -1
@@ -428,7 +432,7 @@ class AppendOnlyFile(Component):
         self._open_path = self.directory.path_of(name)
         if manifest is not None and self._config.boolean("sync-replication"):
             # The new base will not record the replication offset, so write it to the new file.
-            # After a crash, the members of the in-sync set are compared by that offset.
+            # After a crash, that offset shows which of the shard's nodes has the most data.
             self.writer.annotate()
             self.writer.make_durable()
         return True
@@ -629,7 +633,8 @@ class AppendOnlyFile(Component):
         self._discard_delayed()
         if self._child.kind == KIND_REWRITE:
             self._log.notice(f"Killing running AOF rewrite child: {self._child.pid}")
-            # The child may have just succeeded, but its base lacks the changes since the fork.
+            # The child may have succeeded just before the kill. Its base must not be installed,
+            # because the base lacks the changes since the fork.
             self._discards_result = True
             self._child.kill()
             self._discards_result = False

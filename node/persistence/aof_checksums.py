@@ -75,8 +75,8 @@ class AofVerifier:
     r"""Verifies a file of commands, which is fed in chunks of any size, in constant memory.
 
     ``offset`` is where the first chunk begins: at the start of the file, or at an earlier value of
-    ``verified``. A file that is still being written may end within a batch. Any other file is
-    truncated if ``verified`` stays below its length.
+    ``verified``. A file that is still being written may end within a batch. For any other file, a
+    final value of ``verified`` below the file's length means that the file is incomplete.
 
     >>> verifier = AofVerifier()
     >>> verifier.feed(seal_batch(b"*1\r\n$4\r\nPING\r\n") + b"#CRC:1")
@@ -93,7 +93,7 @@ class AofVerifier:
         self._remaining = 0  # bytes still missing from the current batch or argument
         self._expected = -1  # the checksum in the current batch's header; -1: not in a batch
         self._crc = 0  # the checksum of the current batch so far
-        self._arguments = 0  # arguments still to begin in the current command outside a batch
+        self._arguments = 0  # arguments left in the current command, if it is not in a batch
 
     def feed(self, data: bytes) -> None:
         """Verify the next bytes. Raises AofFormatError, after which nothing more may be fed."""

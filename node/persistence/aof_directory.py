@@ -1,7 +1,8 @@
 """The directory of the append-only file: the manifest on disk, and the paths of the log's files.
 
-The manifest is replaced in one step, so it lists a complete log at every moment. It has a checksum,
-and a second copy (:mod:`.aof_lengths`). Log lines follow aof.c of Redis 7.2.
+The manifest is replaced in one step, so it lists a complete log at every moment. The manifest has a
+checksum, and there is a backup copy of it (:mod:`.aof_lengths`). Log lines follow aof.c of Redis
+7.2.
 """
 
 from __future__ import annotations
@@ -100,7 +101,7 @@ class AofDirectory:
     # Reading and writing the manifest.
 
     def read(self) -> None:
-        """Read the manifest or its copy, if there is one.
+        """Read the manifest, or its backup copy if the manifest is damaged or missing.
 
         Raises DamagedFile, or LoadFailed after logging the reason.
         """
@@ -133,7 +134,9 @@ class AofDirectory:
                 self._log_manifest_error(path, error)
         else:
             if not COMMENT_SEAL.is_on(found):
-                self.synced = {}  # another server, or a person, has changed the log
+                # The manifest has no checksum, so another server or a person has changed the AOF,
+                # and the recorded lengths no longer apply.
+                self.synced = {}
             return
         if copy is None:
             raise DamagedFile(path, 0, fault)
@@ -159,8 +162,9 @@ class AofDirectory:
         """Return the sequence number of each AOF file, by file name.
 
         The result has the files of ``manifest``, and all files in the directory that are named like
-        AOF files. Without ``with_first_base``, an unlisted first base is left out. It is written
-        before any manifest, so its presence alone does not show that a manifest has been lost.
+        AOF files. Without ``with_first_base``, an unlisted first base is left out. That base is
+        written before any manifest, so its presence alone does not show that a manifest has been
+        lost.
         """
         found = {file.name: file.sequence for file in manifest.files} if manifest else {}
         pattern = re.compile(rf"{re.escape(self.name)}\.([0-9]+)\.(base|incr)\.(rdb|aof)")
@@ -174,7 +178,7 @@ class AofDirectory:
     def abandon(self) -> list[str]:
         """Start an empty manifest with unused file names. Return the damaged AOF's paths.
 
-        The caller sets the damaged files aside once the new manifest is on disk.
+        The caller renames these files with :func:`set_aside` once the new manifest is on disk.
         """
         if self.manifest.is_empty:
             path = self.path_of(manifest_name(self.name))

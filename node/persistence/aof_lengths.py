@@ -88,7 +88,10 @@ class SyncedLengths:
         return manifest, lengths
 
     def write(self, folder: str, manifest: AofManifest) -> None:
-        """Record a new manifest. All its files but the last incremental file must be synced."""
+        """Write a copy of a new manifest, along with the lengths of its files.
+
+        All files except the last incremental file must already be synced.
+        """
         files = self._files
         self.close()
         path = os.path.join(folder, self._name + SUFFIX)  # noqa: PTH118

@@ -1,10 +1,10 @@
 """Loads an append-only file: its base, which may be a snapshot, then the incremental files.
 
-Files are read in small chunks, between which other tasks run. Only the last file may end inside a
-batch, command or transaction, only after what is known to have been synced, and only with
-``aof-load-truncated``: this *torn tail* is then truncated, so that new changes can be appended.
-Anything else is damage. Loading then stops before the damaged batch, and leaves the files
-unchanged.
+Files are read in small chunks, between which other tasks run. An interrupted write can leave an
+incomplete batch, command or transaction at the end of the last file (a *torn tail*). If the tail
+lies beyond the length known to be synced and ``aof-load-truncated`` is on, the tail is cut off, so
+that new changes can be appended. Invalid data anywhere else count as damage. Loading stops before a
+damaged batch, and leaves the files unchanged.
 
 Rules and log lines follow ``loadAppendOnlyFiles`` and ``loadSingleAppendOnlyFile`` (aof.c) of
 Redis.
@@ -113,7 +113,10 @@ class AofLoader:
             replay.close()
 
     def _check_length(self, name: str, valid: int) -> None:
-        """Raise DamagedFile if more than ``valid`` bytes of the file had been synced."""
+        """Raise DamagedFile if the file has lost data that had been synced.
+
+        ``valid`` is the number of bytes of the file that could be loaded.
+        """
         synced = self._directory.synced.get(name, 0)
         if valid < synced:
             reason = f"Its data end there, but {synced} bytes had been synced"
@@ -198,8 +201,8 @@ class AofLoader:
         """Make the batch at ``offset`` loadable if another program has truncated it.
 
         Overwrite the batch's header with a plain comment, and return whether that was done. The
-        remaining commands then have no checksum, so a node with synchronous replication does not
-        use them. Raises OSError.
+        remaining commands then have no checksum, so a node with synchronous replication leaves the
+        batch alone and returns False. Raises OSError.
         """
         if self._engine.config.boolean("sync-replication"):
             return False

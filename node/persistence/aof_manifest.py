@@ -29,7 +29,7 @@ INCREMENTAL: Final = "i"
 MANIFEST_SUFFIX: Final = ".manifest"
 TEMPORARY_PREFIX: Final = "temp-"
 MAX_LINE_BYTES: Final = 1022
-"""Bytes, without the line ending: Redis reads lines into a buffer of 1024 bytes."""
+"""The maximum line length without the line ending. Redis reads lines into a 1024-byte buffer."""
 
 _NUMBER: Final = re.compile(rb"[ \t\n\v\f\r]*([+-]?[0-9]+)")
 
@@ -37,7 +37,7 @@ _NUMBER: Final = re.compile(rb"[ \t\n\v\f\r]*([+-]?[0-9]+)")
 class ManifestError(Exception):
     """A manifest that cannot be parsed.
 
-    reason   Redis's text
+    reason   the error message, as Redis words it
     number   the line's number, from 1; 0 if the error concerns no single line
     line     the line, stripped
     """
@@ -71,7 +71,10 @@ class AofFile:
 
 
 class AofManifest:
-    """The files of a log. Change a copy, which replaces the original once it is on disk."""
+    """The list of the files that make up an AOF.
+
+    To change the manifest in use, modify a copy, and switch to the copy once it is on disk.
+    """
 
     __slots__ = ("name", "base", "incremental", "history", "base_sequence", "incremental_sequence")
 
@@ -116,7 +119,7 @@ class AofManifest:
         return self.base
 
     def adopt_base(self, name: str) -> None:
-        """Make the single file of a Redis 6 log the base."""
+        """Register a single-file AOF of Redis 6 as the base file."""
         self.base_sequence = 1
         self.base = AofFile(name, 1, BASE)
 

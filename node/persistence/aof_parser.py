@@ -47,10 +47,11 @@ def _take_no_batches(
 take_batches: Final[Callable[[bytes, int, list[list[bytes]], list[int], int], tuple[int, int]]] = (
     choose_version("take_batches", _take_no_batches)
 )
-"""Verify any number of small batches from ``data[at]`` on, and append their requests and ends.
+"""Verify small batches from ``data[at]`` on, and append their requests and end offsets.
 
 ``offset`` is the file offset of ``data``. Return the position at which parsing stopped, which may
-be inside a verified batch, and the total size of the batch headers. The parser handles the rest.
+be inside a verified batch, and the total size of the batch headers. :class:`AofParser` handles the
+remaining data. Without the C extension, no batches are taken.
 """
 
 

@@ -64,7 +64,7 @@ class PositionAnnotator:
         return replid != b"" and (replid != self._id or self._position.failures != self._failures)
 
     def reset(self) -> None:
-        """Force an annotation with the next write, for a new file."""
+        """Make the next write include a #REPL line. Called when a new file is opened."""
         self._id = b""
 
     def next_annotation(self, size: int, offset: int) -> bytes:

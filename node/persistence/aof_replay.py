@@ -33,7 +33,7 @@ class ReplayError(Exception):
 
 
 class AofReplay:
-    """Executes the files of one log, as a client that has no connection."""
+    """Executes the commands of an AOF, in a session that has no connection."""
 
     __slots__ = ("valid_up_to", "_engine", "_session", "_transaction")
 
@@ -53,7 +53,7 @@ class AofReplay:
         return self._transaction is not None
 
     def begin(self) -> None:
-        """Continue with another file."""
+        """Reset the offset and the selected database for the next file."""
         self.valid_up_to = 0
         self.select(0)
 
@@ -111,8 +111,8 @@ class AofReplay:
                 raise ReplyError(reply.text)
         except ReplyError as error:
             if error.text == BAD_DATA or command.flags & MODULE:
-                # A module is missing or has changed. Abort loading, because the next rewrite would
-                # otherwise drop the module's data for good.
+                # A module is probably missing or has changed. Abort loading. If the command were
+                # skipped instead, the next rewrite would drop the module's data for good.
                 text = b"The command '%b' has failed (%b)" % (command.name, error.text)
                 raise ReplayError(
                     text.decode(errors="replace"), end, error.text == BAD_DATA

@@ -1,7 +1,7 @@
 """Appends logged changes to the append-only file, and syncs them.
 
 Changes are buffered and written once per batch, before the batch's replies are sent
-(:meth:`AofWriter.flush` is a barrier of the hub). Each batch gets a checksum
+(the hub calls :meth:`AofWriter.flush` first). Each batch gets a checksum
 (:mod:`.aof_checksums`). When the file is synced depends on the policy (``appendfsync``):
 
 - always: before the replies. If a write or sync fails the process exits: the data in memory already
@@ -43,7 +43,7 @@ POLICIES: Final = {"always": ALWAYS, "everysec": EVERY_SECOND, "no": NEVER}
 
 SECOND_NS: Final = 1_000_000_000
 MAX_POSTPONE_NS: Final = 2 * SECOND_NS
-"""How long writes are postponed while a sync is in progress."""
+"""For how long writes may be postponed while a sync is in progress."""
 ERROR_LOG_INTERVAL_NS: Final = 30 * SECOND_NS
 """Shortest time between two log messages about failed writes."""
 
@@ -142,8 +142,8 @@ class AofWriter:
         # is due while this number differs from `offset`.
         self.synced = 0
         self.delayed = 0  # writes that stopped waiting for a sync (aof_delayed_fsync)
-        # The monotonic time of the first flush of changes since LossBound last reset this field to
-        # 0.
+        # The monotonic time at which changes were flushed. Set only while the field is 0, and reset
+        # to 0 by :class:`LossBound`.
         self.changed_ns = 0
         self.write_error = ""  # why the last write failed; empty after a success
         self.sync_error = ""  # why the last sync failed; empty after a success
@@ -269,7 +269,7 @@ class AofWriter:
         self._durable_offset = 0
 
     def drop(self) -> None:
-        """Discard buffered changes, which a new base will include or the log no longer needs."""
+        """Discard the buffered changes, because a new base will include them or the AOF is off."""
         self._written = self.logged
         self.buffer.clear()
         self._sealed = self._partial = 0
@@ -333,7 +333,11 @@ class AofWriter:
         self._files.close(descriptor)
 
     def remove(self, path: str) -> None:
-        """Remove a file, leaving it to the worker to free its space. Raises OSError."""
+        """Remove a file. Raises OSError.
+
+        Freeing the space of a large file is slow. So the file is kept open while it is unlinked,
+        and the worker task closes it in a thread.
+        """
         if not self._worker_running:
             self._files.remove(path)
             return
@@ -410,7 +414,7 @@ class AofWriter:
         self._sync(ended)
 
     def _seal(self) -> None:
-        """Join the changes since the last call into one batch, with annotations and a header."""
+        """Join the newly buffered changes into one batch, with annotations and a checksum."""
         buffer = self.buffer
         sealed = self._sealed
         batch = b"".join(buffer[sealed:] if sealed else buffer)

@@ -232,14 +232,14 @@ class ForkChild(Component):
         log = self.engine.log
         try:
             gc.disable()
-            avoid_huge_pages()  # the child's few buffers would take up a whole huge page
+            avoid_huge_pages()  # with huge pages, even a small buffer would take up a whole one
             # The wakeup descriptor is shared with the parent, so a signal to the child would wake
             # the parent's event loop.
             signal.set_wakeup_fd(-1)
             for number in (signal.SIGINT, signal.SIGTERM):
                 signal.signal(number, signal.SIG_IGN)
-            # Sleep before touching much memory, which the kernel must copy. On a busy machine, the
-            # child could otherwise take the processor from the parent.
+            # Let the parent run first. The kernel must copy each page that the child touches, and
+            # on a busy machine that work could take the processor from the parent.
             time.sleep(HEAD_START_SECONDS)
             take_batch_policy()
             log.enter_child()

@@ -65,10 +65,10 @@ def is_intact_snapshot(files: Files, path: str) -> bool:
 
 
 def has_zero_tail(files: Files, path: str, offset: int) -> bool:
-    """Return whether a file has only zeros after ``offset`` and at most one incomplete entry.
+    """Return whether a file ends with zeros, either from ``offset`` on or after a partial entry.
 
-    The incomplete entry is a batch or a command that begins at ``offset``. A power failure leaves
-    such a tail if the file's length has reached the disk before its content. Raises OSError.
+    The partial entry is an incomplete batch or a command that begins at ``offset``. A power failure
+    leaves such a tail if the file's length has reached the disk before its content. Raises OSError.
     """
     verifier = AofVerifier(offset)
     zeros = 0

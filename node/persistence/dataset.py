@@ -80,7 +80,7 @@ def has_expiring_fields(keyspace: Keyspace) -> bool:
 def write_dataset(
     writer: RdbWriter, keyspace: Keyspace, policy: str, on_progress: Callable[[int], None]
 ) -> None:
-    """Write all databases, without keys that clients must not see yet.
+    """Write all databases, except for keys that are uncommitted or still being imported.
 
     ``policy`` is the eviction policy, which decides whether idle times or access frequencies are
     included. ``on_progress`` is called with the number of keys written, every
@@ -129,9 +129,9 @@ class RecordInserter:
     """Inserts the records of an RDB file into a keyspace.
 
     ``now`` is in Unix milliseconds. Keys that expired before ``now`` are skipped. With
-    ``keep_expired`` they are inserted, because a later part of the AOF or this server's master will
-    delete them. With ``replace``, existing keys are overwritten. ``on_skip`` is called with the
-    database and the name of each skipped key.
+    ``keep_expired`` they are inserted, because a command from the rest of the AOF or from this
+    server's master will delete them. With ``replace``, existing keys are overwritten. ``on_skip``
+    is called with the database and the name of each skipped key.
     """
 
     __slots__ = (
@@ -173,8 +173,8 @@ class RecordInserter:
     def bulk_load(self, db: int, data: bytes, at: int) -> int:
         """Let the key table insert keys straight from ``data[at:]``. Return the offset after them.
 
-        This fast path builds no RdbRecord. It stops at a value that is large or not packable.
-        Use it only after the file's header has been processed.
+        This fast path builds no RdbRecord. It stops at a value that is large, or that the key table
+        cannot store in packed form. Use it only after the file's header has been processed.
         """
         databases = self._keyspace.databases
         if db >= len(databases):

@@ -1,7 +1,7 @@
 """Writes keys as the commands that recreate them.
 
-A key takes one or more requests of at most 64 elements each, followed by PEXPIREAT if the key
-expires (``rewriteAppendOnlyFileRio`` in aof.c of Redis).
+Each key is written as one or more requests of at most 64 elements each, followed by PEXPIREAT if
+the key expires (``rewriteAppendOnlyFileRio`` in aof.c of Redis).
 """
 
 # Compiled by mypyc.

@@ -5,9 +5,9 @@ not PING) are executed; all others are answered with LOADING. The file is read i
 and the other tasks run about every millisecond.
 
 A file that cannot be loaded completely aborts the start. The log says where the fault is and how to
-examine the file, which is left unchanged. The exception is a damaged file whose data another server
-can supply (:meth:`Loading.admit_damage`). Behaviour and log lines follow ``loadDataFromDisk`` and
-``rdbLoad`` of Redis 7.2.
+examine the file, which is left unchanged. The server starts despite a damaged file if another
+server can supply the data, or if the operator accepts the loss (:meth:`Loading.admit_damage`).
+Behaviour and log lines follow ``loadDataFromDisk`` and ``rdbLoad`` of Redis 7.2.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 READ_CHUNK_BYTES: Final = 16 << 10
-"""Bytes read at once, which take well under a millisecond to load."""
+"""The size of each read. Loading this much takes well under a millisecond."""
 
 YIELD_INTERVAL_NS: Final = 1_000_000  # how long to load before other tasks run
 PROGRESS_INTERVAL_NS: Final = 5_000_000_000  # the time between two progress log lines
@@ -74,8 +74,8 @@ class Loading(Component):
         # the snapshot's expired keys are loaded too, and expire afterwards.
         self.expired_key_checks: list[Callable[[dict[bytes, bytes]], bool]] = []
         # Callbacks for damage that was found at startup. A callback returns True to let the server
-        # start. It must first ensure that the node will not be mistaken for a complete copy, even
-        # after another restart.
+        # start. It must first ensure that other nodes will not assume that this node still has all
+        # of its data, even after another restart.
         self.on_damage: list[Callable[[DamagedFile], bool]] = []
         # How many keys of the last snapshot were skipped as expired, and how many were inserted.
         self.expired = 0
@@ -112,8 +112,8 @@ class Loading(Component):
         if not serving:
             self.engine.keyspace.inhibit_expiry(LOADING_DATA, True)
         self.engine.guards.add(STAGE_LOADING, self.guard)
-        # While a component is urgent, the hub polls without blocking, so it does not slow down
-        # loading.
+        # Make the hub poll its sockets without blocking, so that waiting for clients does not slow
+        # down loading.
         self._server.hub.urgent.add(self)
         self.begin(0)
 
@@ -199,7 +199,7 @@ class Loading(Component):
     def diagnose(
         self, path: str, reader: RdbReader, error: RdbError | DatasetError | OSError
     ) -> DamagedFile | None:
-        """Return the damage that caused a snapshot's load error, or None if it is not damage."""
+        """Return a DamagedFile if a snapshot failed to load because it is damaged, else None."""
         if isinstance(error, OSError):
             is_unreadable = error.errno == errno.EIO
             return DamagedFile(path, reader.offset, str(error.strerror)) if is_unreadable else None
@@ -215,8 +215,8 @@ class Loading(Component):
     def admit_damage(self, damage: DamagedFile) -> bool:
         """Log damage that was found at startup, and return whether the server may start anyway.
 
-        If it may, the server keeps the data that precede the damage, and the caller must set the
-        damaged files aside.
+        If it may, the server keeps the data that precede the damage, and the caller must rename the
+        damaged files with :func:`set_aside`.
         """
         self._log.damage(damage.finding, damage.consequence)
         verdicts = [notify(damage) for notify in self.on_damage]

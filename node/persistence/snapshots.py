@@ -157,7 +157,7 @@ class Snapshots(Component):
         return Status(b"Background saving started")
 
     def _cancel(self) -> Reply:
-        """End the running or the scheduled save. The previous snapshot stays."""
+        """Cancel the running or scheduled background save. The previous snapshot is kept."""
         if self._child.kind == KIND_SNAPSHOT:
             self._log.notice("Background saving will be aborted due to user request")
             self._child.kill()
@@ -320,8 +320,8 @@ class Snapshots(Component):
         aux = make_aux_fields(
             keyspace, self._clock.wall(), base=False, has_checksum=config.boolean("rdbchecksum")
         )
-        # Keys that are being imported are left out, so the snapshot then matches no replication
-        # offset.
+        # A snapshot omits keys that are still being imported. If there are such keys, the snapshot
+        # does not match the replication offset, so no offset is recorded.
         between_commands = between_commands and not keyspace.has_hidden_keys
         replication_aux: dict[bytes, bytes] = {}
         if between_commands:
@@ -359,8 +359,8 @@ class Snapshots(Component):
         if self.scheduled and self.start():
             self.scheduled = False
         elif self._save_points and not self.last_ok and not self.scheduled:
-            # Retry without waiting for a save point as Redis does, because none may ever be reached
-            # while writes are refused.
+            # Unlike Redis, retry without waiting for a save point. A save point might never be
+            # reached, because writes are refused after a failed save.
             self._log.notice("The last save has failed. Saving...")
             self.start()
 

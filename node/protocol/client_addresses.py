@@ -78,7 +78,8 @@ def parse_network(text: str) -> Subnet:
         ) from None
 
 
-# These constants avoid `parse_network`, so that the module ipaddress is loaded only on demand.
+# These constants are built without `parse_network`, so that the module ipaddress is loaded only on
+# demand.
 EVERY_IPV4: Final = Subnet(IPV4_BITS, 0, 0, "0.0.0.0/0")
 EVERY_IPV6: Final = Subnet(IPV6_BITS, 0, 0, "::/0")
 _LOOPBACK: Final = Subnet(IPV4_BITS, IPV4_BITS, 0x7F000001, "127.0.0.1/32")
@@ -162,7 +163,7 @@ def is_ip(text: str, bits: int) -> bool:
 
 
 class ClientAddresses:
-    """The addresses that a server announces to clients, if other servers use another address.
+    """The addresses at which clients reach a server, if they differ from its cluster address.
 
     ``ipv4``, ``ipv6``, ``port`` and ``tls_port`` are Valkey's ``cluster-announce-client-...``
     directives. ``ipv4`` and ``ipv6`` apply to all clients that have connected by that IP version,

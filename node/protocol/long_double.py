@@ -1,8 +1,8 @@
 """The x87 `long double` arithmetic of INCRBYFLOAT and HINCRBYFLOAT, done with integers.
 
-Redis computes with the 80-bit format of x86-64, which has a mantissa of 64 bits and an exponent of
-15. It prints 17 decimals, so equal results need equal rounding: each operand is rounded to 64 bits
-when it is read, and so is the sum, with ties to even.
+Redis computes with the 80-bit format of x86-64, which has a 64-bit mantissa and a 15-bit exponent.
+Redis prints 17 decimals, so its results can be reproduced only by rounding in the same way: each
+operand is rounded to 64 bits when it is read, and so is the sum, with ties to even.
 
 A number is a pair (mantissa, exponent) with the value mantissa * 2**exponent; the mantissa is a
 signed integer. Infinities are (1, INFINITE) and (-1, INFINITE). The sign of zero is not kept, since
@@ -37,7 +37,7 @@ INFINITIES: Final = frozenset((b"inf", b"infinity"))
 MIN_MAGNITUDE: Final = -4960
 MAX_MAGNITUDE: Final = 4940
 """A number whose power of ten is outside MIN_MAGNITUDE to MAX_MAGNITUDE is certainly out of range.
-Within these bounds, rounding decides.
+Within these bounds, the range is checked after the number has been rounded.
 """
 
 EXPONENT_CLAMP: Final = 100_000
@@ -47,11 +47,14 @@ can bring the number back into range.
 
 SCALE: Final = 10**17
 SPLIT_THRESHOLD: Final = 10**4000
-"""Python converts integers of up to 4300 digits at once; the largest number here has 4933."""
+"""Integers from this size on are formatted in two parts.
+
+Python refuses to format more than 4300 digits at once, and a long double can have 4933.
+"""
 
 
 def parse_long_double(text: bytes) -> LongDouble | None:
-    """Parse all of ``text`` as strtold does. Return None if it is invalid (`string2ld`).
+    """Parse all of ``text`` as strtold does. Return None if Redis's `string2ld` rejects it.
 
     Infinities are accepted. NaN is invalid, and so are finite numbers that round to infinity and
     nonzero numbers that round to zero.
@@ -85,8 +88,7 @@ def _parse_any(text: bytes) -> LongDouble | None:
         magnitude = len(digits) + exponent
         if magnitude < MIN_MAGNITUDE or magnitude > MAX_MAGNITUDE:
             return None
-        # Convert the digits in chunks, because Python limits the digits of one int() call. The
-        # input can be only slightly longer than that limit.
+        # Convert the digits in chunks, because Python limits one int() call to 4300 digits.
         number = 0
         for start in range(0, len(digits), 4000):
             part = digits[start : start + 4000]
@@ -185,7 +187,7 @@ def compare(a: LongDouble, b: LongDouble) -> int:
 
 
 def format_long_double(number: LongDouble) -> bytes:
-    """Return a finite number with up to 17 decimals (`ld2string`, human form)."""
+    """Format a finite number with up to 17 decimals, like Redis's `ld2string` in human mode."""
     mantissa, exponent = number
     scaled = abs(mantissa) * SCALE
     if exponent >= 0:

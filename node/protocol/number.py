@@ -18,8 +18,8 @@ MAX_INTEGER: Final = (1 << 63) - 1
 # The numbers below 1000, without and with leading zeros.
 DIGITS: Final = [b"%d" % number for number in range(1000)]
 PADDED_DIGITS: Final = [b"%03d" % number for number in range(1000)]
-# Groups of three decimal digits. A first group begins with the point, a last group has no trailing
-# zeros, and a number's only group has both properties.
+# Lookup tables for the digits after the decimal point, in groups of three. The first group includes
+# the point, and the last group has no trailing zeros. Both apply if there is only one group.
 _FIRST_DECIMALS: Final = [b"." + digits for digits in PADDED_DIGITS]
 _LAST_DECIMALS: Final = [digits.rstrip(b"0") for digits in PADDED_DIGITS]
 _ONLY_DECIMALS: Final = [b"." + digits for digits in _LAST_DECIMALS]
@@ -92,7 +92,7 @@ _MAX_EXACT_INTEGER: Final = 9007199254740992  # 2**53
 
 
 def parse_decimal(text: bytes) -> float:
-    """Parse a plain decimal of at most about 16 digits. Return NaN for any other input.
+    """Parse a decimal without an exponent, of up to about 16 digits. Return NaN otherwise.
 
     The digits and the power of ten that divides them are both exact as doubles, so a single
     division gives the correctly rounded result.
@@ -221,11 +221,13 @@ def parse_bound(text: bytes) -> tuple[float, bool] | None:
 
 
 MAX_PLAIN_INTEGER: Final = 4611686018427387904.0
-"""Whole numbers up to 2**62 print all their digits."""
+"""Whole numbers up to this value (2**62) are formatted as integers, without an exponent."""
 
 MAX_SHORT_DECIMAL: Final = 4e9
-"""Below this value, adjacent doubles are less than a millionth apart. So if a number with six
-decimal places converts exactly to a double, it is the only such number, and no shorter one exists.
+"""The limit for a fast path that formats numbers with up to six decimal places.
+
+Below this value, adjacent doubles are less than a millionth apart. So at most one such number
+rounds to a given double, and that number is the double's shortest form.
 Prices and Unix times can thus be formatted without searching for the shortest digits.
 """
 
@@ -277,7 +279,7 @@ def _format_millionths(number: i64) -> bytes:
 
 
 def _format_digits(text: str) -> bytes:
-    """Return a number given by its `repr`, in fpconv's notation."""
+    """Convert the `repr` of a float to the notation of fpconv, the library that Redis uses."""
     sign = ""
     if text[0] == "-":
         sign = "-"
@@ -321,5 +323,5 @@ def format_four_decimals(number: float) -> bytes:
 
 
 def format_exact(number: float) -> bytes:
-    """Return a double in C's "%.17g" format, as digests and older versions print scores."""
+    """Format a double with C's "%.17g", as DEBUG DIGEST and older Redis versions do for scores."""
     return b"%.17g" % number

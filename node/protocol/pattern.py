@@ -6,10 +6,10 @@ the end stands for itself, and in `[a-]` the range ends with `]`. Two oddities o
 only the empty pattern matches the empty text, and in ranges, bytes from 128 on compare as negative
 numbers.
 
-A pattern becomes a regular expression in which every `*` is atomic. The part between one `*` and
-the next is matched at the first place where it fits and never tried elsewhere, which is always
-sufficient. The time is therefore at most proportional to the product of both lengths, whatever the
-pattern.
+A pattern becomes a regular expression that uses atomic groups to limit backtracking. The part
+between one `*` and the next is matched at the first place where it fits and never tried elsewhere,
+which is always sufficient. The time is therefore at most proportional to the product of both
+lengths, whatever the pattern.
 """
 
 # Compiled by mypyc.
@@ -23,8 +23,10 @@ from typing import Final
 Matcher = Callable[[bytes], bool]
 
 STAR: Final = b""
-"""A pattern is parsed into elements. Each is the set of bytes that it allows, in ascending order;
-the empty one stands for `*`."""
+"""The pattern element for `*`.
+
+Every other element is the set of bytes that are allowed at one position, in ascending order.
+"""
 
 ANY: Final = bytes(range(256))
 
@@ -34,11 +36,16 @@ with one byte.
 """
 
 MAX_STARS: Final = 1000
-"""A pattern with more separate `*` before its last byte matches nothing (Redis's nesting limit)."""
+"""Redis's nesting limit: a pattern with more `*` than this matches nothing.
+
+Consecutive stars count as one, and a trailing star does not count.
+"""
 
 MAX_COMPILED: Final = 1024
-"""Longer patterns are not compiled to a regular expression, which would also stay in `re`'s
-cache."""
+"""The maximum length of a pattern that is compiled to a regular expression or cached.
+
+A longer expression would take up memory in the cache of the `re` module.
+"""
 
 
 def parse(pattern: bytes, nocase: bool = False) -> list[bytes]:
@@ -247,7 +254,10 @@ class GlobFilter:
 
 
 def _select_containing(texts: list[bytes], part: bytes) -> list[bytes]:
-    """Return the strings that contain ``part``. Searching them joined saves a call per string."""
+    """Return the strings that contain ``part``.
+
+    The strings are concatenated and searched together, which avoids one call per string.
+    """
     found: list[bytes] = []
     joined = b"".join(texts)
     at = joined.find(part)

@@ -7,4 +7,4 @@ from typing import Final
 
 MAX_PORT: Final = 65_535
 BUS_PORT_OFFSET: Final = 10_000
-"""By default, a node's cluster bus listens this far above its port for clients."""
+"""The default port of a node's cluster bus is its client port plus this offset."""

@@ -94,7 +94,7 @@ SHARD_LACKS_FORMAT: Final = (
     b"REFUSED A value cannot move to another shard, whose modules cannot read its format %b. "
     b"Nothing was changed. Load the same release of the module on all nodes."
 )
-# Refuses a module's own write, for a reason for which a client would get TRYAGAIN.
+# The error for a module's own write in a situation where a client would get TRYAGAIN.
 MODULE_MUST_WAIT: Final = b"REFUSED %b"
 SHARD_IS_FOREIGN: Final = (
     b"REFUSED The command needs all shards, but the master %b is no Sentrio node. Fail over to "

@@ -14,7 +14,8 @@ from mypy_extensions import i64
 PUSH: Final = 62  # b">"
 ERROR: Final = 45  # b"-"
 MAX_HEADER_BYTES: Final = 32  # the maximum length of a line that holds a length or a count
-# Joining the chunks of a longer reply would block a router's other clients.
+# With `keeps_chunks`, a longer reply stays in chunks, because joining them would stall the router's
+# other clients.
 MAX_JOINED_REPLY_BYTES: Final = 1024 * 1024
 
 
@@ -103,8 +104,9 @@ class ReplySplitter:
             kind: i64 = data[at]
             start: i64 = at + 1
             if kind == 43 or kind == 45 or kind == 44 or kind == 40:  # + - , (
-                # Guess that the line is "+OK". A shorter line cannot have a line feed at this
-                # position.
+                # Fast path for "+OK": look for the line feed where that reply has it. If the line
+                # is shorter, this position is at the start of the next line, and so is no line
+                # feed.
                 line: i64 = start + 3
                 if line >= end or data[line] != 10:
                     line = data.find(b"\n", start)

@@ -423,9 +423,9 @@ class RequestParser:
     - ``error``: the message of a protocol error, without "ERR ", or None. :meth:`feed` still
       returns the requests before the error, and must not be called again.
     - ``size``: the approximate number of bytes buffered for an incomplete request.
-    - ``argument``: an incomplete argument that lacked at least LARGE_ARGUMENT_BYTES, or None. The
-      caller may read directly into it and then call :meth:`advance`, instead of calling
-      :meth:`feed`.
+    - ``argument``: the buffer for a large incomplete argument (LARGE_ARGUMENT_BYTES or more were
+      missing), or None. The caller may read directly into the buffer and then call :meth:`advance`,
+      instead of calling :meth:`feed`.
     - ``sends_large``: the last request had a large argument, so the next request may have one too.
     - ``bulk_limit``: the maximum length of an argument (proto-max-bulk-len).
     - ``unauthenticated``: the client has not authenticated. Smaller limits apply, and :meth:`feed`

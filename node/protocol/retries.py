@@ -15,7 +15,8 @@ from sentrio.node.protocol.refusals import UNCONFIRMED as UNCONFIRMED_WORD
 
 MOVED: Final = b"-MOVED "
 TRY_AGAIN: Final = b"-TRYAGAIN "
-# A replica has another release of a module (`cluster/mode/modules/releases.py`).
+# A replica runs a different release of a module than its master (see
+# `cluster/mode/modules/releases.py`).
 MIXED_RELEASES: Final = TRY_AGAIN + b"The replica "
 CLUSTER_DOWN: Final = b"-CLUSTERDOWN "
 READ_ONLY: Final = b"-READONLY "
@@ -29,7 +30,8 @@ UNCONFIRMED: Final = b"-" + UNCONFIRMED_WORD
 REDIRECTS: Final = (MOVED, b"-ASK ")
 # The shard has no master that serves it.
 OUTAGES: Final = (CLUSTER_DOWN, b"-LOADING ", b"-MASTERDOWN ")
-# A master has become a replica, which does not redirect requests without keys.
+# The node has been demoted from master to replica. Requests without keys get one of these errors
+# instead of MOVED.
 DEMOTIONS: Final = (
     UNBLOCKED,
     *(READ_ONLY + b"You can't write against", READ_ONLY + b"Can not run script with write flag"),
@@ -57,7 +59,7 @@ _NODE_TEXTS: Final = re.compile(
 
 
 def has_node_wording(wire: bytes) -> bool:
-    """Return whether an error has the wording of a node's own refusal.
+    """Return whether an error's text shows that the node itself refused the request.
 
     The error code alone does not show that, because a script may return any code.
 

@@ -24,7 +24,10 @@ in size.
 
 
 class ValueReader:
-    """Reads the elements of one value as they arrive. Each element is one `RdbInput` step."""
+    """Reads the elements of one value as they arrive.
+
+    Each element is read completely or not at all (a *step*, see :class:`RdbInput`).
+    """
 
     __slots__ = ()
 
@@ -39,8 +42,8 @@ class Codec:
     A module's type gets its codec from :func:`.module.module_codec`.
 
     rdb_types     the type bytes that `load` reads
-    load          ``(source, type byte, limits)``: reads one step, and returns the value or a reader
-                  for its elements. Raises ValueError for invalid data
+    load          ``(source, type byte, limits)``: reads a value or its header, and returns the
+                  value or a reader for its elements. Raises ValueError for invalid data
     choose_type   ``(value, for Valkey)``: returns the type byte with which a value is saved
     save          ``(out, value, type byte, compress)``: a generator that appends the value to
                   ``out``. It yields after each chunk, so that the caller can empty the buffer

@@ -17,12 +17,12 @@ MAGIC: Final = b"REDIS"
 DEFAULT_VERSION: Final = 10
 """The version that Redis 7.0 reads and writes."""
 VERSION_WITH_DEADLINES: Final = 12
-"""The version that is written instead if fields of hashes expire. Redis 7.4 and later read it."""
+"""The version that is written if any hash field has an expiry. Redis 7.4 and later read it."""
 MAX_VERSION: Final = 14
 """The version that Redis 8.8 writes. It is written if a stream has idempotent producers."""
 VALKEY_MAGIC: Final = b"VALKEY"
 VALKEY_VERSION: Final = 80
-"""The version that Valkey 9 writes. Its types up to STREAM_3 are those of Redis."""
+"""The version that Valkey 9 writes. Its value types up to STREAM_3 are the same as in Redis."""
 MIN_CHECKSUM_VERSION: Final = 5
 CHECKSUM_FIELD: Final = b"has-checksum"
 """The auxiliary field that marks a file as checksummed. In such a file, a checksum of 0 indicates

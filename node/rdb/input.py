@@ -49,7 +49,7 @@ class RdbInput:
         return at
 
     def read_bytes(self, size: int) -> bytes:
-        """Read a number of bytes."""
+        """Read exactly ``size`` bytes."""
         at = self.advance(size)
         return self.data[at : at + size]
 

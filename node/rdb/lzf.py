@@ -150,7 +150,7 @@ def _compress(data: bytes, matches: _MatchTable) -> bytes | None:
         word = first << 16 | second << 8 | third
         table[((word >> 8) - word * 5) & 65535] = origin + at - 1
     if len(out) + at - pending + (at - pending >> 5) + 4 > max_size:
-        return None  # liblzf reserves this much space, too
+        return None  # the saving is too small, by the same estimate that liblzf uses
     _write_literal(out, data, pending, total)
     return out.getvalue()
 
@@ -170,8 +170,8 @@ def _write_literal(out: BytesWriter, data: bytes, start: i64, stop: i64) -> None
 def decompress(data: bytes, size: int) -> bytes:
     """Return the decompressed data, which must have `size` bytes.
 
-    Raises ValueError if the data is damaged. Memory is allocated as data is decompressed, not by
-    `size`, which is untrusted.
+    Raises ValueError if the data is damaged. The output buffer grows as data is decompressed. It is
+    not allocated in advance, because `size` is untrusted.
     """
     out = BytesWriter()
     count: i64 = 0  # bytes in `out`

@@ -1,4 +1,4 @@
-"""The strings of an RDB file, in their shortest encoding."""
+"""Writes the strings of an RDB file in their shortest encoding."""
 
 # Compiled by mypyc.
 from __future__ import annotations
@@ -20,7 +20,10 @@ _MAX_INT32_CHARACTERS: Final = 11  # the length of "-2147483648"
 
 
 def write_string(out: BytesWriter, text: bytes, compress: bool) -> None:
-    """Write a string: a 32-bit integer in its short form, any other string with its length."""
+    """Write a string, in binary if it is a 32-bit integer, and otherwise with a length prefix.
+
+    With ``compress``, a long string is compressed with LZF if that makes it shorter.
+    """
     length: i64 = len(text)
     if length < MIN_COMPRESSED_BYTES:
         if 0 < length <= _MAX_INT32_CHARACTERS and text[0] < 58:

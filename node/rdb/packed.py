@@ -111,7 +111,8 @@ def decode_listpack(data: bytes) -> list[bytes]:
         else:
             back = encode_backward_length(length)
             if not back[0] and data[stop]:
-                back = b"\x7f" + back[2:]  # newer servers use one byte less for this length
+                # Newer Redis versions encode this length in one byte less.
+                back = b"\x7f" + back[2:]
             at = stop + len(back)
             if at > last or data[stop:at] != back:
                 raise ValueError("listpack entry with a wrong backward length")

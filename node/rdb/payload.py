@@ -85,7 +85,7 @@ def serialized_size(codecs: Codecs, value: Value, compress: bool) -> int:
 
 
 def _find_version(rdb_type: int) -> bytes:
-    """Return the encoded RDB version to write for a value of this type."""
+    """Return the encoded RDB version to write for a value of type ``rdb_type``."""
     if rdb_type == STREAM_5:
         return _MAX_VERSION
     if rdb_type == HASH_METADATA:

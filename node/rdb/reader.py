@@ -14,9 +14,8 @@ values are always rebuilt from their elements, so every value is inspected.
 Some contents are treated specially:
 
 - The source texts of function libraries are kept in `functions`; the reader does not compile them.
-- Contents that this server does not support end the reading with an error that names them, since
-  they would be missing from the next snapshot: values of unknown module types and, as in Redis, the
-  data of a module outside the keys.
+- Values of unknown module types and a module's auxiliary data (MODULE_AUX) cause an error. If they
+  were skipped instead, they would be missing from the next snapshot.
 - Empty collections, which older versions could write, are skipped and counted.
 """
 
@@ -221,7 +220,7 @@ class RdbReader:
                 self._value_reader = None
             if self.bulk_load is not None and self._is_at_record():
                 source.at = self.bulk_load(self._db, source.data, source.at)
-                self._in_value = False  # an earlier attempt at an incomplete record may have set it
+                self._in_value = False  # may still be set from an attempt to read a partial record
             source.begin_step()
             code = source.read_byte()
             if code == STRING:
@@ -250,7 +249,7 @@ class RdbReader:
         return self.version >= MIN_CHECKSUM_VERSION or bool(self.aux)
 
     def _is_at_record(self) -> bool:
-        """Return whether nothing of the next record has been read."""
+        """Return whether no expiry, idle time or frequency has been read for the next key."""
         return self._deadline is None and self._idle is None and self._freq is None
 
     def _read_header(self) -> None:

@@ -88,14 +88,14 @@ class AckSender:
         return encode_request(argv)
 
     def tick(self, now_ns: int) -> None:
-        """Make the task send an acknowledgement if the last one was sent a second ago."""
+        """Wake the background task once a second to send the periodic acknowledgement."""
         if now_ns >= self._due_ns:
             self._due_ns = now_ns + ACK_INTERVAL_NS
             self._due = True
             self._wanted.set()
 
     def send_soon(self) -> None:
-        """Make the task send an acknowledgement soon."""
+        """Wake the background task to send an acknowledgement."""
         self._wanted.set()
 
     def send_first_ack(self) -> None:
@@ -108,7 +108,7 @@ class AckSender:
         self._wanted.set()
 
     def send_now(self, sock: socket.socket | None, is_complete: bool) -> None:
-        """Send an acknowledgement over the socket at once, or else leave it to the task."""
+        """Send an acknowledgement at once if possible, or else have the background task send it."""
         if sock is None or self._sending or self._unsent or self.is_pre_psync:
             self._wanted.set()
             return

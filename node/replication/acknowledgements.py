@@ -90,7 +90,7 @@ class Acknowledgements(Component):
         return (GROUP,)
 
     def configure(self) -> None:
-        """Apply the configuration directives and the role."""
+        """Read the ``min-replicas-*`` directives, and enforce them if this server is a master."""
         config = self._config
         self._min_replicas = config.integer("min-replicas-to-write")
         self._max_lag_ms = config.integer("min-replicas-max-lag") * 1000
@@ -170,7 +170,7 @@ class Acknowledgements(Component):
         )
 
     def _describe(self, condition: WaitCondition) -> Reply:
-        """Return the command's reply according to the current state."""
+        """Return the reply that the WAIT or WAITAOF would get if it ended now."""
         count = self._count(condition)
         return [int(self._is_fsynced_locally(condition)), count] if condition.needs_fsync else count
 

@@ -54,11 +54,11 @@ class Backlog:
             self._tail_start = self.end
 
     def holds(self, position: int) -> bool:
-        """Return whether a replica with everything before ``position`` can continue from here."""
+        """Return whether the backlog has all data from ``position`` on, for a partial resync."""
         return self.start <= position <= self.end
 
     def read(self, position: int, limit: int) -> bytes:
-        """Return at most about ``limit`` bytes from ``position`` on, or b"" at the end.
+        """Return at most ``limit`` bytes from ``position`` on, or b"" at the end.
 
         Raises ValueError if the position is outside the backlog.
         """

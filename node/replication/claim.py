@@ -23,8 +23,8 @@ _FORMAT: Final = re.compile(rb"([0-9a-f]{40}):([0-9]{1,19}):([01])")
 class Claim:
     """A replica's statement to its master that it has all changes up to ``position``.
 
-    ``is_recent`` means that the replica received its master's stream until a short time ago, so it
-    cannot have missed a whole replication history.
+    ``is_recent`` means that the replica received its master's stream until a short time ago, so the
+    master cannot have newer data under a replication ID that the replica has never seen.
     """
 
     position: Position
@@ -40,8 +40,8 @@ class Claim:
     def exceeds(self, loaded: Position | None) -> bool:
         """Return whether the replica has changes that are missing from a master's files.
 
-        ``loaded`` is the position stored in those files, or None if there is none. Offsets continue
-        from one history to the next, so they are comparable across histories.
+        ``loaded`` is the position stored in those files, or None if there is none. The offset is
+        not reset when the replication ID changes, so offsets with different IDs can be compared.
 
         >>> claim = Claim(Position(b"a" * 40, 100), is_recent=False)
         >>> claim.exceeds(Position(b"a" * 40, 99)), claim.exceeds(Position(b"a" * 40, 100))

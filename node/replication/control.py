@@ -19,7 +19,7 @@ class ReplicationControl(Protocol):
         """Become a master. With synchronous replication, the sentinels must record it first."""
 
     def begin_history(self, *, is_forked: bool) -> None:
-        """On a master, start a new history with a backlog, and make the replicas resync."""
+        """On a master, take a new replication ID, open a backlog, and make the replicas resync."""
 
     def drop_master(self) -> None:
         """Close the connection to the master, if any. The link reconnects when it is allowed to."""

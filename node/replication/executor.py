@@ -174,9 +174,9 @@ class StreamExecutor:
                     self._handle_error(part, command.name)
 
     def _handle_disk_error(self) -> None:
-        """Log that a write cannot be persisted here, or exit the process.
+        """Handle a write from the master that this replica cannot persist.
 
-        The directive ``replica-ignore-disk-write-errors`` decides.
+        Exit the process, or only log a warning if ``replica-ignore-disk-write-errors`` is set.
         """
         engine = self._engine
         if not engine.config.boolean("replica-ignore-disk-write-errors"):
@@ -237,7 +237,7 @@ class StreamExecutor:
         return applied
 
     def _cut_frames(self, requests: list[list[bytes]], end: int) -> bytes:
-        """Return the parser's data up to ``end``, without the frames among ``requests``."""
+        """Return the parser's data up to ``end``, without the SYNCFRAME requests."""
         parser = self._parser
         parts: list[bytes] = []
         start = 0

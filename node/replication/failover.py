@@ -4,8 +4,8 @@ No write is lost, except with FORCE:
 
 1. The master pauses clients' writes, so that its offset stays the same.
 2. It waits until the target, or without a target any replica, has acknowledged this offset.
-3. It becomes a replica of the target, and sends it ``PSYNC ... FAILOVER``. On that, the target
-   promotes itself.
+3. It becomes a replica of the target, and sends it ``PSYNC ... FAILOVER``. The target then promotes
+   itself.
 4. When the target has replied, the pause ends. Paused writes are then refused, since this server is
    a replica.
 
@@ -100,8 +100,8 @@ class Failover(Component):
         self._sync = sync
         self._control = control
         self._log = server.log
-        # The address of the target replica. If FAILOVER names no target, it is None until the first
-        # replica has caught up.
+        # The address of the target replica. If FAILOVER names no target, the address is None until
+        # the first replica has caught up.
         self._target: tuple[str, int] | None = None
         self._force = False  # hand over after the timeout even if the target lacks data
         self._end = 0  # end of the timeout, Unix milliseconds; 0: none

@@ -1,12 +1,13 @@
 """The feed: distributes the replication stream to the replicas.
 
-Each logged request is appended to the backlog at once. Before a batch's replies are sent, a barrier
-of the hub joins what the batch has added, and queues the same bytes object for all replicas that
-are ONLINE.
+Each logged request is appended to the backlog at once. Before a batch's replies are sent, the hub
+calls :meth:`Feed.flush`, which joins what the batch has added, and queues the same bytes object for
+all replicas that are ONLINE.
 
 A replica that lags after a resync is sent the backlog in chunks, and gets the next chunk whenever
 its output buffer is empty. So the data that several lagging replicas need are in memory only once.
-An archiver is always served in this way, a few times per second, so it adds no work to a batch.
+An archiver (a client that copies the stream for backups) is always served in this way, a few times
+per second, so it adds no work to a batch.
 """
 
 # Compiled by mypyc.
@@ -29,7 +30,7 @@ UNLIMITED: Final = 1 << 62
 
 
 class Feed:
-    """Feeds all replicas of this server from its history."""
+    """Sends the replication stream to all replicas of this server."""
 
     def __init__(self, engine: Engine, role: Role, history: History) -> None:
         # Clients whose PSYNC or SYNC was accepted, by session ID, in the order of these requests.
@@ -77,7 +78,7 @@ class Feed:
                 self._pending_start = backlog.end
                 session = self.online[0].session
                 if session.wake is not None:
-                    session.wake()  # make the hub run its barriers, which call flush()
+                    session.wake()  # make the hub start a batch, in which it calls flush()
             self._pending.append(wire)
         backlog.append(wire)
         if backlog.end - backlog.start > self._trim_threshold:
@@ -143,7 +144,7 @@ class Feed:
         return min(CHUNK_BYTES, self.limit // 2)
 
     def begin(self, replica: Replica) -> None:
-        """Start the stream of a replica that has all data up to its position."""
+        """Start streaming to a replica that has all data up to ``replica.position``."""
         replica.state = CATCHING_UP
         replica.session.last_read_ms = self._engine.keyspace.now
         replica.session.on_drained = lambda: self._catch_up(replica)
@@ -162,7 +163,7 @@ class Feed:
         if replica.state != CATCHING_UP:
             return
         if backlog is None or not backlog.holds(replica.position):
-            replica.kill()  # the history has been replaced
+            replica.kill()  # the replica's position is no longer in the backlog
             return
         if replica.is_archiver and replica.position >= replica.requested:
             return

@@ -1,4 +1,4 @@
-"""The replica's side of the handshake with its master, up to the stream.
+"""The replica's side of the handshake that precedes the replication stream.
 
 Theory of operation:
 
@@ -136,7 +136,8 @@ class ReplicaHandshake:
         # True once PSYNC or the in-sync introduction has been sent. Either request can ask the
         # other server to take over in a failover.
         self.psync_sent = False
-        # The shard's record, if the master replicates synchronously.
+        # The shard's record, which lists its master and in-sync replicas. Set only if the master
+        # replicates synchronously.
         self.record: Record | None = None
         # True if the master has confirmed that it has all of the replica's data.
         self.is_approved = False
@@ -188,8 +189,9 @@ class ReplicaHandshake:
         claim = self._info.claim
         if claim is None or self.is_approved or request == _CLAIM:
             return self._send_psync()
-        # Send the claim only after the node ID has been checked, because a claim could make the
-        # wrong node withhold its data.
+        # Report this replica's position only after the node ID has been checked. If the report
+        # reached the wrong node, that node might conclude that it has lost data, and stop serving
+        # clients.
         self._outstanding.append(_CLAIM)
         return encode_request([b"REPLCONF", b"history", claim.encode()])
 

@@ -87,7 +87,8 @@ class History:
         self.backlog: Backlog | None = None
         # The position of the data that were loaded at startup; None if the files recorded none.
         self.loaded: Position | None = None
-        # This replica's data are still those of `loaded`, and no other server knows `id`.
+        # True while this replica still has the data that it loaded at startup, under a newly
+        # generated `id` that no other server knows.
         self.is_provisional = False
         # True if this replica has none of its master's data, because it has not received them yet
         # or has deleted them for a full resync. Promoting the replica would lose everything.
@@ -105,7 +106,8 @@ class History:
         """The replication ID to store in files, or b"" if the data has no valid offset."""
         if self.backlog is None or self.lacks_data:
             return b""
-        # After another restart, a provisional ID would pass for a history that the master has lost.
+        # Store the loaded ID instead of a provisional one. The master does not know a provisional
+        # ID, so after another restart the master would seem to have lost that ID's data.
         return self.loaded.id if self.is_provisional and self.loaded is not None else self.id
 
     @property

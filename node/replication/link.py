@@ -149,8 +149,8 @@ class MasterLink:
         self.session: Session | None = None
         # When the link broke, in Unix seconds; 0 if the link is up or has never been up.
         self.down_since = 0
-        # True if the data matches the history's ID and offset, so that a partial resync may be
-        # requested.
+        # True if the data matches the current replication ID and offset, so that a partial resync
+        # may be requested.
         self.resumable = False
         self.input_bytes = 0  # bytes received from masters since CONFIG RESETSTAT
         # A callback that gets each SCRUB frame (the master's checksums of some data), and returns
@@ -189,8 +189,9 @@ class MasterLink:
         self._resync_delay = MIN_RESYNC_DELAY_SECONDS
         self._failed_at = -inf
         self._last_read_ns = 0  # monotonic time at which data last arrived
-        # Incoming data extends the deadline of `_timeout_scope` only after this time. That happens
-        # every 100 ms, because extending the deadline for each chunk would cost too much.
+        # The monotonic time from which incoming data extends the deadline of `_timeout_scope`
+        # again. The deadline is extended at most every 100 ms, because doing so for each chunk
+        # would cost too much.
         self._next_timeout_reset_ns = 0
         self._reader_halted = trio.Event()  # set when the reader stops on a pause or a failure
 
@@ -252,8 +253,9 @@ class MasterLink:
             fields.append(("master_link_down_since_seconds", down if self.down_since else -1))
         if self.safeguard.is_refusing:
             fields.append(("master_lacks_history", 1))
-        # Sentinels never promote a replica of priority 0. They recognize one that has never been
-        # connected by the fields above.
+        # Report priority 0 if this replica must not be promoted, because sentinels never promote a
+        # replica of that priority. A replica that has never been connected keeps its priority,
+        # because sentinels already recognize that case from the fields above.
         is_unfit = (
             self._history.failures
             or (self._history.lacks_data and self.down_since)
@@ -272,7 +274,7 @@ class MasterLink:
     def follow(self, host: str, port: int, node_id: str) -> None:
         """Connect to the master at this address, and disconnect from any previous master.
 
-        A partial resync is requested first if the data belongs to a history.
+        A partial resync is tried first if the data matches a replication ID and offset.
         """
         self._end()
         if not self.host:
@@ -412,7 +414,8 @@ class MasterLink:
         except TransferError:
             pass  # the transfer has already logged the error
         except ResyncRefused:
-            # This replica has the newest data, so it must not count as too stale for promotion.
+            # Reset the link's downtime. This replica has newer data than its master, so sentinels
+            # must not consider it too stale for promotion.
             self.down_since = int(self._clock.wall())
         except Exception:
             # Retry, and keep serving clients: the next attempt may succeed.
@@ -438,7 +441,8 @@ class MasterLink:
     def _fail(self, scope: trio.CancelScope, delay: float = 0.0) -> None:
         """Schedule the next connection attempt, unless the connection was closed on purpose.
 
-        After a failed command, the attempt starts in ``delay`` seconds.
+        ``delay`` postpones the attempt by that many seconds. It is used after a command of the
+        master has failed on this replica.
         """
         if scope is not self._scope or scope.cancel_called:
             return
@@ -460,7 +464,7 @@ class MasterLink:
         return self._transfer is not None and self._transfer.loading
 
     def restart_timeout(self) -> None:
-        """Restart the master's timeout."""
+        """Restart the ``repl-timeout`` timer, which closes the link if the master stays silent."""
         self._timeout_scope.deadline = self._deadline()
 
     def _deadline(self) -> float:
@@ -760,7 +764,7 @@ class MasterLink:
         return differs
 
     def _forget_history(self) -> None:
-        """Rule out a partial resync: the data will no longer match the history."""
+        """Rule out a partial resync, because the data will not match the replication offset."""
         if self.resumable:
             self._log.notice("Discarding previously cached master state.")
         self.resumable = False
@@ -769,8 +773,8 @@ class MasterLink:
         """Resume the stream after a partial resync. Adopt ``id`` if the master's ID has changed."""
         history = self._history
         self._ack_sender.is_pre_psync = False
-        # A former master has not tracked the offset of its last change, so it uses its current
-        # offset.
+        # The safeguard needs the offset of the last change to the data. A former master has not
+        # tracked that offset, so it passes its current offset instead.
         safeguard = self.safeguard
         safeguard.protect(Position(id, safeguard.offset if safeguard.id else history.offset))
         if id != history.id:
@@ -798,7 +802,7 @@ class MasterLink:
 
 
 async def _exit_if_cancelled() -> None:
-    """Exit the task if its connection was closed after it was woken, but before it ran.
+    """Raise Cancelled if the link was closed while this task was waiting to be scheduled.
 
     The server may be a master by now, so the data received must not be used.
     """

@@ -2,8 +2,8 @@
 
 A master accepts no new write while an earlier write is at least ``MAX_AGE_NS`` old and is not
 durable in the append-only file of either the master or an in-sync replica. New writes wait, and
-reads continue. A router sends the requests of many clients over one connection, so after
-``MAX_POSTPONEMENT_MS`` a router's writes are refused instead.
+reads continue. A router's writes are refused after ``MAX_POSTPONEMENT_MS``, because a router sends
+the requests of many clients over one connection, and a waiting write holds up all of them.
 
 There is no bound while ``no-appendfsync-on-rewrite`` suspends the syncs, which is that directive's
 purpose, or before the first rewrite of a log that has just been enabled.
@@ -44,7 +44,11 @@ STALLED: Final = (
 
 @dataclass(slots=True)
 class _Span:
-    """The changes between two ticks: their start time, and their end in the AOF and the stream."""
+    """The writes between two ticks.
+
+    ``began_ns`` is when the first of them was flushed. ``logged`` and ``offset`` are the positions
+    after the last of them, in the AOF and in the replication stream.
+    """
 
     began_ns: int
     logged: int
@@ -74,7 +78,8 @@ class LossBound(Component):
             return  # a script is suspended; the next tick repeats the review
         self._drop_durable()
         now = self.engine.clock.monotonic_ns()
-        # Install the guard early, because the bound may be reached between two ticks.
+        # Install the guard two ticks before the oldest unsynced write reaches MAX_AGE_NS, because
+        # that may happen between ticks.
         is_near = self._measure_margin(now) <= self._measure_notice()
         if is_near and not self._is_guarding:
             self.engine.guards.add(STAGE_LOSS_BOUND, self.guard)
@@ -107,7 +112,7 @@ class LossBound(Component):
 
     def _measure_margin(self, now_ns: int) -> int:
         """Return the nanoseconds until the oldest unsynced change is MAX_AGE_NS old."""
-        # After an AOF error, the AOF's own guard refuses writes.
+        # The bound does not apply after an AOF error, because writes then get MISCONF anyway.
         if not self._spans or self._role.is_replica or self._writer.error:
             return 2 * MAX_AGE_NS
         return self._spans[0].began_ns + MAX_AGE_NS - now_ns

@@ -43,8 +43,8 @@ class MasterReader:
     ``on_receive`` is called with the size of each chunk, and ``feed`` with the bytes that were
     applied. ``on_halt`` is called when reading stops because of a pause or a failure, but not after
     :meth:`end`. ``on_getack`` sends an acknowledgement over the given socket; its second argument
-    is true if the master requested one. ``on_frame`` is called with each frame of synchronous
-    replication, after the chunk that contained it.
+    is true if the master requested one. ``on_frame`` is called with each SYNCFRAME request, after
+    the chunk that contained the request has been executed.
     """
 
     __slots__ = (

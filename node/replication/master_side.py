@@ -168,7 +168,7 @@ class MasterSide(Component):
         self.is_archived = False
 
     def role_changed(self) -> None:
-        """Adapt to a change of the role, which changes the source of the stream."""
+        """Switch the source of the stream between the command log and the master, by role."""
         self._feed.follow_log()
         self.acknowledgements.configure()
         self._no_replicas_since_ns = self.engine.clock.monotonic_ns()
@@ -258,9 +258,8 @@ class MasterSide(Component):
         elif option == b"rdb-filter-only":
             self._set_rdb_filter(self._replica_of(ctx), value)
         elif option == b"version":
-            # Valkey announces its version, and has read its own RDB format since version 9. Redis
-            # announces no version. Sentrio reads both formats, and announces a version only because
-            # Valkey masters need it.
+            # Use Valkey's RDB format for a replica that announces version 9 or later. Redis
+            # announces no version. A Sentrio replica announces version 9, and reads both formats.
             major = parse_integer(value.partition(b".")[0])
             self._replica_of(ctx).snapshot_options.valkey = (
                 major is not None and major >= FIRST_VALKEY
@@ -444,7 +443,7 @@ class MasterSide(Component):
                 )
 
     def _tune_for_outages(self, replica: Replica) -> None:
-        """Make the connection recover quickly after a network outage.
+        """Limit TCP's retransmission interval, so that the link recovers quickly from an outage.
 
         Call this only once the replica has loaded its data. Until then, the replica may read
         nothing for a long time, which must not be treated as an outage.

@@ -108,8 +108,9 @@ class Replica:
         self.capa_scrub = False  # capa scrub2: checks its data against the master's checksums
         self.is_pre_psync = False  # the replica sent SYNC, so it does not use offsets
         self.snapshot_only = False  # rdb-only: the client is disconnected after the snapshot
-        # An archiver copies the stream, but cannot take over, so it never counts as a replica. It
-        # stays in CATCHING_UP, and each ACK requests the stream up to the current offset.
+        # An archiver is a client that copies the stream for backups. It cannot take over, so it
+        # never counts as a replica. It stays in CATCHING_UP, and each of its ACKs requests the
+        # stream up to the current offset, which is stored in `requested`.
         self.is_archiver = False
         self.requested = 0
         self.snapshot_options = SnapshotOptions()
@@ -168,7 +169,10 @@ class Replica:
             session.wake()
 
     def kill(self) -> None:
-        """Disconnect the replica in the next batch. Use this while the hub is serving it."""
+        """Disconnect the replica in the next batch.
+
+        Use this instead of :meth:`disconnect` while the hub is serving the replica's connection.
+        """
         session = self.session
         session.killed = True
         if session.wake is not None:

@@ -101,7 +101,8 @@ class ReplicaRestrictions(Component):
         if session.modes.follows_redirects and not self._role.clustered:
             wanted = flags | session.queued_flags if command.name == b"exec" else flags
             if self._failover.state == IN_PROGRESS:
-                # The failover's target is not a master yet. Writes are paused until then.
+                # Do not redirect, because the failover's target is not a master yet. Writes are
+                # paused until it is.
                 return None
             if wanted & WRITE or (wanted & READONLY and not session.modes.read_only):
                 return self._redirect(session, command)

@@ -78,7 +78,7 @@ class Replication(Component):
         self.role = role
         self.history = history  # shared by all parts of replication
         supervision = Supervision(server, role, pubsub)
-        # Withholds a restarted master's data while a replica has more.
+        # Keeps a restarted master from serving its data while a replica has newer data.
         self.restart = restart = Restart(server, role, history, supervision, self)
         self._feed = feed = Feed(self.engine, role, history)
         self.sync = sync = SyncReplication(server, role, history, feed, aof, pause, restart, self)
@@ -157,8 +157,8 @@ class Replication(Component):
         """Return the auxiliary fields with the replication ID and offset of a snapshot.
 
         Without a backlog, changes do not advance the offset, and no replica can resume from the
-        snapshot. The offset is still recorded, because it shows that the snapshot is newer than the
-        data of a replica that left long ago.
+        snapshot. The offset is then recorded without an ID. After a restart, the offset shows that
+        the snapshot is not older than the data of a replica that disconnected long ago.
         """
         if self.history.lacks_data:
             return {}  # otherwise a restart would mistake this data for the master's
@@ -278,7 +278,7 @@ class Replication(Component):
             self._log.notice("MASTER MODE enabled (recorded by the sentinels)")
 
     def become_master(self) -> None:
-        """Take the role of a master, with a new history that continues the previous one."""
+        """Become a master with a new replication ID, and keep the old ID as the secondary one."""
         if self.engine.suspension.defer_if_active(self.become_master) or not self.is_replica:
             return
         self.link.leave()
@@ -294,10 +294,9 @@ class Replication(Component):
         self.role.set(is_replica=False)
 
     def begin_history(self, *, is_forked: bool) -> None:
-        """On a master, start a new history with a backlog, and make the replicas resync.
+        """On a master, take a new replication ID, open a backlog, and make the replicas resync.
 
-        ``is_forked`` means that the node has just been promoted, which has already started a new
-        history.
+        ``is_forked`` means that the node has just been promoted, and so already has a new ID.
         """
         history = self.history
         if history.backlog is None:
@@ -312,7 +311,7 @@ class Replication(Component):
         self.link.reconnect()
 
     def change_id(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """DEBUG CHANGE-REPL-ID: begin a new history, for tests."""
+        """DEBUG CHANGE-REPL-ID: generate a new replication ID, for tests."""
         self._log.notice("Changing replication IDs after receiving change-repl-id")
         self.history.start_new_history()
         return OK

@@ -92,7 +92,7 @@ class Restart(Component):
         self._update()
 
     def dismiss(self) -> None:
-        """Stop withholding the data for good, because the in-sync protocol now decides."""
+        """Stop withholding the data for good, because synchronous replication now protects it."""
         if self._is_restarted or self._awaits_resync:
             self._claims.clear()
             self._end()
@@ -129,9 +129,10 @@ class Restart(Component):
         return claim.exceeds(self._history.loaded)
 
     def admit(self, replica: str) -> None:
-        """Withdraw the claim of a replica that asks for a resync. Raises ReplyError.
+        """Handle a replica's resync request, which withdraws its claim to have newer data.
 
-        The resync is refused while the data is withheld, since it would spread the loss.
+        Raises ReplyError while this master is withholding its data, because a resync would copy the
+        possibly outdated data to the replica.
         """
         self._claims.pop(replica, None)
         self._update()
@@ -187,5 +188,5 @@ class Restart(Component):
 
 
 def _needs_data(command: Command) -> bool:
-    """Return whether a command depends on the data. Scripts count, because functions are data."""
+    """Return whether a command depends on the data. Scripts and functions always count."""
     return not command.flags & (LOADING | STALE) or bool(command.flags & NO_MANDATORY_KEYS)

@@ -65,7 +65,7 @@ class Safeguard:
         self.is_refusing = False
 
     def note_disconnection(self) -> None:
-        """Note that the stream has ended."""
+        """Record the time at which the link to the master broke."""
         self._lost_ns = self._clock.monotonic_ns()
 
     @property
@@ -81,7 +81,10 @@ class Safeguard:
         return None
 
     def accepts(self, handshake: ReplicaHandshake) -> bool:
-        """Return whether to resync after a handshake that has succeeded or ended in `Behind`."""
+        """Return whether to go ahead with the resync that a finished handshake has led to.
+
+        The resync is refused if it is automatic and the master lacks data that this replica has.
+        """
         outcome = handshake.outcome
         lacks = isinstance(outcome, Behind) or (
             isinstance(outcome, FullResync) and not handshake.is_approved and self._is_loss(outcome)
@@ -111,9 +114,9 @@ class Safeguard:
     def _is_loss(self, offer: FullResync) -> bool:
         """Return whether the offered full resync would lose changes of this replica.
 
-        This check is for masters that have not checked the replica's claim themselves. A replica
-        that has been disconnected for a long time cannot tell: a master that has restarted
-        meanwhile counts its offset from 0 again, but has newer data.
+        This check is for masters that have not checked the replica's claim themselves. After a long
+        disconnection, a lower offset does not count as a loss: a master that has restarted
+        meanwhile counts its offset from 0 again, but may have newer data.
         """
         if not self.id or not offer.id or offer.id == self.id:
             return False

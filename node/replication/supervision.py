@@ -72,7 +72,7 @@ class Supervision(Component):
         try:
             if monitored:
                 self._files.close(self._files.create(self._path))
-                self._files.sync_folder(".")  # the file matters most after a power cut
+                self._files.sync_folder(".")  # the file must survive a power cut
             else:
                 self._files.remove(self._path)
         except OSError as error:

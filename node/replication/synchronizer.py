@@ -39,7 +39,7 @@ NO_SNAPSHOT: Final = b"ERR BGSAVE failed, replication can't continue"
 
 
 class Synchronizer:
-    """Sends snapshots to the replicas of a feed, then lets their stream begin."""
+    """Sends snapshots to replicas, and then hands the replicas to the :class:`Feed`."""
 
     def __init__(
         self,
@@ -205,7 +205,8 @@ class Synchronizer:
             assert sync is not None
             try:
                 sent = await sync.relay(self._feed.limit)
-                # Add in a separate statement, because the counter changes during the await.
+                # Do not combine this with the await in one `+=`, which would read the counter first
+                # and lose any change to it during the await.
                 self._feed.output_bytes += sent
             except OSError as error:
                 self._log.warning(

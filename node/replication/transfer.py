@@ -6,8 +6,8 @@ There are three ways (``repl-diskless-load``):
   the file replaces ``dbfilename``, and is loaded as at start.
 - In place (``on-empty-db``, if there are no keys): the snapshot is loaded from the socket.
 - Aside (``swapdb``): the snapshot is loaded from the socket into a second keyspace, which replaces
-  the old one when it is complete. If that fails, the old data remain. Clients read them meanwhile
-  if they are an earlier state of the same history.
+  the old one when it is complete. If that fails, the old data remain. Clients can read the old data
+  meanwhile if the replication ID is unchanged.
 
 Behaviour follows ``readSyncBulkPayload`` in replication.c of Redis.
 """
@@ -97,7 +97,7 @@ class Transfer:
         # then send keepalives, and must not time out.
         self.loading = False
         self.stream_db = 0  # the database that is selected when the replication stream begins
-        # The number of commands missing from the snapshot, if a diverged replica has written it.
+        # If the snapshot comes from a replica, how many of its master's commands had failed there.
         self.failures = 0
         self.rest = b""  # after run(): the bytes of the replication stream already received
         self._server = server
@@ -277,7 +277,7 @@ class Transfer:
         await wait_for_script(self._server.engine)
         fresh = keyspace.sibling()
         reader, inserter = loader.open_reader(keep_expired=True, keyspace=fresh)
-        # Clients may read the old data meanwhile if they are an earlier state of this history.
+        # Clients may read the old data meanwhile if the replication ID is unchanged.
         loader.enter(serving=self._outcome.id == self._history.id)
         try:
             log.notice("MASTER <-> REPLICA sync: Loading DB in memory")
@@ -367,7 +367,7 @@ class Transfer:
         self._keyspace.flush(self._keyspace.databases)
 
     def _finish(self, reader: RdbReader, inserter: RecordInserter) -> None:
-        """Adopt the master's history, since all data has been loaded."""
+        """Adopt the master's replication ID and offset after the snapshot has been loaded."""
         self._loader.finish_file(reader, inserter)
         self._is_incomplete = False
         selected = reader.aux.get(b"repl-stream-db", b"")

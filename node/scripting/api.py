@@ -1,4 +1,4 @@
-"""The functions and constants that scripts find in the table ``redis``, except for its commands.
+"""The functions and constants in the Lua table ``redis``, except for ``call`` and ``pcall``.
 
 Behaviour and texts follow Redis's script_lua.c and function_lua.c.
 """
@@ -91,13 +91,13 @@ class Api:
         }
 
     def error_reply(self, arguments: list[Any]) -> Value:
-        """Return an error reply."""
+        """Return the table ``{err = text}``, which a script returns to reply with an error."""
         if len(arguments) != 1 or type(arguments[0]) is not bytes:
             return {b"err": b"ERR wrong number or type of arguments"}
         return {b"err": make_error_text(arguments[0])}
 
     def status_reply(self, arguments: list[Any]) -> Value:
-        """Return a status reply."""
+        """Return the table ``{ok = text}``, which a script returns to reply with a status."""
         if len(arguments) != 1 or type(arguments[0]) is not bytes:
             return {b"err": b"ERR wrong number or type of arguments"}
         return {b"ok": arguments[0]}

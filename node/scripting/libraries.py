@@ -41,7 +41,7 @@ class Library:
 
 
 class LibraryCompiler:
-    """Loads libraries into one interpreter, whose functions call ``runner``."""
+    """Loads libraries into one shared Lua interpreter. Their commands run through ``runner``."""
 
     def __init__(self, runner: Runner) -> None:
         self.interpreter: Interpreter | None = None  # created with the first library
@@ -96,7 +96,8 @@ class LibraryCompiler:
         """Add a function to the library that is being loaded (``redis.register_function``)."""
         library = self._loading
         interpreter = self.interpreter
-        # A Lua function may have kept `register_function` in a local variable, and call it later.
+        # This check is needed because a library can keep `register_function` in a local variable,
+        # and call it after loading has ended.
         if library is None or interpreter is None:
             return _error(b"redis.register_function can only be called on FUNCTION LOAD command")
         self._handles += find_functions(arguments)

@@ -1,6 +1,6 @@
-"""Runs scripts: the checks before them, the commands that they call, and their end.
+"""Runs scripts: checks whether they may run, executes their commands, and kills them.
 
-EVAL and FCALL share this. The checks and their texts follow Redis's script.c.
+EVAL and FCALL share this module. The checks and their texts follow Redis's script.c.
 """
 
 # Compiled by mypyc.
@@ -87,7 +87,11 @@ _CHECKS: Final = Group("scripting")
 
 @_CHECKS.command("script", 1, since="", summary="")
 def _placeholder(ctx: Session, argv: list[bytes]) -> Reply:
-    """Represent a script as a command in calls to the guards. Never executed."""
+    """Do nothing.
+
+    This is the handler of the placeholder commands that represent scripts in the engine's
+    pre-execution checks (guards). It is never called.
+    """
 
 
 def adapt_flags(command_flags: int, script_flags: int | None) -> int:
@@ -124,7 +128,7 @@ class Script:
         is_function: bool = False,
     ) -> None:
         self.interpreter = interpreter
-        self.machine = interpreter.machine  # cached, because compiled code would look it up by name
+        self.machine = interpreter.machine  # cached to avoid a slow attribute lookup
         self.number = number  # the interpreter's handle for the script
         self.name = name  # the name in errors: a script's SHA1, or a function's name
         self.flags = flags  # None if the script has no shebang, in which case fewer checks apply
@@ -279,13 +283,13 @@ class Runner:
         return Error(text)
 
     def make_reply(self, kind: bytes, content: Any) -> Reply:
-        """Return a reply that a script has made, and count it if it is an error."""
+        """Convert a script's typed table, such as ``{err = ...}``, to a reply, and count errors."""
         if kind == b"err":
             self.engine.statistics.count_error(content)
         return make_reply(kind, content)
 
     def log(self, write: Callable[[str], None], text: str) -> None:
-        """Write a script's line to the server's log, with the function for its level."""
+        """Log a ``redis.log`` message by calling ``write``, the log method for its level."""
         write(text)
 
     def pause(self) -> bytes | None:
@@ -429,8 +433,8 @@ class Runner:
     def _check_command(self, run: ScriptRun, command: Command, argv: list[bytes]) -> bytes | None:
         """Return why a command cannot run now, or None.
 
-        Once a script has written, it should not stop in the middle because the disk is full, for
-        example. From then on, only cluster routing and the growth limit can reject its commands.
+        A script that has written must not be stopped halfway by conditions such as a full disk. So
+        after its first write, only cluster routing and the growth limit can reject its commands.
         """
         engine = self.engine
         client = self.client
@@ -458,8 +462,9 @@ class Runner:
         client = self.client
         client.asking = run.asking
         if run.asking and engine.tentative.is_open:
-            # A migrating slot's source has redirected the script here for its declared keys. The
-            # source may still have the other keys, so ASKING applies only to the declared ones.
+            # The source node of a migrating slot has redirected the script here because the
+            # script's declared keys have moved. Undeclared keys may still be on the source, so
+            # ASKING applies only to the declared keys.
             client.asking = client.db is run.caller.db and _uses_declared_keys(run, command, argv)
         refusal = engine.guards.ask(STAGE_ROUTE, STAGE_ROUTE, client, command, argv)
         if engine.tentative.is_open:
@@ -491,8 +496,9 @@ class Runner:
     def _exceeds_growth_limit(self, run: ScriptRun, command: Command, argv: list[bytes]) -> bool:
         """Account for a request that may allocate. Return whether the script is over its limit.
 
-        Nothing is evicted while a script runs, and its changes are logged only at its end. Messages
-        that it publishes to its own client are buffered until then, too.
+        The limit is needed because nothing is evicted while a script runs, and the script's changes
+        are buffered for the command log until its end. Messages that it publishes to its own client
+        are buffered until then, too.
         """
         engine = self.engine
         if self.client.is_replaying or (run.script.flags or 0) & ALLOW_OOM:

@@ -1,8 +1,7 @@
-"""EVAL and its relatives, SCRIPT, and the task that continues scripts that take long.
+"""The EVAL family of commands, SCRIPT, and the task that resumes long-running scripts.
 
-Behaviour follows Redis's eval.c. Scripts are kept until SCRIPT FLUSH if they came by SCRIPT LOAD.
-Of the scripts that came by EVAL, the most recently used :data:`MAX_EVAL_SCRIPTS` are kept, as in
-Redis 7.4.
+Behaviour follows Redis's eval.c. Scripts from SCRIPT LOAD stay cached until SCRIPT FLUSH. Of the
+scripts from EVAL, the most recently used :data:`MAX_EVAL_SCRIPTS` are kept, as in Redis 7.4.
 """
 
 # Compiled by mypyc.
@@ -239,7 +238,7 @@ class Scripts(Component):
     # Commands.
 
     def _refuse_missing(self, ctx: Session) -> Reply:
-        """Raise NOSCRIPT, or have the client's router look for the script at other nodes."""
+        """Raise NOSCRIPT, or tell the requesting router to look for the script on other nodes."""
         if self.engine.tentative.is_open:
             self.engine.tentative.has_failed = True
         elif ctx.is_proxy and not ctx.in_exec and self.engine.cluster is not None:

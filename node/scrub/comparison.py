@@ -1,9 +1,9 @@
 """Compares a master's data with those of its replicas, in parts of bounded size.
 
 The master scans its keys, and puts the checksums of their parts into the replication stream as
-frames (:mod:`sentrio.node.replication.sync.frames`). A replica computes the same checksums when it
-reaches the frame, and so at the same offset. Only replicas with the capability ``scrub2`` get these
-frames::
+frames (:mod:`sentrio.node.replication.sync.frames`). A replica computes its own checksums when it
+reaches the frame, so both sides checksum their data at the same offset. Only replicas with the
+capability ``scrub2`` get these frames::
 
     SYNCFRAME SCRUB COUNT <keys without a deadline>
     SYNCFRAME SCRUB LIBRARIES <checksum of the function libraries>
@@ -45,7 +45,7 @@ LIBRARIES: Final = b"LIBRARIES"
 MAX_LIBRARY_BYTES: Final = 1 << 20
 KEYS_PER_SCAN: Final = 64
 MAX_PART_ELEMENTS: Final = 128
-MAX_FRAME_WORDS: Final = 512  # the limit of the words of data that are checksummed for one frame
+MAX_FRAME_WORDS: Final = 512  # the maximum number of strings that are checksummed for one frame
 MAX_UNSENT_BYTES: Final = 1 << 20  # a replica that lags by more gets no frames
 MAX_SHOWN_KEY_BYTES: Final = 100
 RETRY_SECONDS: Final = 0.1
@@ -64,7 +64,7 @@ class Comparison:
         replication.link.compare = self._compare
 
     def _read(self, db: Database, key: bytes, part: Part) -> list[bytes]:
-        """Return the words to checksum for a part of an existing key: type, deadline and data."""
+        """Return the strings to checksum for a part of an existing key: type, expiry and data."""
         value = db.table.view(key)
         data_type = self._keyspace.types.of(value)
         words = [data_type.name.encode(), b"%d" % (db.deadline(key) or 0)]
@@ -116,8 +116,8 @@ class Comparison:
 
     async def _send_database(self, index: int) -> None:
         cursor = 0
-        # The keys left to checksum, each with the cursor of its next part and the number of parts
-        # that it may still take.
+        # The keys left to checksum, each with the cursor of its next part and the maximum number of
+        # parts that may still be sent for it.
         pending: list[tuple[bytes, int, int]] = []
         while await self._await_committed_data():
             began = self._engine.clock.monotonic_ns()
@@ -131,7 +131,10 @@ class Comparison:
                 return
 
     def _describe(self, db: Database, pending: list[tuple[bytes, int, int]]) -> list[bytes]:
-        """Return the entries of one frame, and update ``pending``."""
+        """Checksum the next parts of the keys in ``pending``, and return the frame's arguments.
+
+        Keys that are finished are removed from ``pending``.
+        """
         entries: list[bytes] = []
         size = count = 0
         while pending and size < MAX_PART_BYTES and count < MAX_FRAME_WORDS:

@@ -22,18 +22,20 @@ GROUP: Final = Group("server")
 
 PACE: Final = "scrub-cpu-permille"
 REQUESTED_PERMILLE: Final = 250  # the minimum CPU share of a pass started by the SCRUB command
-# The most that one step is charged. A longer step was hit by a stall, which must not cause a long
-# pause in the scrub.
+# The maximum working time that is counted for one step of a job. A step takes longer only if the
+# process has stalled, and counting that time would make the scrub sleep for too long afterwards.
 MAX_STEP_NS: Final = 50_000_000
 SLICE_NS: Final = 1_000_000  # the working time between two pauses
-# The least that one step is charged, to account for its thread or its message.
+# The minimum working time that is counted for one step. It covers unmeasured costs, such as handing
+# work to a thread or sending a frame.
 MIN_STEP_NS: Final = 250_000
-# The time that is charged for starting a pass. At a pace of 1 permille, passes are a minute apart.
+# The working time that is counted before each pass. At a pace of 1 permille, passes are a minute
+# apart.
 PASS_NS: Final = 60_000_000
 
 
 class Scrub(Component):
-    """Paces the scrub, and keeps its findings.
+    """Runs the background integrity checks at a limited rate, and records what they find.
 
     A pass runs each of ``jobs``. The jobs call :meth:`pause` after each step.
     """

@@ -29,11 +29,12 @@ if TYPE_CHECKING:
     from sentrio.node.persistence.snapshots import Snapshots
     from sentrio.node.scrub.component import Scrub
 
-# Reads are larger than chunks, because handing a read to the thread costs more than verifying a
-# chunk.
+# A file is read READ_BYTES at a time, and verified in steps of CHUNK_BYTES. Reads are larger,
+# because handing a read to a thread costs more than verifying one chunk.
 READ_BYTES: Final = 1 << 20
 CHUNK_BYTES: Final = 32 * 1024
-# The most files that one process sets aside, so that they do not fill a failing disk.
+# The maximum number of files that one process keeps for inspection, so that they do not fill a
+# failing disk.
 MAX_KEPT_FILES: Final = 12
 RDB_MAGICS: Final = (b"REDIS", b"VALKEY")
 RDB_END_BYTES: Final = 9  # the opcode EOF, and the checksum
@@ -121,7 +122,7 @@ class DataFiles:
         aof = self._aof
         directory = aof.directory
         if self._reported in self.list_log():
-            aof.schedule()  # the rewrite may have failed
+            aof.schedule()  # the damaged file is still in use, so schedule the rewrite again
             return
         lengths: dict[str, int] = {}
         if aof.state == ON:
@@ -189,7 +190,7 @@ class DataFiles:
             fault = "" if is_snapshot and error.errno == errno.ENOENT else describe_error(error)
         finally:
             with trio.CancelScope(shield=True), contextlib.suppress(OSError):
-                for descriptor in opened:  # closing a file that was deleted meanwhile is slow
+                for descriptor in opened:  # use a thread, because closing a deleted file is slow
                     await files.run_in_thread(files.close, descriptor)
         return fault if is_current() else ""
 
@@ -232,7 +233,7 @@ def _check_from(start: int, found: bytes) -> str:
 
 
 def _has_no_checksum(start: bytes, verifier: RdbVerifier | AofVerifier) -> bool:
-    """Return whether a file is from a server so old that it cannot be verified."""
+    """Return whether a file's first bytes show an old format that cannot be verified."""
     if isinstance(verifier, AofVerifier):
         return start.startswith(RDB_MAGICS)  # a snapshot and commands in one file
     return b"REDIS0001" <= start[: len(FIRST_CHECKSUMMED_RDB)] < FIRST_CHECKSUMMED_RDB

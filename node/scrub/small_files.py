@@ -26,7 +26,7 @@ def check_sealed(seal: Seal, found: bytes) -> str:
 
 
 def describe_error(error: OSError) -> str:
-    """Return the damage that a failed read shows, or "" if the file may well be intact."""
+    """Describe a read error that indicates a damaged or missing file. Return "" for others."""
     return (
         f"it cannot be read: {error.strerror}" if error.errno in (errno.EIO, errno.ENOENT) else ""
     )

@@ -7,7 +7,9 @@ from sentrio.node.engine.session import Session
 
 
 class Confirmer:
-    """Decides whether marked replies (:mod:`sentrio.node.engine.reply_marks`) may be sent.
+    """Decides whether replies that depend on the data may be sent, or must wait for replicas.
+
+    The engine marks such replies (:mod:`sentrio.node.engine.reply_marks`).
 
     This base class confirms all replies. A server uses it unless replication installs a subclass.
     """

@@ -60,12 +60,13 @@ class Connection:
         self.fd = sock.fileno()
         self.session = session
         self.parser = RequestParser(hub.limits.bulk_size)
-        # Requests that arrived while the client was blocked, or that exceeded its share of a turn.
-        # Unless the client is blocked, nothing more is read until they have been executed.
+        # Requests that arrived while the client was blocked, or that exceeded the number of
+        # requests that one client may execute before others are served. Unless the client is
+        # blocked, nothing more is read until they have been executed.
         self.backlog: deque[list[bytes]] = deque()
         self.backlog_size = 0  # bytes
-        # The number of requests received since the connection was last at rest (`is_at_rest`) when
-        # input arrived. Only routers use it.
+        # The number of requests in the client's current pipeline. The count restarts when input
+        # arrives while all earlier requests are answered (`is_at_rest`). Only routers use it.
         self.pipeline_length = 0
         # Replies that the socket has not accepted yet. While there are any, `watched` includes
         # WRITABLE, unless the first item is the empty placeholder added by `Hub.hold_output`.
@@ -118,7 +119,7 @@ class Connection:
         return self.pipeline_length - len(self.backlog) > 1
 
     def cork(self) -> None:
-        """Make the last replies share a packet with the end of the stream, if possible."""
+        """Set TCP_CORK if possible, so that the last replies and the FIN share a packet."""
         if TCP_CORK:
             with contextlib.suppress(OSError):  # not TCP
                 self.sock.setsockopt(socket.IPPROTO_TCP, TCP_CORK, 1)
@@ -148,8 +149,9 @@ class Connection:
     def close_socket(self) -> None:
         """Close the socket.
 
-        A wire may hold only the descriptor's number, which the system assigns to the next client.
-        So replace it by a wire over the closed socket, where every operation fails.
+        ``wire`` may hold just the descriptor's number, which the kernel can reuse for the next
+        client. So ``wire`` is replaced by one that wraps the closed socket, on which every
+        operation fails.
         """
         if self.shutdown_tls is not None:
             self.shutdown_tls()

@@ -19,13 +19,13 @@ if TYPE_CHECKING:
     from sentrio.node.server.hub import Hub
     from sentrio.node.server.tls import Tls
 
-# How long a handshake may take. Long enough for the last of thousands of clients that reconnect
-# at once, each of whose handshakes takes a millisecond.
+# How long a handshake may take. Each handshake takes about a millisecond, so this is long enough
+# even if thousands of clients reconnect at once.
 HANDSHAKE_TIMEOUT_NS: Final = 30_000_000_000
 
 
 class TlsHandshakes:
-    """The handshakes in progress of one hub."""
+    """The TLS handshakes that are in progress on the sockets of one hub."""
 
     def __init__(self, hub: Hub, tls: Tls) -> None:
         self.timeout_ns = HANDSHAKE_TIMEOUT_NS

@@ -10,17 +10,18 @@ in *batches*. A batch has three steps:
 3. Send the replies.
 
 While clients are active, the hub does not return to the task after each batch. It polls again and
-blocks for up to a few milliseconds, because the next request usually arrives sooner. As long as
-clients keep it busy, time is divided into *turns* of two milliseconds. After a turn the hub returns
-to let the other tasks run, or after two turns if they had no work the last time and no request was
-slow. Such a pause costs the clients 50 to 100 µs.
+blocks for up to a few milliseconds, because the next request usually arrives in that time. As long
+as clients keep it busy, time is divided into *turns* of two milliseconds. After a turn the hub
+returns to let the other tasks run, or after two turns if they had no work the last time and no
+request was slow. Such a pause costs the clients 50 to 100 µs.
 
 With many active clients, a turn may end before every ready socket has been read. Then the next turn
 begins with the preferred connections (:meth:`Hub.prefer`) and the master's stream. Sentinels are
-preferred, because they would consider a slow server to be down, and so are replicas.
+preferred, because they would consider a slow server to be down, and replicas are preferred as well.
 
 A connection is closed only when its work is done. Requests that a client sent before it closed its
-side are executed unless a pause holds them, and replies are sent as long as the client reads them.
+side are executed unless CLIENT PAUSE or a similar pause holds them, and replies are sent as long as
+the client reads them.
 """
 
 # Compiled by mypyc with -O2.
@@ -59,15 +60,15 @@ MAX_FORWARDED_BYTES: Final = 1024 * 1024
 # How much is sent to one client before other clients are served (Redis's NET_MAX_WRITES_PER_EVENT).
 MAX_WRITE_BYTES: Final = 64 * 1024
 MAX_SEPARATE_PARTS: Final = 6  # unsent reply parts beyond this number are joined
-# Reply parts larger than this in total are not all joined, because copying them would block other
-# clients.
+# If a client's reply parts exceed this size in total, only the short ones are joined. Copying all
+# of them into one buffer would block other clients.
 MAX_JOINED_BYTES: Final = 4 * 1024 * 1024
 MAX_ACCEPTS_PER_EVENT: Final = 1000
 # The maximum number of reads that discard unread requests before a connection is closed.
 MAX_DISCARD_READS: Final = 64
-# How long the poller waits for clients before other tasks run, in milliseconds. The short time
-# applies if the other tasks had work in the last pause. A timeout that is shorter than the kernel's
-# tick, which is up to 4 ms, costs each request about 3 µs.
+# How long the poller waits for clients before other tasks run, in milliseconds. The short timeout
+# applies if the other tasks had work when they last ran. A timeout that is shorter than the
+# kernel's tick, which is up to 4 ms, costs each request about 3 µs.
 POLL_TIMEOUT_MS: Final = 4
 SHORT_POLL_TIMEOUT_MS: Final = 1
 # After this long without a command, the hub returns to trio without waiting for another request.
@@ -77,9 +78,11 @@ BUSY_PAUSE_NS: Final = 200_000
 # The length of a turn, and the minimum time that a client gets even at the end of a turn.
 TURN_NS: Final = 2_000_000
 MIN_SHARE_NS: Final = 250_000
-# Rejected requests do not update the engine's time, so the hub reads the clock periodically.
+# Rejected requests do not update the engine's time, so the hub reads the clock itself after this
+# many requests of a pipeline.
 REQUESTS_PER_CLOCK_READ: Final = 64
-# The option for the seconds before the first keep-alive probe. macOS has another name for it.
+# The socket option for the idle seconds before the first keep-alive probe. macOS has another name
+# for it.
 TCP_KEEPIDLE: Final[int] = vars(socket).get("TCP_KEEPIDLE") or vars(socket)["TCP_KEEPALIVE"]
 
 
@@ -152,13 +155,14 @@ class Hub:
         # After the barriers, the confirmer decides whether replies that depend on the data may be
         # sent.
         self.confirmer = Confirmer()
-        # Set while a barrier waits for the disk. The hub then waits briefly for larger batches.
+        # Set while a barrier waits for the disk. The hub then waits briefly for more requests, so
+        # that one sync covers a larger batch.
         self.group_commit = False
         self.is_lingering = False
         self._last_batch_size = 0  # the number of clients in the last group commit
 
-        # Pauses, in which the other tasks run. `urgent` holds the components whose tasks must run
-        # soon. While it is not empty, the hub polls without blocking.
+        # Pauses between turns, in which the other tasks run. `urgent` holds the components whose
+        # tasks must run soon. While `urgent` is not empty, the hub polls without blocking.
         self.urgent: set[object] = set()
         self._paused_ns = 0  # when the last pause began; 0 if the last turn left no work
         # Set when there are so few requests that the server has postponed its next periodic work.
@@ -357,8 +361,9 @@ class Hub:
         if self.idling or started - engine.ended_ns > IDLE_GAP_NS:
             timeout_ms = 0  # the next request is unlikely to arrive soon
         self._begin_turn()
-        # If the other tasks were idle, run a second turn before yielding, unless the first took as
-        # long as two. They are thus delayed by about POLL_TIMEOUT_MS, or by one slow request.
+        # If the other tasks were idle, run a second turn before yielding, unless the first turn
+        # took as long as two. The other tasks thus wait for about POLL_TIMEOUT_MS, or for one slow
+        # request.
         pause_ns = self._turn_end + (TURN_NS if timeout_ms == POLL_TIMEOUT_MS else 0)
         while True:
             was_lingering = self.is_lingering
@@ -385,7 +390,7 @@ class Hub:
             if self.group_commit and self.pending:
                 self._fill_batch()
             if was_lingering and not self.pending:
-                self.barriers.run()  # without replies to send, `flush` would skip them
+                self.barriers.run()  # without replies to send, `flush` would skip the barriers
             self.flush()
             self._serving = False
             if engine.ended_ns > self._turn_end:
@@ -402,8 +407,8 @@ class Hub:
     def _handle_preferred(self) -> None:
         """Read preferred connections and read handlers before the last turn's leftover sockets.
 
-        The poller has not reported them, so a read may find no data. Each connection gets a small
-        share of time in addition to the turn.
+        These sockets are read without polling them first, so a read may find no data. Each
+        connection gets a small share of time in addition to the turn.
         """
         self._serving = True
         self.engine.begin_batch()
@@ -414,8 +419,8 @@ class Hub:
     def _handle_ready(self) -> None:
         """Read from all ready sockets, or leave some for the next turn if time is up.
 
-        Even if waiting has used up the turn, clients get a share of time: the barriers may be slow,
-        and then a larger batch is worth it.
+        Reading continues for at least MIN_SHARE_NS, even if the wait in the poller has used up the
+        turn. The barriers run once per batch and may be slow, so tiny batches would be inefficient.
         """
         engine = self.engine
         until = max(self._turn_end, engine.ended_ns + MIN_SHARE_NS)
@@ -443,7 +448,8 @@ class Hub:
     def _fill_batch(self) -> None:
         """Wait briefly for more requests before slow barriers run.
 
-        Stop when at least half as many clients as in the last batch have sent requests.
+        Stop after MIN_SHARE_NS, or when no socket is ready and the batch has at least half as many
+        clients as the last one.
         """
         engine = self.engine
         until = engine.ended_ns + MIN_SHARE_NS
@@ -473,10 +479,10 @@ class Hub:
             self.engine.begin_batch()
 
     def wake(self) -> None:
-        """Wake the server's task, because ``pending`` has work, unless a batch is running.
+        """Wake the server's task to process ``pending``, unless a batch is running.
 
-        A running batch does that work itself. Nothing is sent or executed here, because the caller
-        may be in the middle of a command.
+        A running batch processes ``pending`` itself. Nothing is sent or executed here, because the
+        caller may be in the middle of a command.
         """
         if not self._serving and not self._wake_sent:
             self._wake_sent = True
@@ -543,7 +549,8 @@ class Hub:
         if promises is not None:
             if promises.is_routed and connection.is_at_rest:
                 connection.pipeline_length = 0
-            # Checked after the read, so that an EOF right after a request is still detected.
+            # Check for backpressure only after the read, so that an EOF right after a request is
+            # still detected.
             if self._is_saturated(connection):
                 self._throttle(connection)
                 if parser.unauthenticated:
@@ -581,8 +588,9 @@ class Hub:
     def _is_saturated(self, connection: Connection) -> bool:
         """Return whether reading from a client must pause, to apply backpressure.
 
-        No condition depends on the client reading its replies, because it may send a whole pipeline
-        first. The exception is a proxy, which always reads.
+        Reading never pauses just because a client has unread replies, since the client may send a
+        whole pipeline before it reads any. The exception is a proxy, because a proxy always reads
+        its replies.
         """
         session = connection.session
         promises = session.promises
@@ -625,9 +633,9 @@ class Hub:
     def _end_input(self, connection: Connection) -> None:
         """Finish the work of a client that has closed its side, then close the connection.
 
-        The client may have disconnected completely, and an element that it is blocked on would be
-        lost. So its wait ends as if it had timed out. A request that is postponed for a short time,
-        by a script for example, is still executed.
+        If the client is blocked, in BLPOP for example, its wait ends as if it had timed out. The
+        client may have disconnected completely, and an element popped for it would then be lost. A
+        request that is postponed for a short time, by a script for example, is still executed.
         """
         session = connection.session
         connection.input_ended = True
@@ -667,7 +675,7 @@ class Hub:
             session.on_drained()  # the client's next request was waiting for its output to drain
 
     def _watch(self, connection: Connection, events: int) -> None:
-        """Make the poller report only these events. 0: none, not even errors."""
+        """Make the poller report only ``events``. With 0 it reports nothing, not even errors."""
         if connection.is_throttled:
             events &= ~READABLE
         if events == connection.watched:
@@ -724,7 +732,8 @@ class Hub:
             if session.closing or session.killed:
                 return []
             if session.is_routed and self._is_saturated(connection):
-                # Which limits apply to the rest depends on the outcome of the login.
+                # Do not parse the rest until the login has been answered, because the parser's size
+                # limits depend on whether the client is authenticated.
                 connection.unparsed = rest
                 self._throttle(connection)
                 return []
@@ -865,7 +874,7 @@ class Hub:
                 return
 
     def _drop_after_bug(self, connection: Connection) -> None:
-        """Log the current exception, raised outside of a handler, and disconnect the client."""
+        """Log an exception that was raised outside a command handler, and drop the client."""
         self.engine.statistics.unexpected += 1
         self.engine.log.unexpected_error(
             f"the connection of client id={connection.session.id}, which is closed",
@@ -984,12 +993,14 @@ class Hub:
                 session.on_drained()
 
     def hold_output(self, connection: Connection) -> None:
-        """Hold further replies in ``unsent`` until :meth:`release_output` or a large reply.
+        """Hold further replies in ``unsent`` until :meth:`release_output` is called.
 
-        Has no effect while the socket is full.
+        A reply with large parts also ends the hold. The call has no effect while the socket's send
+        buffer is full.
         """
         if not connection.unsent and connection.watched == READABLE and not connection.output_lost:
-            # Replies queue behind this placeholder, and no poller event sends it.
+            # Replies queue behind this empty placeholder. They stay there because the poller is not
+            # watching the socket for writability.
             connection.unsent.append(b"")
 
     def release_output(self, connection: Connection) -> None:
@@ -1091,7 +1102,10 @@ def _send_and_close(wire: Wire, sock: socket.socket, data: bytes) -> None:
 
 
 def set_keep_alive(sock: socket.socket, interval: int) -> None:
-    """Set TCP keep-alive as Redis does (anetKeepAlive), after ``interval`` seconds. 0: off."""
+    """Start TCP keep-alive probes after ``interval`` idle seconds, or disable them for 0.
+
+    The settings are those of Redis's ``anetKeepAlive``.
+    """
     # The system may refuse the interval. Linux rejects 32768 seconds or more.
     with contextlib.suppress(OSError):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, int(interval > 0))

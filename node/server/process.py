@@ -57,11 +57,11 @@ class TooFewFiles(CannotStart):
 
 
 def detach() -> Callable[[], None]:
-    """Continue as a background process in a new session. Return a function to call when started.
+    """Daemonize, and return a function to call once the server has started.
 
-    The original process waits for that call and exits with 0, or with 1 if the background process
-    exits before it. Until the call, the background process keeps standard error, to report why it
-    cannot start.
+    The original process exits with 0 when the returned function is called, or with 1 if the
+    background process exits first. Until that call, the background process keeps standard error
+    open, so that it can report why it cannot start.
 
     Standard input and output become /dev/null at once. So a log without a file is lost, as with
     redis-server. Must be called before threads or an event loop exist.
@@ -219,7 +219,8 @@ class Restarter:
     def replace(self, delay: float) -> None:
         """Close all files and connections, sleep ``delay`` seconds, and re-execute the program.
 
-        The process keeps its ID. Returns only if it cannot start again, and logs why.
+        The process keeps its ID. This method returns only if the program cannot be executed, and
+        then logs the reason.
         """
         if not os.access(sys.executable, os.X_OK):
             self._log.warning(
@@ -332,9 +333,9 @@ def warn_about_memory(log: Log, maxmemory: int, limit: int | None) -> None:
 
 
 def adjust_open_files_limit(wanted: int, log: Log) -> int:
-    """Raise the limit of open files for `wanted` clients. Return how many can connect.
+    """Raise the limit of open files for `wanted` clients. Return how many clients it allows.
 
-    Raises TooFewFiles if not even one can.
+    Raises TooFewFiles if the limit is too low for even one client.
     """
     try:
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -93,7 +93,7 @@ class Server:
 
     Data nodes, routers and sentinels are all instances of this class, and differ only in the
     components that ``build`` returns. ``build`` receives the server, from which the components take
-    the engine, the hub and the configuration. They are installed in the order returned.
+    the engine, the hub and the configuration. The components are installed in the order returned.
 
     ``clock``, ``network`` and ``files`` are the interfaces to the operating system, which tests and
     the simulator replace. ``seed`` makes all random choices reproducible, including IDs. ``types``
@@ -167,7 +167,8 @@ class Server:
         # Shutdown.
         self._stop = trio.Event()  # set when :meth:`run` must return
         # Called before the server waits for replicas, and again before it exits. Each raises
-        # ShutdownTooEarly while the data must not be saved, even if the shutdown is forced.
+        # ShutdownTooEarly while the data must not be saved. Unlike a hook, a check also stops a
+        # forced shutdown.
         self.shutdown_checks: list[Callable[[ShutdownRequest], None]] = []
         # Called in order before the server exits. A hook that raises ShutdownRefused prevents the
         # exit, unless the shutdown is forced.
@@ -182,8 +183,8 @@ class Server:
         self._ticked_cycles = 0  # ``hub.statistics.cycles`` at the last tick
         self.quiet = False  # there were few requests between the last two ticks
 
-        # Callbacks for DEBUG CRASH-AND-RECOVER, called with a delay in seconds. The program that
-        # owns the process re-executes it, so a callback returns only if that is impossible.
+        # Callbacks for DEBUG CRASH-AND-RECOVER, called with a delay in seconds. A callback
+        # re-executes the process, and returns only if that fails.
         self.on_crash_request: list[Callable[[float], None]] = []
         # The delay in seconds between this process's shutdown and its restart, or None for no
         # restart.
@@ -436,7 +437,7 @@ class Server:
         wait_ready = self.network.wait_ready
         note_progress = self.stall_watch.note_progress
         # Execute the first request only when all other tasks have started. Tasks run in random
-        # order, so that is certain only from the second checkpoint on.
+        # order, so it takes two checkpoints to be sure that each of them has run once.
         for _ in range(2):
             await trio.lowlevel.checkpoint()
         while True:
@@ -510,8 +511,8 @@ class Server:
             if self.quiet:
                 idle = self.idle_time()
                 hub.idling = idle > 1.0 / self.config.integer("hz")
-                # Align the wake-ups of a machine's idle servers: running on a CPU that is already
-                # awake is much cheaper.
+                # Wake on a whole second, so that all idle servers on the host wake together.
+                # Running on a CPU that is already awake is much cheaper.
                 wait = min(idle, until_whole_second(self.clock.wall())) if hub.idling else 0.0
 
     def reconsider_idling(self) -> None:
@@ -611,8 +612,8 @@ async def watch_signals(
     log = server.log
 
     def receive(number: int, frame: FrameType | None) -> None:
-        # A plain signal handler is used because it runs even while the server is blocked, for
-        # example by the final snapshot.
+        # Unlike the trio task below, a plain signal handler runs even while the server is blocked,
+        # for example by the final snapshot.
         nonlocal is_requested
         if is_requested and number == signal.SIGINT:
             log.warning("You insist... exiting now.")
@@ -649,8 +650,9 @@ async def watch_signals(
 async def shut_down_when_possible(server: Server, request: ShutdownRequest) -> None:
     """Shut the server down as soon as it may exit. Raises ShutdownRefused.
 
-    Redis refuses a signal that comes too early, but this function waits instead. Otherwise the
-    sender of the signal, such as `docker stop` or systemd, would time out and kill the server.
+    If a shutdown check raises :class:`ShutdownTooEarly`, wait and try again. If the signal were
+    ignored instead, as in Redis, its sender, such as `docker stop` or systemd, would time out and
+    kill the server.
     """
     while True:
         try:

@@ -4,8 +4,8 @@
 2. The *successor* reads its configuration, and takes the sockets whose addresses it still wants. It
    accepts no client yet, so it can fail without harm.
 3. Once it can serve, it reports that through a pipe, and begins to accept.
-4. The old process closes its copies of the sockets, and sets ``Server.replaced``. Its clients stay
-   with it until it has drained them.
+4. The old process closes its copies of the sockets, and sets ``Server.replaced``. It keeps serving
+   its existing clients until they are drained.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from sentrio.node.server.process import ServiceManager
     from sentrio.node.server.server import Server
 
-# The environment variable that passes a successor what it inherits, as JSON. The two processes may
-# have different versions, so the fields must keep their meaning.
+# The environment variable that tells a successor, in JSON, which descriptors it inherits. The two
+# processes may have different versions, so the fields must keep their meaning.
 VARIABLE: Final = "SENTRIO_SUCCESSION"
 START_TIMEOUT_SECONDS: Final = 30.0
 OWNER_POLL_INTERVAL_SECONDS: Final = 0.5
@@ -116,7 +116,7 @@ class Succession:
             server.loaders.append(lambda: self._await_readiness(server))
 
     def take_over(self, server: Server) -> None:
-        """Tell the previous process that this one serves, and accept clients."""
+        """Tell the previous process that this one is ready, and start accepting clients."""
         with contextlib.suppress(BrokenPipeError):  # the previous process may have been killed
             os.write(self._ready_fd, b".")
         os.close(self._ready_fd)
@@ -136,10 +136,10 @@ class Succession:
     async def _end_with_owner(self) -> None:
         """Raise the death signal when the original parent exits, as `die_with_parent` does.
 
-        The kernel does not pass the first process's setting on to its successors.
+        The kernel does not pass the first process's parent-death signal on to its successors.
         """
         pid, number = self._owner
-        # Only a parent can wait for a process to exit, so this process has to poll.
+        # The original parent is not a child of this process, so poll instead of using waitpid().
         while is_running(pid):  # noqa: ASYNC110
             await trio.sleep(OWNER_POLL_INTERVAL_SECONDS)
         signal.raise_signal(number)
@@ -186,8 +186,9 @@ class Succession:
             for address, found in self.network.listeners.items()
         }
         inherited = {"listeners": listeners, "ready": ready_fd, "owner": self._owner}
-        # Run a script directly rather than with the current interpreter. A script names its own
-        # interpreter, so changing the link to the script selects another installation.
+        # If the program is a launcher script, run it directly rather than with the current
+        # interpreter. The script's shebang line names its interpreter, so an operator can switch to
+        # another installation by changing a symbolic link to the script.
         is_script = not sys.argv[0].endswith(".py") and sys.argv[0] != "-c"
         return subprocess.Popen(
             sys.argv if is_script else sys.orig_argv,

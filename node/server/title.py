@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     from sentrio.node.config import Config
 
 NAME: Final = "sentrio"
-# The minimum length of a command line, in bytes, that a title can replace.
+# A command line of at least this many bytes has enough room for the title. With a shorter one, the
+# title may also overwrite the environment.
 MIN_COMMAND_LINE_BYTES: Final = 64
 
 
@@ -80,7 +81,7 @@ else:
         add = keep not in os.environ and _has_room()
         if add:
             os.environ[keep] = "1"
-        # setproctitle accepts only text that UTF-8 can encode, unlike some templates and paths.
+        # A template or path may contain surrogates, but setproctitle needs valid UTF-8.
         setproctitle.setproctitle(title.encode(errors="replace").decode())
         setproctitle.setthreadtitle(NAME)
         if add:

@@ -45,7 +45,8 @@ class Tls:
         # "ca". The "ca" entry is for the CA certificate that expires first.
         self.validities: dict[str, Validity | None] = {}
         self.loaded_versions: FileVersions = {}  # the versions of the TLS files when last loaded
-        # Connectors for masters and a sentinel's monitored servers, and for cluster nodes.
+        # `to_masters` connects to a replica's master, and to the servers that a sentinel monitors.
+        # `to_nodes` connects to other cluster nodes.
         self.to_masters = SecureConnector(network, self._for_replication)
         self.to_nodes = SecureConnector(network, self._for_cluster)
         # Called with the common name in a client's certificate, if `tls-auth-clients-user` is CN.
@@ -175,8 +176,9 @@ class Tls:
                         config.integer("tls-session-cache-timeout"),
                     )
                 except tls.TlsConfigError:
-                    # Some builds of Python hide OpenSSL. Its defaults are acceptable unless the
-                    # configuration changes them.
+                    # Some builds of Python give no access to OpenSSL's session cache. Keep
+                    # OpenSSL's defaults then, and fail only if a `tls-session-*` directive has been
+                    # changed.
                     for directive in config.directives():
                         value = config.value(directive.name)
                         if directive.name.startswith("tls-session-") and value != directive.default:

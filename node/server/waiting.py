@@ -16,5 +16,6 @@ async def wait_for_script(engine: Engine) -> None:
         ended = trio.Event()
         engine.suspension.defer_if_active(ended.set)
         await ended.wait()
-        # A role change that was also deferred may have cancelled this task after it was woken.
+        # A role change may also have been waiting for the script to end, and may have cancelled
+        # this task after `ended` was set.
         await trio.lowlevel.checkpoint_if_cancelled()

@@ -215,8 +215,9 @@ class PubSub(Component):
         return len(subscribers)
 
     def _hold_back(self, ctx: Session, argv: list[bytes]) -> int:
-        """Defer a message until the tentative changes before it are committed.
+        """Defer a message until the caller's tentative changes are committed.
 
+        Tentative changes may still be rolled back (:mod:`sentrio.node.engine.tentative`).
         Returns the number of receivers, which is the command's reply.
         """
         assert ctx.running is not None
@@ -533,8 +534,8 @@ class PubSub(Component):
     def count_patterns(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the number of distinct patterns, not of clients.
 
-        A router gets the patterns' SHA-1 digests instead, since other masters may have the same
-        patterns.
+        A router gets the patterns' SHA-1 digests instead, so that it can count a pattern only once
+        if several masters have it.
         """
         if ctx.info.name == ROUTER_NAME:
             return [hashlib.sha1(pattern).digest() for pattern in self.patterns]
@@ -587,8 +588,8 @@ class PubSub(Component):
 def send_all(subscribers: Subscribers, head: bytes, texts: list[bytes]) -> None:
     """Send an array (RESP2) or a push (RESP3) to all ``subscribers``.
 
-    ``head`` is the message's encoding after its first byte, up to where the bulk strings ``texts``
-    follow.
+    The message consists of the type byte, the already encoded ``head``, and then ``texts`` as bulk
+    strings.
     """
     body = head + b"".join([b"$%d\r\n%b\r\n" % (len(text), text) for text in texts])
     array = b"*" + body

@@ -128,14 +128,15 @@ class Transactions(Component):
             raise ReplyError(b"ERR EXEC without MULTI")
         queue = transaction.queue
         dirty = ctx.watched.has_change()
-        # The transaction ends here in any case. Unwatch the keys before its own commands change
+        # The transaction ends here in any case. Unwatch the keys before the queued commands change
         # them.
         ctx.discard_transaction()
         if transaction.has_failed:
             raise ReplyError(b"EXECABORT Transaction discarded because of previous errors.")
         if dirty:
             return NULL_ARRAY
-        if transaction.flags & SKIP_MONITOR:  # it has scripts, which may take long
+        # SKIP_MONITOR here means that the transaction has scripts, which may run for a long time.
+        if transaction.flags & SKIP_MONITOR:
             ctx.asking = transaction.is_asking
             return self.engine.suspension.run(ctx, argv, lambda: self._run_scripts(ctx, queue))
         return self._run(ctx, queue, transaction.flags & TOUCHES_ARBITRARY_KEYS != 0)
@@ -144,8 +145,8 @@ class Transactions(Component):
         """Execute queued commands as a unit, and return the list of their replies.
 
         Once the replies exceed the client's limit, the remaining commands still run, but their
-        replies are discarded and the result is OVERSIZED. ``has_any_keys``: some commands may use
-        keys that they do not name.
+        replies are discarded and the result is OVERSIZED. ``has_any_keys`` means that some commands
+        may access keys that are not among their arguments.
         """
         engine = self.engine
         keyspace = engine.keyspace
@@ -185,7 +186,7 @@ class Transactions(Component):
             ctx.in_exec = False
             result = engine.tentative.end(ctx, OVERSIZED if 0 < limit <= size else replies)
             engine.propagation.end_unit()
-        # The duration of EXEC includes that of its commands.
+        # Restore the start time, so that the measured duration of EXEC includes its commands.
         engine.ended_ns = began
         return result
 
@@ -204,7 +205,8 @@ class Transactions(Component):
         """Like :meth:`_run`, for a transaction with scripts, which may be suspended."""
         replies = self._run(ctx, queue, True)
         ctx.asking = False
-        # After a suspension, the reply bypasses the engine's check for large replies.
+        # If a script was suspended, the reply bypasses the engine's check for large replies. So
+        # report the reply's size here.
         if ctx.blocked is not None and type(replies) is list:
             self.engine.meter.report_transaction(ctx, queue, replies)
         return replies

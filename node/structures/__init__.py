@@ -1,1 +1,4 @@
-"""The containers that the data types are built from. No client, no server, no clock, no I/O."""
+"""The containers that the data types are built from.
+
+They do not depend on clients, the server, the clock or I/O.
+"""

@@ -6,7 +6,7 @@ The label changes exactly when Redis 7.2 would convert a value.
 
 The *memory* of a value is what it costs this process, in bytes: the sizes of its objects in CPython
 3.11, rounded up as the allocator rounds them, and their share of the hash tables that hold them.
-Each method updates it incrementally, so reading it is free.
+Each method that changes a value updates its memory incrementally, so reading the total is cheap.
 """
 
 # Compiled by mypyc with -O2.
@@ -19,7 +19,7 @@ from mypy_extensions import mypyc_attr
 from sentrio.node.structures.journal import Journal
 
 MAX_SMALL_ELEMENTS: Final = 512
-"""Up to this many elements are kept in one dict or list; more need an incremental structure."""
+"""Up to this many elements are kept in one dict or list; more need one that resizes in steps."""
 
 OBJECT_BYTES: Final = 48
 """`(len(b) + OBJECT_BYTES) & ALIGNMENT_MASK` is the size of a bytes object: 33 bytes of header and
@@ -153,8 +153,8 @@ class Collection:
     def drain(self, budget: int) -> bool:
         """Delete about `budget` elements (up to a few dozen more) and return whether none are left.
 
-        This frees a large value in steps; each step reduces `memory`. By default the value is freed
-        at once.
+        Repeated calls free a large value in steps; each step reduces `memory`. By default the value
+        is freed at once.
         """
         return True
 

@@ -29,7 +29,7 @@ def mix(digest: int, data: bytes | bytearray) -> int:
 
 
 def hash_digest(digest: int) -> int:
-    """Return the hash to XOR in for an unordered element whose parts have this digest."""
+    """Return the SHA-1 of a digest, to XOR in an unordered element that has several parts."""
     return hash_bytes(digest.to_bytes(SIZE, "big"))
 
 

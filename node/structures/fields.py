@@ -1,8 +1,8 @@
 """The fields of a hash, with their values and optional deadlines.
 
-The C extension packs them (``native/types/fields.h``): a 12-byte field takes a fifth of the memory
-of two bytes objects in a dict, and a forked child can read it without copy-on-write. The fallback,
-:class:`PlainFields`, wraps a dict or a Table.
+The C extension stores the fields compactly (``native/types/fields.h``): a 12-byte field takes a
+fifth of the memory of two bytes objects in a dict, and a forked child can read it without
+copy-on-write. The fallback, :class:`PlainFields`, wraps a dict or a Table.
 
 Each field is in one of ``size`` buckets, addressed as in :mod:`sentrio.node.structures.table`. A
 small hash has a single bucket, which keeps insertion order.
@@ -205,7 +205,7 @@ def measure_empty(elements: object) -> int:
 
 
 EMPTY_BYTES: Final = measure_empty(make_fields())
-"""The memory of an object without fields."""
+"""The memory of an empty `Fields` container, in bytes."""
 
 
 def bucket_sizes(elements: Fields | Members | ScoreMap) -> list[int]:

@@ -36,5 +36,8 @@ class Journal:
         """Stop recording. This is called before a rollback, and at a commit."""
 
     def roll_back(self, value: Collection) -> None:
-        """Restore ``value``, including its encoding and ``memory``. Its ``journal`` is None."""
+        """Restore ``value``, including its encoding and ``memory``.
+
+        The caller has already set ``value.journal`` to None.
+        """
         raise NotImplementedError

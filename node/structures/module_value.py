@@ -38,8 +38,8 @@ class ModuleJournal(Journal):
     """The old content of a module's value, kept for a rollback.
 
     ``content`` is the original object until a module gets the chance to modify that object in
-    place. The module API then replaces ``content`` with a copy, unless the module undoes its own
-    changes.
+    place. The module API then replaces ``content`` with a copy, unless the module implements its
+    own undo.
     """
 
     __slots__ = ("content", "is_copy", "_memory")

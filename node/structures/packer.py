@@ -9,7 +9,7 @@ To pack the values of another type:
    `DataType` as `packed_kind`.
 2. Add its kind and its format to ``native/formats/packed.h``, and its ``PackedCodec`` to
    ``native/containers.c``.
-3. Let ``formats/rdb_packed.c`` and ``keyspace/dump.c`` there write it to RDB and append-only files.
+3. Let ``formats/rdb_packed.c`` and ``keyspace/dump.c`` in ``native/`` write it to RDB and AOF.
 """
 
 # Compiled by mypyc.

@@ -1,4 +1,4 @@
-"""A part of a value, of bounded size, that a master and its replica compare."""
+"""A bounded part of a value, which a master and its replica compare to verify their data."""
 
 # Compiled by mypyc.
 from __future__ import annotations

@@ -1,9 +1,8 @@
 """A hash map from bytes that never pauses to grow: linear hashing over small dicts.
 
 One big dict doubles in a single step, which for ten million keys blocks the server for a second.
-Here the entries are in buckets, each a dict of a few dozen, and the number of buckets follows the
-number of entries one bucket at a time: an insertion splits at most one bucket, a deletion merges at
-most one.
+Here the entries are in buckets, each a dict of a few dozen, and the table grows or shrinks by one
+bucket at a time: an insertion splits at most one bucket, a deletion merges at most one.
 
 Addressing. With `size` buckets and `mask` the smallest 2**k - 1 such that size <= mask:
 
@@ -19,8 +18,8 @@ A position depends on the key and the process alone, not on the current number o
 cursor is therefore simply a position: it stays valid however the table grows and shrinks, and an
 iteration returns every key that exists throughout, and none twice.
 
-Python keys the hash of bytes with a secret of the process (SipHash), so clients cannot choose
-colliding keys. Positions differ between two runs of the process, which SCAN permits.
+Python hashes bytes with SipHash and a random per-process secret, so clients cannot choose colliding
+keys. Positions differ between two runs of the process, which SCAN permits.
 """
 
 # Compiled by mypyc with -O2.
@@ -58,15 +57,15 @@ MAX_BYTES_PER_ENTRY: Final = 64
 """A dict that takes more than this per entry is replaced by a compact copy.
 
 Under a mix of insertions and deletions, a dict grows to three times the size that its entries need.
-The limit is 1.5 times the worst case of a dict that has only grown. The copy has spare capacity, so
-it is not copied again immediately.
+This limit is 1.5 times the worst per-entry cost of a dict without deletions. The copy has spare
+capacity, so it is not copied again immediately.
 """
 
 BUCKET_SIZE_SIGMAS: Final = 5.0
-"""How many standard deviations above the mean random picks expect the fullest bucket to be.
+"""Random picks assume that no bucket exceeds the mean size by this many standard deviations.
 
-If a bucket holds still more (one in a million does), its excess keys cannot be drawn until another
-key of that bucket has been drawn. Over all draws the effect is below one in ten million."""
+About one bucket in a million is larger. Its excess keys cannot be drawn until a pick lands in that
+bucket and notices its size. The resulting bias is below one in ten million."""
 
 
 SLOT_BYTES: Final = 12
@@ -197,7 +196,8 @@ class Table(Generic[V]):
     in bytes, without keys and values; it is always up to date.
 
     `counts` caches the number of entries of each bucket in one compact array, so that random picks
-    can reject a bucket without touching it, which in a large table would be a cache miss.
+    can reject a bucket without reading its dict. In a large table that read would be a CPU cache
+    miss.
 
     >>> table = Table({b"a": 1, b"b": 2})
     >>> cursor, keys = table.scan(0, 10)
@@ -205,8 +205,8 @@ class Table(Generic[V]):
     (0, [b'a', b'b'])
     """
 
-    # While a table only grows, a dict's size follows from its number of entries. After the first
-    # deletion (`has_deletions`), dicts have to be measured.
+    # While a table only grows, a bucket's memory follows from its number of entries. After the
+    # first deletion (`has_deletions`), buckets have to be measured with `__sizeof__()`.
     __slots__ = (
         "buckets",
         "count",
@@ -446,7 +446,8 @@ class Table(Generic[V]):
         self._unlink_last()
         target = self.size & (self.mask >> 1)
         bucket = self.buckets[target]
-        # A new dict, since the old one may be mostly holes after many deletions.
+        # Build a new dict instead of updating `bucket`, which may be mostly empty space after many
+        # deletions.
         merged = {**bucket, **moved}
         self.buckets[target] = merged
         self.counts[target] = i32(len(merged))
@@ -487,8 +488,8 @@ class Table(Generic[V]):
         """Return a bucket's number and an index in its dict; all pairs are equally likely.
 
         Draws cells of an imaginary grid until one of them holds an entry. The grid has a column for
-        each bucket that the table had at its last power of two. The two halves of a bucket that has
-        been split since share its column, so all columns are about equally full.
+        each bucket that the table had at its last power of two. If a bucket has been split since
+        then, its two halves share its column, so all columns are about equally full.
         """
         if self.count == 0:
             raise IndexError("random key of an empty table")

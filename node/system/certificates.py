@@ -29,7 +29,7 @@ def read_validities(path: str) -> list[Validity]:
 
     found = []
     for file in _list_files(path):
-        # The library warns of old root certificates, which OpenSSL accepts.
+        # Ignore the library's warnings about old root certificates, since OpenSSL accepts them.
         with (
             contextlib.suppress(OSError, ValueError, x509.InvalidVersion),
             warnings.catch_warnings(action="ignore"),

@@ -10,7 +10,8 @@ def find_memory_limit(root: Path = Path("/")) -> int | None:
     """Return the lowest limit in bytes of this process's cgroup and its ancestors, or None.
 
     Both versions of cgroups are read. Version 1 reports "no limit" as a number near 2**63. In a
-    container, the group's own files are often at the top of the mount, which counts as an ancestor.
+    container, the cgroup's own files are often at the root of the mount, so the root is searched
+    too.
     """
     try:
         lines = (root / "proc/self/cgroup").read_text(errors="surrogateescape").splitlines()

@@ -1,4 +1,4 @@
-"""The clock, passed in by the composition root.
+"""The clock, which is passed to the server at startup so that tests can replace it.
 
 All other code takes the time from here, or, for timeouts of tasks, from trio's clock.
 """
@@ -33,7 +33,7 @@ class Clock(Protocol):
         ...
 
     def monotonic(self) -> float:
-        """Return the monotonic time in seconds. A float is twice as fast to get as a large int."""
+        """Return the monotonic time in seconds. This is twice as fast as :meth:`monotonic_ns`."""
         return self.monotonic_ns() / 1e9
 
     def boottime(self) -> float:
@@ -48,7 +48,8 @@ class Clock(Protocol):
 class SystemClock:
     """The machine's clocks.
 
-    The methods are the C functions themselves, because every command reads the time.
+    The methods are the built-in functions themselves. Python wrappers would slow down every
+    command, because every command reads the time.
     """
 
     wall = staticmethod(time.time)

@@ -5,12 +5,14 @@ second. Most values are invisible to the collector anyway, but search indexes, c
 the values of modules consist of ordinary Python objects.
 
 All three generations are collected, so a cycle is found however long its objects have lived. Only
-when a full pass takes longer than ``MAX_PASS_NS`` are its survivors *frozen*, which excludes them
-from later passes. When that many objects survive, they nearly always belong to the dataset.
+when a full pass takes longer than ``MAX_PASS_NS`` are its survivors *frozen* with ``gc.freeze()``.
+Later passes skip frozen objects. When that many objects survive, they nearly always belong to the
+dataset.
 
 A frozen object is still freed when its last reference is dropped, but not if it is part of a cycle.
-With thousands of clients, sessions and requests are frozen too, and so they must break their own
-cycles when they end. ``tests/simulation/cycles.py`` checks that they do.
+With thousands of clients, sessions and requests get frozen too. Sessions and requests must
+therefore break their own reference cycles when they end. ``tests/simulation/cycles.py`` checks that
+they do.
 """
 
 from __future__ import annotations

@@ -242,14 +242,14 @@ class Files:
 SYSTEM_FILES: Final = Files()
 
 FULL_VARIABLE: Final = "SENTRIO_DISK_FULL"
-"""The environment variable that names the file of `DiskFullFiles`."""
+"""The environment variable that names the marker file of `DiskFullFiles`."""
 
 
 class DiskFullFiles(Files):
     """The real file system, except that writes fail with ENOSPC while a marker file exists.
 
-    Tests use it because only Linux can set a file size limit on a running process. Unlike such a
-    limit, it does not affect the log.
+    Tests use it to simulate a full disk. The alternative, a file size limit, can be set on a
+    running process only on Linux, and would also stop the log from growing.
     """
 
     __slots__ = ("_marker",)
@@ -341,7 +341,8 @@ class FileWriter:
 def find_descriptor_limit() -> int:
     """Return a number above all open descriptors, as the end of a range for ``os.closerange``.
 
-    macOS closes such a range one number at a time, and its limit of open files may be infinite.
+    On macOS, the limit of open files is unsuitable: it may be infinite, and macOS closes a range
+    one descriptor at a time. So the highest open descriptor is looked up there.
     """
     if sys.platform == "darwin":
         return 1 + max(int(path.name) for path in Path("/dev/fd").iterdir())

@@ -43,8 +43,9 @@ CAN_MOVE: Final = (
     and not sys.flags.dev_mode
     and "debug" not in _ALLOCATOR
 )
-"""Whether objects can be moved. The allocator's debug hooks, which keep a state for each block,
-prevent that.
+"""Whether defragmentation can move objects.
+
+The allocator's debug hooks prevent moves, because they keep state for each block.
 """
 
 _is_child = False
@@ -85,7 +86,7 @@ def release_pages() -> int:
 
 
 def free_spare_slabs() -> None:
-    """Free the spare empty slab of each size class, which turns it into dirty pages."""
+    """Free the spare empty slab of each size class. Its pages stay resident (dirty) for now."""
     if USE_C:
         heap.release(True)
 
@@ -110,8 +111,10 @@ def find_layout(sample: object) -> dict[str, int]:
     layout: dict[str, int] = {}
     for at, name in enumerate(names):
         if getattr(sample, name) is None:
-            # Python sorts slots by name, so two slots that hold None could be confused. A compiled
-            # class may refuse the object, but stores its attributes in the order of `names`.
+            # Replace None with a unique object. Python orders slots by name rather than as in
+            # `names`, so two slots that both hold None could be confused. A compiled class may
+            # reject the object with TypeError. That is harmless, because it stores its attributes
+            # in the order of `names`.
             with contextlib.suppress(TypeError):
                 setattr(sample, name, object())
         elif type(getattr(sample, name)) is int:

@@ -103,7 +103,7 @@ class Log:
         syslog.openlog(ident, syslog.LOG_PID | syslog.LOG_NDELAY | syslog.LOG_NOWAIT, code)
 
     def enter_child(self) -> None:
-        """Adapt the log to a forked child of the server, which writes a snapshot."""
+        """Adapt the log for use in a forked child, such as one that writes a snapshot."""
         self.role = ROLE_STARTING
         if sys.platform == "darwin":
             # On macOS, syslog calls os_log, which can crash in a child if the parent has used it.

@@ -28,8 +28,9 @@ if TYPE_CHECKING:
 # The timeout of a connection attempt that will be repeated. The kernel resends a lost SYN after one
 # second, then at growing intervals. A fresh attempt reaches a recovered server sooner.
 CONNECT_TIMEOUT_SECONDS: Final = 2.0
-# A server that accepts a connection but is slow with the TLS handshake is busy. A retry would add
-# to its load, and many retrying peers would never let it catch up.
+# A server that accepts a connection but is slow with the TLS handshake is busy. So the handshake
+# gets at least this long. With a short timeout, the retries of many peers would add to the load and
+# never let the server catch up.
 MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS: Final = 10.0
 # A socket option of Linux 6.15, which Python has no name for: the maximum retransmission timeout in
 # milliseconds, which must be at least 1000.
@@ -62,7 +63,8 @@ class Connector(Protocol):
     def connect_blocking(self, host: str, port: int, timeout: float) -> socket.socket:
         """Connect to a TCP server. Return a blocking socket with a ``timeout`` in seconds.
 
-        Only for the rare cases in which no client may be served meanwhile. Raises OSError.
+        This blocks the whole server, so use it only where no client may be served meanwhile. Raises
+        OSError.
         """
         ...
 
@@ -105,7 +107,7 @@ class Network(Connector, Protocol):
         ...
 
     def open_stall_watch(self) -> StallWatch:
-        """Return a new stall watch, whose reporter uses this network."""
+        """Return a new :class:`.stall_watch.StallWatch` for a server on this network."""
         ...
 
     async def wait_ready(self, poller: Poller) -> None:
@@ -157,7 +159,8 @@ class SystemNetwork:
                     other.close()
                 raise
             listeners.append(listener)
-            # Port 0 lets the system choose, and it would choose another port for each address.
+            # With port 0, listen only at the first address. The system would choose a different
+            # port for each address.
             if port == 0:
                 break
         return listeners
@@ -356,8 +359,9 @@ async def find_addresses(host: str) -> list[str]:
 async def receive_when_ready(stream: trio.abc.Stream, size: int) -> bytes:
     """Receive at most ``size`` bytes from a mostly idle stream. Return b"" at EOF.
 
-    trio's own streams read first and wait only if there was nothing, so an idle server would make
-    twice as many system calls. Raises BrokenResourceError and ClosedResourceError.
+    This waits first and reads afterwards. trio's ``receive_some`` reads first and waits only if
+    there was nothing, so on an idle stream it makes twice as many system calls. Raises
+    BrokenResourceError and ClosedResourceError.
     """
     if not isinstance(stream, trio.SocketStream):
         return bytes(await stream.receive_some(size))
@@ -380,8 +384,9 @@ def limit_retransmit_interval(sock: socket.socket) -> None:
     if sys.platform == "linux":
         with contextlib.suppress(OSError):
             sock.setsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS, MIN_RTO_LIMIT_MS)
-            # Linux also limits the number of retransmissions. At one a second, that would be
-            # reached after 15 seconds, so set the lifetime explicitly.
+            # Linux also limits the number of retransmissions. At one a second, that limit would
+            # close the connection after 15 seconds. So set the timeout explicitly to the usual 15
+            # minutes.
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, LIFETIME_MS)
 
 

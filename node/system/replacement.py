@@ -10,7 +10,8 @@ byte, and a file that is being written always does. The write has three steps:
 
 1. Extend the file to its temporary length at once. It consists of two halves, each with room for
    the old content, for the new content and for the journal. Write the journal at the end of the
-   second half. It is a comment that holds the old content, compressed. Flush the file.
+   second half. The journal is a comment line that holds the old content, compressed. Flush the
+   file.
 2. Overwrite the old content with the new content. Flush the file.
 3. Truncate the file to the length of the new content, which removes the journal.
 
@@ -115,8 +116,8 @@ class Replacement:
     """The new content of a file. The constructor writes and flushes it to a temporary file.
 
     :meth:`install` puts the content in place. ``descriptor`` refers to the temporary file, which
-    the caller may lock before the rename. It is -1 if the temporary file could not be written. Only
-    :meth:`install` and :meth:`sync_folder` raise OSError.
+    the caller may lock before the rename. ``descriptor`` is -1 if the temporary file could not be
+    written. Only :meth:`install` and :meth:`sync_folder` raise OSError.
     """
 
     __slots__ = ("descriptor", "_temp_path", "_content", "_files", "_rename_error", "_path")
@@ -163,7 +164,10 @@ class Replacement:
         return False
 
     def sync_folder(self) -> None:
-        """Flush the file's directory entry and length, even after a later replacement."""
+        """Flush the file's directory entry and length to disk.
+
+        This may be called even after another `Replacement` has replaced the file again.
+        """
         if self._rename_error is None:
             self._files.sync_folder(os.path.dirname(self._path))  # noqa: PTH120
         if self._temp_path:

@@ -58,7 +58,7 @@ def take_batch_policy() -> None:
 
 
 def _leave_default(policy: int, slice_ns: int) -> None:
-    """Set the calling thread's policy and slice, if it has the default policy and Linux agrees."""
+    """Set the calling thread's policy and slice if it has the default policy. Ignore errors."""
     attributes = _read()
     if attributes is not None and attributes.policy == _ORDINARY:
         wanted = attributes._replace(policy=policy, slice_ns=slice_ns)

@@ -7,8 +7,8 @@ helper process, the *reporter*::
     <milliseconds without progress> <milliseconds of processor time in them> <stream> <index>
 
 The reporter is started at the first stall, and is ended after a minute without a stall. It is a
-separate process because a long command holds the GIL, and without the GIL the watching thread can
-use neither Python nor Python's TLS.
+separate process because a long command holds the GIL. The watching thread could not send reports
+itself, since without the GIL it can neither run Python code nor use Python's TLS.
 """
 
 from __future__ import annotations

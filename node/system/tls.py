@@ -184,7 +184,7 @@ class _Library:
             )
 
     def _belongs_to(self, context: ssl.SSLContext) -> bool:
-        """Return whether OpenSSL finds the options of ``context`` behind the pointer."""
+        """Return whether ``_context`` points to the SSL_CTX of ``context``, judging by options."""
         get_options = _find("SSL_CTX_get_options")
         get_options.restype = ctypes.c_uint64
         return bool(get_options(self._context) == context.options)

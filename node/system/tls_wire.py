@@ -26,7 +26,8 @@ MAX_RECORD_BYTES: Final = 16 * 1024  # the maximum plaintext of a TLS record
 HANDSHAKE_SIZE: Final = 16 * 1024
 # The maximum plaintext that one `send` encrypts.
 MAX_SEND_BYTES: Final = 256 * 1024
-# The limit for pending TLS control messages, such as key updates, between two replies.
+# The limit for unsent TLS control messages, such as answers to key updates. They are sent only with
+# the next reply, so a peer that exceeds the limit is disconnected.
 MAX_CONTROL_BYTES: Final = 16 * 1024
 
 
@@ -65,7 +66,8 @@ class TlsWire:
     ) -> None:
         """``raw`` reads and writes the socket. ``name`` is the SNI name, on the client side."""
         self.can_fill = False
-        # During the handshake: output is pending, so wait until the socket is writable.
+        # Set while handshake output is pending. The caller must then wait until the socket is
+        # writable.
         self.wants_write = False
         self._sock = sock
         self._raw_receive = raw.receive
@@ -230,7 +232,8 @@ class TlsWire:
     def close(self) -> None:
         """Send close_notify, unless other output is still pending.
 
-        Without it, the peer cannot distinguish the end of the stream from a truncation attack.
+        Without close_notify, the peer cannot distinguish the end of the stream from a truncation
+        attack.
         """
         if self._unsent:
             return

@@ -41,7 +41,8 @@ def resident_memory() -> int:
 class ResidentMemory:
     """Caches :func:`resident_memory` for 100 ms.
 
-    Redis samples it as often, in its periodic work (``cronUpdateMemoryStats``).
+    Redis samples its resident memory at the same interval, in its periodic work
+    (``cronUpdateMemoryStats``).
     """
 
     __slots__ = ("_bytes", "_until")
@@ -93,7 +94,8 @@ def keep_free_memory() -> None:
     """Let the C heap keep a few megabytes of free memory, where the C library is glibc.
 
     Otherwise glibc returns the memory of a large reply after each request, and the kernel has to
-    zero it again for the next one. That takes a fifth of the time for values of 64 kB.
+    zero it again for the next one. With values of 64 kB, that overhead is a fifth of each request's
+    time.
     """
     set_option = _libc_function("mallopt")
     if set_option is not None:

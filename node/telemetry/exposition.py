@@ -41,7 +41,8 @@ def _make_family(metric: Metric, samples: Iterable[Sample]) -> Family:
     kind = metric.kind
     title = name
     if kind == COUNTER:
-        # prometheus_client appends this suffix to every counter's name; redis_exporter does not.
+        # prometheus_client appends `_total` to every counter's name, but redis_exporter has
+        # counters without that suffix. Those are exported as untyped, to keep their names.
         if name.endswith(TOTAL):
             title = name.removesuffix(TOTAL)
         else:

@@ -1,7 +1,7 @@
 """The telemetry component: `metrics-port`, `metrics-bind`, and the collection of samples.
 
-h11 and prometheus_client are imported only if there is a port, so that a server without one needs
-no memory for them.
+h11 and prometheus_client are imported only if `metrics-port` is set, so that other servers spend no
+memory on them.
 """
 
 from __future__ import annotations
@@ -128,7 +128,7 @@ class Telemetry(Component):
         return samples
 
     def find_unready_reason(self) -> str:
-        """Return why `/readyz` fails, or nothing if the server is ready."""
+        """Return why `/readyz` fails, or an empty string if the server is ready."""
         if self._server.shutdown_postponed:
             return "shutting down"
         info: dict[str, object] = {}

@@ -8,8 +8,8 @@ selection. The differences are:
 
 - The cluster's topology alone decides which nodes are the shard's master and replicas. If INFO or
   another sentinel's hello disagrees, the sentinel polls the nodes again at once.
-- A replica is promoted by CLUSTER FAILOVER TAKEOVER (:mod:`.takeover`). The sentinel does not point
-  the other replicas to it, because the nodes of a cluster find the new owner of the slots
+- A replica is promoted by CLUSTER FAILOVER TAKEOVER (:mod:`.takeover`). The sentinel does not
+repoint the other replicas, because the nodes of a cluster find the new owner of the slots
   themselves.
 - Operators, reshards and Redis Cluster's own failover change the cluster, too. Each such change has
   a greater config epoch, and the sentinel adopts it (+switch-master).
@@ -195,7 +195,7 @@ class ClusterMonitor:
             master.config_epoch = hello.config_epoch
 
     def _locate(self, cluster: MonitoredCluster, hello: Hello) -> MergedNode | None:
-        """Return the node at the master's address in a hello, or None."""
+        """Return the cluster node at the master address that a hello announces, or None."""
         ip = self._machine.resolve(hello.master_host) or hello.master_host
         return cluster.topology.at(ip, hello.master_port)
 
@@ -204,7 +204,7 @@ class ClusterMonitor:
     def process_catalog_request(
         self, request: CatalogRequest, has_changed: bool
     ) -> tuple[str, ...]:
-        """Link the requesting node's cluster to the catalog, and apply any catalog change.
+        """Record which catalog the requesting node's cluster uses, and apply any change to it.
 
         Return the IDs of the cluster's nodes that have been SDOWN for at least REPORT_DELAY_MS.
         """
@@ -229,7 +229,7 @@ class ClusterMonitor:
         return ()
 
     def _announce_epoch(self, cluster: MonitoredCluster) -> None:
-        """Notify the nodes of a new catalog epoch, rate-limited by the size of the cluster."""
+        """Notify the nodes of a new catalog epoch. Larger clusters are notified less often."""
         machine = self._machine
         acceptor = machine.state.catalogs.get(cluster.catalog)
         if acceptor is None or acceptor.catalog.epoch == cluster.announced_epoch:
@@ -237,7 +237,8 @@ class ClusterMonitor:
         due = cluster.announced_at + len(acceptor.topology.nodes) * ANNOUNCEMENT_MS_PER_NODE
         if len(acceptor.topology.nodes) > MAX_MESHED_NODES:
             # In a large cluster, wait for the other failovers in progress. Otherwise all nodes
-            # would fetch each promotion while the sentinels are busy with the next.
+            # would fetch the catalog after each promotion, while the sentinels are busy with the
+            # next failover.
             for master in cluster.masters(machine.state):
                 if master.flags & S_DOWN and not master.promotion_recorded_at:
                     due = max(due, master.s_down_since + MAX_ANNOUNCEMENT_DELAY_MS)
@@ -253,7 +254,8 @@ class ClusterMonitor:
     def _find_catalog(self, cluster: MonitoredCluster) -> CatalogTopology | None:
         """Return the topology of a cluster's catalog, or None if it does not cover the cluster.
 
-        The catalog is usable only if no node still depends on gossip for its place in the cluster.
+        The catalog covers the cluster if it has an IP for each of its nodes, and knows every node
+        and every slot-owning shard in the latest reply to CLUSTER NODES.
         """
         state = self._machine.state
         acceptor = state.catalogs.get(cluster.catalog)
@@ -330,7 +332,7 @@ class ClusterMonitor:
                     machine.failover.takeovers.advance(master)
 
     def switched(self, master: Master) -> None:
-        """Set the node IDs of a shard's master and replicas after its address has changed."""
+        """Update the node IDs of a shard's master and replicas after a switch to a new master."""
         cluster = master.cluster
         if cluster is None:
             return
@@ -439,8 +441,9 @@ class ClusterMonitor:
     def _may_follow(self, master: Master, node: MergedNode) -> bool:
         """Return whether to adopt a shard's master from the topology now.
 
-        During a failover that this sentinel leads, the old and the promoted master are expected.
-        Any other change aborts the failover.
+        During a failover that this sentinel leads, return False if the topology shows the old
+        master or the promoted replica. If it shows any other master, abort the failover and return
+        True.
         """
         if not master.has(FAILOVER_IN_PROGRESS):
             return True

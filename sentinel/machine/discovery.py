@@ -84,7 +84,7 @@ class InstanceDiscovery:
         return peer
 
     def _remove_former(self, master: Master, address: InstanceAddress) -> None:
-        """Remove the sentinel that previously had a new sentinel's address, from all masters."""
+        """Remove the known sentinel at ``address`` from all masters, as a new one is there now."""
         for other in master.peers.values():
             if other.address.is_same(address):
                 self._machine.emit_event("notice", "+sentinel-invalid-addr", other)

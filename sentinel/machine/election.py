@@ -46,12 +46,12 @@ JITTER_MS: Final = 20  # the maximum random delay added to a sentinel's turn to 
 RETRY_BACKOFF_MS: Final = 200
 MAX_BACKOFF_DOUBLINGS: Final = 8
 # The next three constants apply only to masters with an in-sync set.
-# Turns are this many times longer in the first attempt, because the first sentinel may be busy
-# saving its votes for other shards.
+# In the first attempt, each sentinel's turn to start an election lasts this many times longer,
+# because the first sentinel may be busy saving its votes for other shards.
 FIRST_TURN_FACTOR: Final = 3
 MEMBER_BACKOFF_DIVISOR: Final = 8  # the backoff after a lost election is divided by this
-# The delay before retrying the promotion of the same member, or before starting a failover after
-# voting for another sentinel.
+# The delay before retrying the promotion of the same in-sync replica, or before starting a failover
+# after voting for another sentinel.
 MEMBER_RETRY_MS: Final = 1_000
 
 # The reasons why a failover attempt can end. `LeaderElection._may_start` uses the reason to decide
@@ -147,7 +147,8 @@ class LeaderElection:
         self.vote(master, epoch, self._state.my_id)
         machine.failures.ask(master, force=True)
         if has_in_sync_set(master):
-            # Fetch the replicas' INFO now, so that it overlaps with the saving of the votes.
+            # Request the replicas' INFO now, so that the replies arrive while the sentinels are
+            # still saving their votes.
             machine.monitoring.request_replica_info(master)
 
     def _may_promote_member(self, master: Master) -> bool:
@@ -172,8 +173,8 @@ class LeaderElection:
     def _may_start(self, master: Master) -> bool:
         """Return whether another failover may begin.
 
-        Either twice the failover-timeout has passed since the last attempt, or the cause of its
-        failure is gone.
+        It may if twice the failover-timeout has passed since the last attempt, or if the reason for
+        which that attempt failed no longer applies.
         """
         start = master.failover_start
         if not start:
@@ -250,7 +251,7 @@ class LeaderElection:
         return max(voters // 2 + 1, master.options.quorum)
 
     def cannot_win(self, master: Master) -> bool:
-        """Return whether too many sentinels have refused their vote for this sentinel to win."""
+        """Return whether so many sentinels have refused their vote that this one cannot win."""
         epoch = master.failover_epoch
         refused = 0
         left = 0

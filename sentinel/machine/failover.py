@@ -61,8 +61,8 @@ if TYPE_CHECKING:
 # How long to wait for the replicas to report their offsets after the master has failed.
 FRESH_INFO_TIMEOUT_MS: Final = 500
 RETRY_INTERVAL_MS: Final = 1_000  # the delay before retrying a promotion that had no effect
-# How long a member of the in-sync set has to get its promotion recorded, before another member is
-# tried. The node itself gives up after 5 s.
+# How long to wait for the shard's record to name the selected in-sync replica as the master, before
+# another in-sync replica is tried. The replica itself gives up after 5 s.
 RECORD_TIMEOUT_MS: Final = 6_000
 
 
@@ -112,7 +112,7 @@ class FailoverLeader:
     def abort(self, master: Master, event: str, reason: str) -> None:
         """Abort a failover and emit ``event``.
 
-        ``reason`` is a constant of :mod:`.election`, which decides when the next attempt may begin.
+        ``reason`` is a constant of :mod:`.election`. It determines when the next attempt may begin.
         """
         self._machine.emit_event("warning", event, master)
         self._handovers.cancel(master)
@@ -124,8 +124,8 @@ class FailoverLeader:
             master.promoted = None
         self._enter(master, NONE)
         if master.leader == self._machine.state.my_id:
-            # If this sentinel has voted for another candidate meanwhile, `vote` has already set the
-            # reason, which must not be overwritten.
+            # Set the reason only if this sentinel's last vote was for itself. After a vote for
+            # another candidate, the reason VOTED must be kept.
             master.abort_reason = reason
         if has_in_sync_set(master):
             self._machine.wake()  # the next attempt may be due at once
@@ -181,8 +181,8 @@ class FailoverLeader:
         since = master.s_down_since if master.has(S_DOWN) else master.failover_start
         is_candidate = is_reachable
         if has_in_sync_set(master):
-            # Also wait for replicas with priority 0. Their last INFO may only show that they had
-            # not joined the in-sync set yet.
+            # Also wait for replicas with priority 0. A replica reports that priority while it is
+            # outside the in-sync set, and it may have joined the set since its last INFO.
             since, is_candidate = master.failover_epoch_since, is_up
         waiting = False
         for replica in master.replicas.values():
@@ -228,7 +228,8 @@ class FailoverLeader:
             and replica.info_refreshed > replica.promotion_sent_at
             and (replica.role_reported == "slave" or replica.sync is not None)
         ):
-            # The promotion request was lost with its connection, so send it again.
+            # A newer INFO shows that the request has had no effect. It may have been lost with its
+            # connection, so send it again.
             replica.promotion_sent_at = machine.now
             self.promotion_of(master).begin(replica)
 

@@ -8,8 +8,8 @@ down.
 A master with an in-sync set is marked as down without waiting for that timeout if it is known to be
 dead:
 
-- Its port refuses connections, and the members have lost their links to it. A refusal alone is not
-  enough, since a firewall may be refusing only the sentinels.
+- Its port refuses connections, and its in-sync replicas have lost their links to it. A refusal
+  alone is not enough, since a firewall may be refusing only the sentinels.
 - It reports that it is ``deposed``, or that it is ``loading`` after a restart.
 
 Such a master is also down if it answers, but has not been able to serve for
@@ -89,9 +89,10 @@ class DownDetector:
         return self._machine.stalled and not is_discounted
 
     def discount_stall(self, duration: int) -> None:
-        """Do not count a stall of this sentinel as silence of the servers with an in-sync set.
+        """Extend the PING timeouts of all shards with an in-sync set, after this sentinel stalled.
 
-        ``duration`` is the number of milliseconds to deduct.
+        ``duration`` is the length of the stall in milliseconds. That time does not count towards
+        down-after-milliseconds.
         """
         machine = self._machine
         for master in filter(has_in_sync_set, machine.state.masters.values()):
@@ -160,8 +161,8 @@ class DownDetector:
             return False
         if master.has(S_DOWN):
             return True
-        # For a short time after the refusal, also use the members' older reports, since fresh
-        # reports may not have arrived yet.
+        # For a short time after the refused connection, also use the link status from the in-sync
+        # replicas' older INFO replies, since fresh replies may not have arrived yet.
         if self._machine.now < since + LINK_REPORT_TIMEOUT_MS:
             self._machine.wake_at(since + LINK_REPORT_TIMEOUT_MS)
             since = 0
@@ -229,8 +230,8 @@ class DownDetector:
     def _ask_interval(self, master: Master) -> int:
         """Return the milliseconds between two IS-MASTER-DOWN-BY-ADDR requests to a sentinel.
 
-        While reports or votes are missing, the interval starts short and grows. Otherwise it is the
-        ask period, as in Redis.
+        While this sentinel waits for the ODOWN quorum or for votes, the interval starts short and
+        grows. Otherwise it is the ask period, as in Redis.
         """
         period = self._timings.ask_period
         if master.failover_state == WAIT_START:
@@ -265,8 +266,9 @@ class DownDetector:
     def _process_master_down_reply(self, peer: Peer, epoch: int, reply: Reply) -> None:
         """Record a sentinel's report and vote (``sentinelReceiveIsMasterDownReply``).
 
-        ``epoch`` is the epoch in which a vote was requested, or 0 if no vote was requested. Errors
-        are ignored, and :meth:`ask` discards the sentinel's last report after a while.
+        ``epoch`` is the epoch in which a vote was requested, or 0 if no vote was requested. An
+        error reply is ignored, so the sentinel's previous report stays until :meth:`ask` expires
+        it.
         """
         peer.ask_pending = False
         if not isinstance(reply, list) or len(reply) != REPLY_FIELDS:

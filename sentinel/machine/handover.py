@@ -131,7 +131,11 @@ class Handovers:
         master.flags &= ~HANDOVER
 
     def complete(self, replica: ReplicaInstance) -> None:
-        """After a handover, send the usual promotion too, which persists the replica's new role."""
+        """End a successful handover, and make the promoted replica persist its new role.
+
+        Without synchronous replication, this sends the usual promotion requests, because they
+        include CONFIG REWRITE.
+        """
         master = replica.master
         if master.has(HANDOVER) and replica.sync is None:
             master.awaits_replies = True

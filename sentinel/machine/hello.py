@@ -11,7 +11,8 @@ published together at one node, and the nodes take turns.
 A sentinel that monitors one shard of a cluster monitors them all. With synchronous replication,
 hellos serve only to announce that the sentinel monitors the cluster, so one hello covers all
 shards. This hello is also sent directly to the other sentinels. The nodes of a large cluster do not
-forward hellos, so they are sent a hello only while a sentinel is missing.
+forward hellos, so a sentinel publishes at a node only while it cannot reach all other sentinels
+directly.
 """
 
 # Compiled by mypyc.
@@ -154,8 +155,8 @@ class Hellos:
         masters = cluster.masters(self._state)
         is_sync = is_synchronous(cluster, self._state)
         if masters and is_sync:
-            # Pick a random shard each time, so that the sentinels eventually compare their names
-            # for every shard.
+            # One hello is enough for the whole cluster. Pick a random shard for it each time, so
+            # that the sentinels eventually agree on the name of every shard.
             masters = [self._machine.random.choice(masters)]
             cluster.hellos_sent = now
             peers = [peer for peer in masters[0].peers.values() if not peer.has(S_DOWN)]
@@ -183,8 +184,9 @@ class Hellos:
     def publish(self, instance: Instance) -> None:
         """Publish a hello to an instance, unless the previous hello is still awaiting a reply.
 
-        Skip a master in a handover, because it would block PUBLISH and all requests behind it. Also
-        skip a foreign server, because the sentinels of its own deployment would receive the hello.
+        Skip a master that is executing FAILOVER, because it would block PUBLISH and all requests
+        behind it. Also skip a server of another deployment (:mod:`.identity`), because that
+        deployment's sentinels would receive the hello.
         """
         link = instance.link
         is_busy = instance.hello_pending or instance.has(HANDOVER)
@@ -303,7 +305,8 @@ class Hellos:
         old = master.current_address
         if old.is_same(address):
             if master.has(FAILOVER_IN_PROGRESS) and master.failover_state < RECONF_SLAVES:
-                # The failover that this sentinel leads would end with a smaller config epoch.
+                # Abort the failover that this sentinel leads: its result would have a smaller
+                # config epoch than the peer's, so the other sentinels would ignore it.
                 machine.failover.abort(
                     master, "-failover-abort-master-changed", election.MASTER_CHANGED
                 )

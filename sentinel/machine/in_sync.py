@@ -46,7 +46,8 @@ def is_synchronous(cluster: MonitoredCluster, state: SentinelState) -> bool:
 def has_in_sync_set(master: Master) -> bool:
     """Return whether only the members of an in-sync set may replace a master."""
     known = [(status.epoch, status.has_set) for status in _list_statuses(master)]
-    # A master that was restarted without synchronous replication may leave its record behind.
+    # Ignore the stored record if the master now replicates asynchronously. The record is then left
+    # over from before the master was restarted without synchronous replication.
     if master.record is not None and not is_async(master):
         known.append((master.record.epoch, bool(master.record.members)))
     return max(known, default=(0, False))[1]

@@ -44,7 +44,7 @@ class InstanceInfo:
         self.master_link_down_time = 0  # milliseconds; negative if the link has never been up
         self.failover_state = ""  # the state of the FAILOVER command; "" before Redis 6.2
         self.has_keys = False  # whether any database has keys
-        self.master_lacks_history = False  # the replica refuses to resync from its master
+        self.master_lacks_history = False  # its master restarted and lacks the replica's data
         self.master_host: str | None = None
         self.master_port: int | None = None
         self.master_link_up: bool | None = None

@@ -1,8 +1,8 @@
 """Connections to the monitored instances: when they are opened and closed.
 
 A master or replica has two connections: one for commands, and one that is subscribed to its hello
-channel. A replica in a cluster has only a command connection. So does another sentinel, and that
-connection is shared across all masters that both sentinels monitor.
+channel. A replica in a cluster has only a command connection. Another sentinel also has only a
+command connection, shared across all masters that both sentinels monitor.
 
 A missing connection is retried once per ping period. While an instance is failing but not yet down,
 the connection is retried about four times within ``down-after-milliseconds``, so that an instance
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 
 ATTEMPTS_BEFORE_SDOWN: Final = 4  # connection attempts within down-after-milliseconds
 MIN_RECONNECT_INTERVAL_MS: Final = 100  # the minimum interval between attempts to reconnect
-# The connect timeout leaves a busy server time for a TLS handshake. The driver has a much shorter
-# timeout for the TCP connection itself.
+# The minimum time allowed for opening a connection. It is long enough for a busy server to complete
+# a TLS handshake. The driver has a much shorter timeout for the TCP connection itself.
 MIN_CONNECT_TIMEOUT_MS: Final = 10_000
 # The minimum interval between the quick reconnects that test whether a master is dead.
 MIN_PROBE_INTERVAL_MS: Final = 5
@@ -171,7 +171,8 @@ class InstanceLinks:
             was_open = link.commands_open
             self._forget_commands(link)
             # A connection that closes before any reply also counts as refused. A proxy, such as
-            # Docker's for a published port, accepts first and then disconnects.
+            # Docker's for a published port, accepts the connection even if the server behind it is
+            # dead, and then closes it.
             is_refused = not link.has_reply if was_open else any(t in reason for t in REFUSALS)
             if is_refused and not link.refused_at:
                 link.refused_at = self._machine.now

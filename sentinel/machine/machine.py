@@ -16,8 +16,8 @@ Two rules hold throughout:
 2. A sentinel starts nothing while its measurement of time may be wrong. After the process was
    suspended, or the clock jumped, every instance would seem to be down. The machine then enters
    TILT: it keeps monitoring, but does not act on what it finds. Masters with an in-sync set are
-   exempt, since a mistaken promotion loses nothing. The time for which this process did not run
-   just does not count as their silence.
+   exempt, since a mistaken promotion loses nothing. For these masters, the time for which this
+   process did not run is added to the PING timeout instead.
 
 The parts:
 
@@ -83,7 +83,7 @@ from sentrio.sentinel.machine.state import (
 )
 
 TICK_MS: Final = 100  # the maximum interval between ticks, unless all instances are healthy
-# With more masters than this, the healthy masters are checked only once per TICK_MS.
+# With more masters than this, healthy masters are checked at most once per TICK_MS, not every tick.
 MAX_MASTERS_PER_TICK: Final = 8
 # A tick that is overdue by more than this means that the sentinel itself was stalled. Instances
 # that seem silent are then not marked as down yet.
@@ -100,8 +100,9 @@ class InstanceRequest:
     ``instance`` is the instance for which the request was sent, since several instances may share a
     link. ``on_reply`` is called with the reply. If ``follows`` is set, the request must not
     overtake earlier requests, even if it reveals no unsaved state. If ``is_urgent`` is set, the
-    request need not wait until the state is saved, because its effect depends only on a shard's
-    record.
+    request need not wait until the state is saved, because its effect does not depend on this
+    sentinel's unsaved state. A promotion under synchronous replication is an example
+    (:mod:`.records`).
     """
 
     __slots__ = ("argv", "follows", "instance", "is_urgent", "on_reply")
@@ -122,7 +123,7 @@ class InstanceRequest:
 
 
 class Driver(Protocol):
-    """The machine's interface to its environment.
+    """The interface through which :class:`SentinelMachine` does its I/O.
 
     The sentinel process implements it, and so do simulations. No method waits, and none may call
     back into the machine before it returns. A link has two types of connection: "commands" and
@@ -138,7 +139,7 @@ class Driver(Protocol):
         """
 
     def close(self, link: InstanceLink, connection_type: ConnectionType) -> None:
-        """Close a connection, and report nothing about it to the machine from now on."""
+        """Close a connection, and report nothing about it to the state machine from now on."""
 
     def send(self, link: InstanceLink, request: InstanceRequest) -> None:
         """Send a request, but not before all state that is unsaved now has been saved.
@@ -190,8 +191,8 @@ class CommandRefused(Exception):
 class Timings:
     """The periods and timeouts that SENTINEL DEBUG can change, in milliseconds.
 
-    DEBUG writes their names with hyphens. It does not show ``election_turn``. The ``script_``
-    values are used by the driver.
+    SENTINEL DEBUG spells the names with hyphens, and does not expose ``election_turn``. The
+    ``script_`` values are used by the script queue.
     """
 
     def __init__(self) -> None:
@@ -241,7 +242,7 @@ class SentinelMachine:
         self.random = random
         self.now = 0  # the time of the last event
         self.deadline = 0  # when the next tick is due
-        self._planned = 0  # when the next tick would be due if all pending PINGs were answered
+        self._planned = 0  # like ``deadline``, but ignoring the ticks that `check_at` requested
         # Set by every change that must survive a crash. The driver clears this flag before it
         # formats the state for the config file.
         self.unsaved = False
@@ -305,7 +306,7 @@ class SentinelMachine:
 
     @property
     def early_send_ms(self) -> int:
-        """How many milliseconds early a periodic request may be sent, to save a later tick."""
+        """How many milliseconds early a periodic request may be sent, to avoid an extra wakeup."""
         period = self.timings.ping_period
         return period * 3 // 4 if self.steady and self.now % period < TICK_MS else 0
 
@@ -432,7 +433,7 @@ class SentinelMachine:
         self.hello.process(payload)
 
     def admit_ballot(self, request: VoteRequest, now: int) -> bool:
-        """Return whether to vote on the ballot in a node's SYNC-VOTE request, or to ignore it."""
+        """Return whether to vote on a node's SYNC-VOTE request (see :mod:`.records`)."""
         self._enter(now)
         return self.records.admit_ballot(request)
 
@@ -455,7 +456,10 @@ class SentinelMachine:
         return self.cluster_monitor.process_catalog_request(request, has_changed)
 
     def note_stall(self, run_id: str, runaway: Runaway | None, now: int) -> None:
-        """Note a server's report that it is executing a long request, or stuck in ``runaway``."""
+        """Record a master's SYNC-STALL report that a long request keeps it from answering.
+
+        ``runaway`` identifies the request if the master is stuck in it, and is None otherwise.
+        """
         self._enter(now)
         for master in self.state.masters.values():
             if master.run_id == run_id and runaway is None:
@@ -648,7 +652,7 @@ class SentinelMachine:
                 masters[master] = None
         return list(masters)
 
-    # Helpers for the machine's components, such as links, elections and failovers.
+    # Methods for the parts of the state machine, such as links, elections and failovers.
 
     def save(self) -> None:
         """Mark the state as unsaved: it has changed in a way that must survive a crash."""
@@ -743,7 +747,7 @@ class SentinelMachine:
         follows: bool = False,
         is_urgent: bool = False,
     ) -> None:
-        """Send a request, and after its reply advance the failure handling of the master.
+        """Send a request. After its reply, advance the master's failure detection and failover.
 
         The reply is ignored if the instance no longer uses the link by the time it arrives.
         """
@@ -755,7 +759,8 @@ class SentinelMachine:
                 if not isinstance(instance, Peer):
                     self.advance_masters(link)
                 elif self.state.masters.get(instance.master.name) is instance.master:
-                    # Advance only this master, since all masters share the link to a peer.
+                    # Advance only the master that the reply is about. The link to a peer is shared,
+                    # so `advance_masters` would advance every master.
                     self._advance(instance.master)
 
         link.pending += 1

@@ -35,8 +35,8 @@ class MasterSwitch:
         """
         machine = self._machine
         old = master.address
-        # When switching back to the master's own address, report the promoted replica's address as
-        # the old address, because clients have already been given it.
+        # If the address stays the same, a failover in progress is being undone. Report the promoted
+        # replica as the old master then, because clients were already given its address.
         left = master.current_address if old.is_same(address) else old
         text = (
             f"{master.name} {self._state.announced_host(left)} {left.port} "
@@ -78,7 +78,7 @@ class MasterSwitch:
     def forget(self, master: Master, kept: Collection[ReplicaInstance] = ()) -> None:
         """Reset a master: discard its replicas, its flags and its failover, but not its sentinels.
 
-        A failover may begin at any time after that. The replicas in ``kept`` stay.
+        The replicas in ``kept`` stay. Any delay before the next failover attempt is cleared.
         (``sentinelResetMaster``.)
         """
         machine = self._machine

@@ -8,9 +8,9 @@ The periods are Redis's (``sentinelSendPeriodicCommands``):
 - A hello is published every two seconds (:mod:`.hello`).
 
 INFO is sent at once, or more often, where a decision depends on it: to learn the replicas' offsets
-when their master goes down, the role of the promoted replica, and which master the others follow.
-A master with an in-sync set gets it once per ``down-after-milliseconds``, since only INFO shows
-that it has stalled.
+when their master goes down, the role of the promoted replica, and which master the replicas follow.
+A master with an in-sync set gets INFO once per ``down-after-milliseconds`` (but every one to ten
+seconds), since only INFO shows that the master has stalled.
 """
 
 # Compiled by mypyc.
@@ -83,7 +83,8 @@ class Monitoring:
                 self._machine.wake_at(instance.info_refreshed + period)
         period = min(instance.options.down_after, timings.ping_period)
         if link.is_busy:
-            # At the usual period, a single BUSY could outlast a short `down-after-milliseconds`.
+            # BUSY is not a valid reply, so PING again soon. At the usual period, a short
+            # `down-after-milliseconds` could expire before the next PING is even sent.
             period, early_send_ms = min(period, BUSY_PING_PERIOD_MS), 0
         if now - link.last_pong >= period - early_send_ms and now - link.last_ping >= period // 2:
             self.ping(instance)
@@ -144,8 +145,9 @@ class Monitoring:
     ) -> None:
         """Send INFO, unless an earlier INFO is still awaiting its reply.
 
-        With ``behind``, always send it, and keep it behind all earlier requests. With
-        ``even_if_pending``, send it unless the link has too many unanswered requests.
+        With ``behind``, always send INFO, and do not let it overtake earlier requests that wait for
+        a save. With ``even_if_pending``, send INFO unless the link has too many unanswered
+        requests.
         """
         link = instance.link
         is_repeated = even_if_pending and link.pending < MAX_PENDING_COMMANDS
@@ -178,7 +180,7 @@ class Monitoring:
     def _process_ping_reply(self, link: InstanceLink, reply: Reply) -> None:
         """Process the reply to PING. PONG, LOADING and MASTERDOWN are valid replies.
 
-        No reply is valid if another server answers at the address.
+        Even these replies do not count if a different server now answers at the address.
         """
         now = self._machine.now
         if isinstance(reply, Status | Error):

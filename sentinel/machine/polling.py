@@ -258,7 +258,7 @@ class ViewPoller:
         self._follow(cluster, instance)
 
     def _follow(self, cluster: MonitoredCluster, instance: Instance) -> None:
-        """Update the topology after a reply. In a large cluster, defer this to the next tick."""
+        """Update the topology after a reply. In a large cluster, defer that to the next tick."""
         if cluster.is_cataloged and len(cluster.topology.nodes) > MAX_GOSSIP_VIEWS:
             self._monitor.advance_takeovers(cluster)  # the topology comes from the catalog
         elif len(cluster.views) <= MAX_GOSSIP_VIEWS or instance.has(PROMOTED):
@@ -385,7 +385,7 @@ class ViewPoller:
         probe.options.auth_user = cluster.options.auth_user
         probe.options.auth_pass = cluster.options.auth_pass
         probe.options.renamed_commands = cluster.options.renamed_commands
-        # A probe gets no hellos and no INFO.
+        # These two values keep hellos and periodic INFO from being sent to the probe.
         probe.last_hello_sent = NEVER
         probe.info_pending = True
         return probe

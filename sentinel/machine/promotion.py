@@ -53,7 +53,8 @@ class Promotion:
         assert promoted is not None
         # Ending the failover closes the links. That would drop the old master's demotion and the
         # new master's CONFIG REWRITE if these requests are still waiting for the state to be saved.
-        # A hello is queued behind them, so `link.pending` stays above 0 until they are done.
+        # A hello to the new master is queued behind those requests, so its `link.pending` stays
+        # above 0 until they have been sent.
         is_unconfirmed = master.awaits_replies and promoted.link.pending > 0
         return not left and not is_unconfirmed
 
@@ -64,8 +65,8 @@ class Promotion:
         if replica.sync is None:
             self._configure(replica, target)
             return
-        # Normal clients need no CLIENT KILL. The node disconnects them itself, after sending their
-        # pending replies.
+        # Only pub/sub clients need CLIENT KILL. A node with synchronous replication disconnects its
+        # normal clients itself, after sending their pending replies.
         requests = [[machine.command(replica, "SLAVEOF"), *target]]
         if replica.role_reported == "master":
             requests.append([machine.command(replica, "CLIENT"), b"KILL", b"TYPE", b"pubsub"])

@@ -9,7 +9,7 @@ the sentinels' election. The master is the server that acts as master with the g
 - Each sentinel switches to that server as soon as it sees it, with a new config epoch so that
   Redis's sentinels follow. In a cluster, the sentinel asks that node for its view instead.
 - Since the master is certain, all other servers are pointed to it at once, regardless of
-  ``parallel-syncs``. The master's first write has to wait for the members.
+  ``parallel-syncs``. The new master's first write has to wait for its in-sync replicas.
 - Nodes notify the sentinels of each new record, and the sentinels then send INFO to all servers of
   the shard.
 - CONFIG REWRITE is sent a moment later, since a node executes nothing while it writes its config
@@ -20,10 +20,10 @@ example after Redis's sentinels have promoted a Redis replica. Such a master may
 writes that the record does not cover.
 
 A master that accepts no connections, for example behind a firewall, may still reach the sentinels.
-Its members then seem to lag, and once it has removed them from the set, no replica can replace it.
-So a sentinel ignores the ballots of a master that does not answer PING, until a failover has had
-time to complete. Paxos allows an acceptor to ignore ballots. Before a sentinel lets a master remove
-its last replica, it requires a reply on a new connection.
+Its replicas then seem to lag, and once it has removed them from the in-sync set, none of them can
+replace it. So a sentinel ignores the ballots of a master that does not answer PING, until a
+failover has had time to complete. Paxos allows an acceptor to ignore ballots. Before a sentinel
+lets a master remove its last replica, it requires a reply on a new connection.
 """
 
 # Compiled by mypyc.
@@ -56,7 +56,8 @@ if TYPE_CHECKING:
 REWRITE_DELAY_MS: Final = 500  # the delay between a role change and CONFIG REWRITE
 # How long a node has to report itself as the master, after its promotion has been recorded.
 SUCCESSOR_TIMEOUT_MS: Final = 1_000
-# How long a master that has sent a ballot has to answer PING, before its ballots are ignored.
+# A master's requests to change its in-sync set (ballots) are ignored once it has left a PING
+# unanswered for this long.
 PROBE_TIMEOUT_MS: Final = 250
 # How long after a master's SDOWN its ballots are still ignored, to give a failover time.
 REPLACEMENT_TIMEOUT_MS: Final = 10_000
@@ -72,7 +73,7 @@ class RecordFollower:
     # Inputs: the nodes' vote requests and INFO replies.
 
     def admit_ballot(self, request: VoteRequest) -> bool:
-        """Return whether to vote on a node's ballot, pinging the sender if it is a master.
+        """Return whether to vote on a node's Paxos ballot, pinging the sender if it is a master.
 
         The ballots of an unreachable master are ignored for a while if a replica could replace it.
         Otherwise the master could remove that replica from the in-sync set.
@@ -117,7 +118,7 @@ class RecordFollower:
         return None
 
     def process_vote(self, shard: str, *, is_new_client: bool) -> None:
-        """Reload a shard's record after the acceptor has handled a node's SYNC-VOTE request."""
+        """Reload a shard's record after the Paxos acceptor has handled a SYNC-VOTE request."""
         machine = self._machine
         for master in list(self._state.masters.values()):
             if self._find_shard(master) != shard:
@@ -182,7 +183,7 @@ class RecordFollower:
         return False
 
     def advance(self, master: Master) -> None:
-        """Switch to the recorded master, or point the other servers to it."""
+        """Switch to the master that the shard's record names, or point the other servers to it."""
         self.load_record(master)
         if master.rewrite_at:
             self._persist_roles(master)

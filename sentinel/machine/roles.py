@@ -39,8 +39,8 @@ if TYPE_CHECKING:
 # How many publish periods to wait before demoting a replica that unexpectedly reports the master
 # role.
 CONVERT_DELAY_PERIODS: Final = 4
-# The minimum interval between two corrections of a replica's role or master. It is shorter than the
-# INFO period.
+# The minimum interval between two corrections of a replica's role or master. It is just below the
+# one-second INFO period of such a replica, so that each periodic INFO can trigger a retry.
 MIN_REPAIR_INTERVAL_MS: Final = 900
 # The time that a failover's leader may need to notice that its promotion has succeeded.
 PROMOTION_DETECTION_MS: Final = 1_000
@@ -168,9 +168,10 @@ class Roles:
     def _may_convert(self, replica: ReplicaInstance) -> bool:
         """Return whether a replica that unexpectedly reports the master role may be demoted.
 
-        Its role must not be the result of a failover that this sentinel has not learned of yet.
-        Redis waits for four publish periods. Here it is enough that all other sentinels have sent a
-        hello since the role changed, and that no epoch has begun after the master's config epoch.
+        The role may be the result of a failover that this sentinel has not learned of yet. To rule
+        that out, Redis waits for four publish periods. Here the wait ends earlier provided that all
+        other sentinels have sent a hello since the role changed, and no epoch has begun after the
+        master's config epoch.
         """
         now = self._machine.now
         master = replica.master

@@ -56,8 +56,9 @@ class RouterPoller:
         live = [address for address in map(_read_live_address, reply) if address is not None]
         old = cluster.router
         if not live:
-            # The last router is the best guess, since the node may just have restarted. But if this
-            # sentinel seems to be cut off, clients had better ask another one.
+            # The node knows no live router, perhaps because it has just restarted, so keep the
+            # current router. But if most nodes are down, this sentinel is probably cut off. Report
+            # no router then, so that clients ask another sentinel.
             down = [node.has(S_DOWN) for node in cluster.instances(machine.state)]
             if 2 * sum(down) > len(down):
                 cluster.router = None

@@ -29,7 +29,8 @@ def select_replica(master: Master, timings: Timings, now: int) -> ReplicaInstanc
     The best one has the lowest priority value, then the greatest replication offset, then the
     smallest run ID. A replica with priority 0 is never promoted.
 
-    If the master has an in-sync set, all members qualify, and no other replica does.
+    If the master has an in-sync set, only replicas in that set qualify. Among them, those without a
+    failed promotion and with the newest shard record are preferred.
     """
     if has_in_sync_set(master):
         members = [each for each in list_members(master) if _is_willing(each)]
@@ -59,7 +60,7 @@ def _is_willing(member: ReplicaInstance) -> bool:
 
 
 def _rank_member(member: ReplicaInstance) -> tuple[int, int, tuple[int, int, str]]:
-    """Return a sort key: members without a failed promotion first, then by the newest record."""
+    """Rank an in-sync replica: by its last failed promotion, then by newest shard record."""
     assert member.sync is not None
     return member.promotion_failed_at, -member.sync.epoch, _rank(member)
 
@@ -69,7 +70,7 @@ def _rank(replica: ReplicaInstance) -> tuple[int, int, str]:
 
 
 def is_reachable(replica: ReplicaInstance, timings: Timings, now: int) -> bool:
-    """Return whether a replica is up and may be promoted, regardless of its data."""
+    """Return whether a replica is up and has a nonzero priority."""
     return is_up(replica, timings, now) and replica.priority != 0
 
 
@@ -126,8 +127,8 @@ def is_good(replica: ReplicaInstance, timings: Timings, now: int) -> bool:
         return False
     if master.has(S_DOWN) and master.role_reported == "slave":
         # The master has become a replica itself, so ignore how long its replicas' links have been
-        # down. Redis's sentinels do not, so servers that follow each other in a circle never get a
-        # master there.
+        # down. Redis's sentinels apply the limit anyway, and so never promote any of a group of
+        # servers that replicate from each other in a circle.
         return True
     max_link_down_time = master.options.down_after * MAX_LINK_DOWN_FACTOR
     if master.has(S_DOWN):

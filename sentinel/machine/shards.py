@@ -33,8 +33,8 @@ class MonitoredShard:
     """A master with slots, and the nodes that belong to it.
 
     ``master`` and ``members`` are node IDs, and ``master`` is one of the members. A master that was
-    replaced stays a member until it has another role or master. ``slots`` (a bit for each) and
-    ``epoch`` are the master's.
+    replaced stays a member until it has another role or master. ``slots`` is a bitmask of the
+    master's slots, and ``epoch`` is the master's config epoch.
     """
 
     __slots__ = ("epoch", "master", "members", "name", "slots")
@@ -122,8 +122,8 @@ class ShardRegistry:
             candidates = [left[node_id] for node_id in shard.members if node_id in left]
             if not candidates:
                 continue
-            # After a split, several members own slots. The member with most of the shard's old
-            # slots keeps the shard.
+            # If the shard has split, several of its nodes own slots. The node with most of the
+            # shard's old slots becomes its master.
             best = max(
                 candidates,
                 key=lambda n: ((n.slots & shard.slots).bit_count(), n.id == shard.master, n.epoch),
@@ -211,7 +211,7 @@ class ShardRegistry:
         if taken is None:
             self._rename(shard, name, changes)
         elif shard.master < taken.master:
-            # The other shard gets the name that it would get if it were new.
+            # Take the name from the shard that has it, and choose a new name for that shard.
             self._rename(shard, name, changes)
             reported = [shard_ids[i] for i in taken.members if shard_ids.get(i)]
             self._rename(taken, self._choose(taken.members, reported), changes)

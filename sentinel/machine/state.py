@@ -1,7 +1,7 @@
 """The state of a sentinel: monitored masters and clusters, their replicas, the other sentinels.
 
 This is plain data. Only :mod:`.machine` and its parts change it, once it has been loaded from the
-config file. Unless a comment says otherwise, a time is a reading of the machine's clock in
+config file. Unless a comment says otherwise, a time is a reading of the state machine's clock in
 milliseconds, 0 means never, and a duration is in milliseconds, too. Fields and flags are named as
 in ``sentinel.c`` of Redis 7.2, since SENTINEL MASTERS, REPLICAS and SENTINELS report them.
 """
@@ -184,8 +184,8 @@ class MonitorOptions:
 class Instance:
     """A monitored process: a master, a replica or another sentinel.
 
-    Replicas and peers share the options of their master. A sentinel that monitors several masters
-    has a record for each of them.
+    Replicas and peers share the options of their master. Another sentinel is represented by one
+    :class:`Peer` for each master that it monitors.
     """
 
     kind = ""  # the instance type in events: "master", "slave" or "sentinel"
@@ -260,8 +260,8 @@ class ReplicaInstance(Instance):
         self.master_link_up = False
         self.master_link_down_time = 0  # milliseconds; negative if the link has never been up
         self.master_lacks_history = False  # its master restarted and lacks the replica's data
-        # Whether this is a shard's former master whose sentinel-aware clients have yet to be
-        # disconnected.
+        # Whether this is the former master of a cluster shard, whose clients have yet to be
+        # disconnected so that they ask the sentinels for the new master.
         self.is_deposed = False
         # Whether this is a former master that has not yet synchronized with the new master.
         self.is_outdated = False
@@ -296,8 +296,8 @@ class Peer(Instance):
 def count_sentinels(peers: Iterable[Peer]) -> int:
     """Return the number of distinct addresses among these peers.
 
-    A sentinel that has moved to another one's address replies for both records, and must be counted
-    only once.
+    If a sentinel has moved to another sentinel's former address, two `Peer` objects reach the same
+    process. That process must be counted only once.
     """
     return len(
         {(peer.address.host_for_display(by_host=False), peer.address.port) for peer in peers}
@@ -366,7 +366,7 @@ class Master(Instance):
         self.probed_epoch = 0
         self.probed_at = 0
         self.executing_at = 0  # when the master last reported being busy with a long request
-        self.runaway: Runaway | None = None  # the last request in which a master was stuck
+        self.runaway: Runaway | None = None  # the last request reported by SYNC-STALL RUNAWAY
 
     @property
     def current_address(self) -> InstanceAddress:
@@ -426,7 +426,7 @@ class MonitoredCluster:
     """A monitored cluster.
 
     The masters of its shards are in ``SentinelState.masters`` under the shards' names, with
-    ``Master.cluster`` set. ``address`` is the entry: the address of the node that was named in
+    ``Master.cluster`` set. ``address`` is that of the entry node: the node that was named in
     SENTINEL MONITOR-CLUSTER.
     """
 
@@ -440,8 +440,8 @@ class MonitoredCluster:
         self.announced_epoch = 0  # the last catalog epoch that was announced to the nodes
         self.announced_at = 0
         self.is_cataloged = False  # whether the catalog lists all nodes and supplies ``topology``
-        # The last views of the nodes that can be reached, by node ID, oldest first; and when each
-        # was last confirmed. Both have the same keys.
+        # The last CLUSTER NODES reply (view) of each reachable node, by node ID, oldest first, and
+        # when each node last replied. Both dicts have the same keys.
         self.views: dict[str, ReceivedView] = {}
         self.view_confirmed_at: dict[str, int] = {}
         self.shard_ids: dict[str, str] = {}  # the reported shard ID by node ID; "" if none
@@ -469,7 +469,7 @@ class MonitoredCluster:
         return self.registry.shards.get(master.name)
 
     def own_views(self) -> dict[str, ReceivedView]:
-        """Return the views, without those of nodes that have left this cluster."""
+        """Return the nodes' CLUSTER NODES views, except of nodes that have left this cluster."""
         known = self.topology.nodes
         return {node_id: v for node_id, v in self.views.items() if is_of_cluster(v, known)}
 
@@ -535,9 +535,9 @@ class SentinelState:
         latest = {" ".join(each.words[:3]): each for each in translations}
         self.translations = sorted(latest.values(), key=lambda each: each.rank)
 
-    # These methods build the state, for the config file's reader and for the machine. Host names
-    # must have been looked up before. The methods emit no events and do not mark the state as
-    # unsaved.
+    # The methods below build the state, for the config file's reader and for the state machine.
+    # Host names must have been looked up before. The methods emit no events and do not mark the
+    # state as unsaved.
 
     def add_master(self, name: str, address: InstanceAddress, quorum: int, now: int) -> Master:
         """Add a master. Raises ValueError if the name is taken."""
@@ -562,7 +562,8 @@ class SentinelState:
         name = address.name(self.announce_hostnames)
         if name in master.replicas:
             raise ValueError("Duplicate hostname and port for replica.")
-        # In a cluster, a message that is published at one node reaches the subscribers of all.
+        # A replica in a cluster needs no pub/sub connection, because hellos that are published at
+        # any node also reach the subscription at its master.
         listens = master.cluster is None
         replica = ReplicaInstance(
             name, address, InstanceLink(address, now, listens=listens), now, master

@@ -7,18 +7,18 @@ needs no votes. This needs care before and after:
 - Before the takeover: the replica must not take slots that its master has given away. If a reshard
   has moved a slot and the replica has not learned of that yet, its greater epoch would win, and the
   slot's keys would be lost. So the sentinel asks the replica for its current view and compares it
-  with the topology. While the view assigns too many slots to the master, it does not send TAKEOVER.
+  with the topology. TAKEOVER is withheld while the view assigns too many slots to the master.
   If it is unclear which node is out of date, the nodes get some seconds to settle it.
 - After the takeover: the replica is the master when its own view says so, with slots. The failover
-  ends when the views of all reachable nodes agree and the shard's other replicas follow. Until
-  then, the sentinel assigns slots to the new master that only the failed master was known to own.
+  ends when the views of all reachable nodes agree and the shard's other replicas follow. Meanwhile,
+  the sentinel gives the new master any slots that the topology still lists for the failed master.
 
 In one failover, and so in one epoch of the sentinels, only one replica is sent TAKEOVER. If the
 request is lost, it is sent again to the same replica.
 
 For SENTINEL FAILOVER of a master that is up, the sentinel sends CLUSTER FAILOVER first: a manual
-failover, which loses no writes. Only if that has no effect, it sends TAKEOVER, or with COORDINATED
-it aborts the failover.
+failover, which loses no writes. If that has no effect, the sentinel sends TAKEOVER or, with
+COORDINATED, aborts the failover.
 """
 
 # Compiled by mypyc.
@@ -74,7 +74,7 @@ class Takeover:
         self.new = new
         self.epoch = epoch  # the sentinels' failover epoch, not the cluster's config epoch
         self.request_number = (
-            0  # the serial number of the CLUSTER NODES request to await before sending more
+            0  # the CLUSTER NODES request whose reply the next CLUSTER FAILOVER waits for
         )
         self.began_at = 0
         self.sent_at = 0  # when a request was last sent
@@ -177,7 +177,7 @@ class ClusterPromotion(Promotion):
         takeover.request_number = poller.ask_again(cluster, replica)
 
     def _is_handover(self, takeover: Takeover, master: Master) -> bool:
-        """Return whether to try a manual failover: the master is up, and there is time for it."""
+        """Return whether to use a manual failover: the master is up, and none has timed out."""
         return (
             not master.has(S_DOWN)
             and master.link.commands_open
@@ -197,7 +197,7 @@ class ClusterPromotion(Promotion):
         return stale or (self._find_disputed(cluster, view) if age < DISPUTE_TIMEOUT_MS else 0)
 
     def _find_stale(self, cluster: MonitoredCluster, view: ReceivedView) -> int:
-        """Return the slots that a replica assigns to its master, but other nodes own by now."""
+        """Return the slots that a replica's view gives its master, but other nodes own by now."""
         own = view.own
         line = view.lines.get(own.master)
         if line is None:
@@ -209,7 +209,7 @@ class ClusterPromotion(Promotion):
         return stale
 
     def _find_disputed(self, cluster: MonitoredCluster, view: ReceivedView) -> int:
-        """Return the slots that a replica assigns to its master, but other masters claim, too.
+        """Return the slots that a replica's view gives its master, but other masters claim, too.
 
         The other masters' claims have smaller epochs. Either those masters do not know yet that
         they have lost the slots, or the replica does not know that its master gave the slots away

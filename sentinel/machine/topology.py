@@ -31,8 +31,9 @@ from sentrio.node.protocol.slots import ALL_SLOTS, find_ranges
 if TYPE_CHECKING:
     from sentrio.node.replication.sync.catalog.topology import CatalogTopology
 
-# How many views are merged in full. From the others, only each node's line about itself is used: in
-# a large cluster the remaining lines are redundant, and slow to process.
+# How many of the newest CLUSTER NODES replies are merged in full. From older replies, only the
+# node's line about itself is used: in a large cluster the remaining lines are redundant, and slow
+# to process.
 MAX_GOSSIP_VIEWS: Final = 16
 
 
@@ -219,7 +220,7 @@ def find_outdated(views: Mapping[str, ReceivedView]) -> set[str]:
 
 
 def _gossip(views: Mapping[str, ReceivedView]) -> list[ReceivedView]:
-    """Return the newest views, whose lines about other nodes are used."""
+    """Return the newest views. Only these are consulted for their lines about other nodes."""
     return list(views.values())[-MAX_GOSSIP_VIEWS:]
 
 
@@ -227,8 +228,8 @@ def _is_newer(line: NodeLine, own: NodeLine) -> bool:
     """Return whether another node's line about a node is newer than the node's own line.
 
     Only a node itself changes its epoch, so a greater epoch shows that the node has changed since
-    it sent its own line. But a replica's line has its master's epoch, which may grow although the
-    replica stays the same.
+    it sent its own line. The exception is a replica that still has the same master: its line shows
+    the master's epoch, which may grow although the replica is unchanged.
     """
     return line.epoch > own.epoch and (line.is_master or line.master != own.master)
 
@@ -283,8 +284,9 @@ def _locate(
 ) -> tuple[str, int]:
     """Return a node's host and port, or ("", 0) if they are unknown.
 
-    The sources are, in this order: the node itself, most of the nodes that do not flag it as
-    failing, most of all nodes, the address at which it answered, and its last known address.
+    Use the first of these that exists: the address that the node reports itself, the most common
+    address in the lines that do not flag it as failing, the most common address in all lines, the
+    address at which the node answered, and its last known address.
     """
     if view is not None and view.own.has_address:
         return view.own.host, view.own.port

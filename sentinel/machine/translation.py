@@ -22,8 +22,9 @@ from sentrio.node.protocol.client_addresses import (
 class Translation:
     """An announce-for rule: the address at which the clients in a network reach a server.
 
-    An empty host or the port 0 represents ``*`` in the statement. It means any server in ``server``
-    and ``server_port``, and no change in ``host`` and ``port``.
+    An empty host or the port 0 represents ``*`` in the statement. In ``server`` and
+    ``server_port``, it matches any server. In ``host`` and ``port``, it leaves that part of the
+    address unchanged.
     """
 
     __slots__ = ("network", "server", "server_port", "host", "port")

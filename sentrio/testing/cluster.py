@@ -108,8 +108,8 @@ class Cluster(ServerGroup[ClusterNode]):
         self._shard_count = shards
         self._replica_count = replicas
         self._sentinel_count = sentinels
-        self._first_slots: set[int] = set()  # the initial slot set of each shard of a fixture
-        self._last_view: View | None = None  # one node's view at the last health check
+        self._first_slots: set[int] = set()  # each shard's initial slots, as a bitmask
+        self._last_view: View | None = None  # a CLUSTER NODES reply from the last health check
         self._router: RouterProcess | None = None
 
     def _create_node(self, command: Command, *directives: str) -> ClusterNode:
@@ -141,7 +141,7 @@ class Cluster(ServerGroup[ClusterNode]):
         """
         directives = {
             "cluster-node-timeout": NODE_TIMEOUT_MS,
-            # As in every shipped deployment, a shard without a master does not stop other shards.
+            # Keep serving the other shards if one has no master, as Sentrio's deployments do.
             "cluster-require-full-coverage": False,
             # The sentinels decide when to fail over.
             "cluster-replica-no-failover": bool(self._sentinel_count),

@@ -1,7 +1,7 @@
 """The fork server: a process that starts a test process's servers, and kills them when it exits.
 
 The fork server exits when its connection to the test process is closed, or when that process is no
-longer its parent. The kernel guarantees both signs, even after SIGKILL, on Linux and on macOS.
+longer its parent. Both happen when the test process exits, even by SIGKILL, on Linux and on macOS.
 Before it exits, the fork server kills all servers and removes their folders.
 
 The fork server imports Sentrio once, so Sentrio servers can be forked from it. They then start in a
@@ -153,7 +153,7 @@ def _import_program(name: str) -> Callable[[Sequence[str]], int]:
     """Import a Sentrio server, so that forks share its memory, and return its main function."""
     from sentrio import programs
 
-    # Otherwise, the main functions would import these modules again in each fork.
+    # Import these modules before forking. Otherwise, each fork would import them again.
     if name == "sentinel":
         import sentrio.sentinel.composition
     if name == "router":
@@ -204,8 +204,8 @@ def _execute(command: Sequence[str], variables: Mapping[str, str]) -> NoReturn:
 def _run_program(
     run: Callable[[Sequence[str]], int], words: Sequence[str], variables: Mapping[str, str]
 ) -> int:
-    # Set only the changed variables: setproctitle finds the command line from the variables'
-    # addresses.
+    # Set only the variables that differ. Setting a variable moves it in memory, and setproctitle
+    # needs the original addresses of the variables to locate the command line.
     os.environ.update(variables.items() - os.environ.items())
     # DEBUG RESTART starts a new Python interpreter with these arguments.
     sys.argv = [str(Path(__file__).parents[1] / "__main__.py"), *words]

@@ -47,16 +47,17 @@ DOWN_AFTER_MS: Final = 2000
 FAILOVER_TIMEOUT_MS: Final = 10_000
 PERIODS: Final = {"info-period": 500, "publish-period": 200}
 """The intervals at which fixture sentinels send INFO and hello messages, in
-milliseconds. Tests wait for both; the defaults are up to 10 seconds.
+milliseconds. Tests have to wait for both, and the default intervals are up to 10 seconds.
 """
 MAX_DISCONNECTIONS: Final = 3
-"""How many times `empty` retries because a connection was closed."""
+"""How many times `ServerGroup.empty` retries because a connection was closed."""
 REPLICA_TIMEOUT_MS: Final = 1000
-"""How long `empty` waits for replicas to apply their master's flush."""
+"""How long `ServerGroup.empty` waits for replicas to apply their master's flush."""
 SYNC_AT_ONCE: Final = ("--repl-diskless-sync-delay", "0")
 """Makes a master start a full sync immediately. By default, it waits for more replicas first."""
 FIXTURE_DIRECTIVES: Final[Directives] = {
-    # A killed server must not lose data. The kernel keeps what the process has written.
+    # A killed server must not lose data. That needs no fsync, because the kernel keeps what the
+    # process has written.
     "appendonly": True,
     "appendfsync": "no",
     "save": "",
@@ -65,7 +66,7 @@ FIXTURE_DIRECTIVES: Final[Directives] = {
 SETTINGS: Final = ("CONFIG", "GET", "*")
 USERS: Final = ("ACL", "LIST")
 VARYING: Final = frozenset(("slaveof", "replicaof"))
-"""Directives that `empty` does not restore, because failovers change them."""
+"""Directives that `ServerGroup.empty` does not restore, because failovers change them."""
 
 
 class ServerGroup(FaultTarget, Generic[N]):
@@ -306,7 +307,8 @@ class ServerGroup(FaultTarget, Generic[N]):
         """Return whether a node should use synchronous replication once the group has sentinels."""
         if self.sync_replication is None:
             return node.is_ours and self.directives.get("appendonly") not in (False, "no")
-        # A fixture's custom engine command may also start a Sentrio node.
+        # `is_ours` does not recognize a custom engine command that starts a Sentrio node, so also
+        # accept the nodes that run the fixture's engine.
         is_engine = self._is_fixture and node.command == self.nodes[0].command
         return self.sync_replication and (node.is_ours or is_engine)
 
@@ -331,8 +333,8 @@ class ServerGroup(FaultTarget, Generic[N]):
         server.directives += format_directives(self._encryption)
         if server.is_ours:
             server.variables = prepare_clock(server.folder, ours=True)
-        # An embedded node shares its process with its clients, so the proxy could not tell their
-        # connections apart.
+        # An embedded node gets no proxy. The proxy identifies a connection's sender by process, and
+        # an embedded node shares its process with the test's clients.
         if not server.is_embedded:
             server.use_proxy(get_launcher().proxy)
 
@@ -413,8 +415,8 @@ class ServerGroup(FaultTarget, Generic[N]):
     def wait_until_whole(self, timeout: float = TIMEOUT) -> None:
         """Wait until the group is whole (healthy). Raises NotWhole after ``timeout`` seconds.
 
-        Servers that are killed, paused or cut off do not count. So within the block of such an
-        outage, this waits for the failover.
+        Servers that are killed, paused or cut off are ignored. So while a master has such a fault,
+        this method waits for the failover.
 
         Example::
 

@@ -44,9 +44,9 @@ def check_in_sync(
 ) -> list[ServerProcess]:
     """Check that a master is serving and its in-sync set is complete. Raises NotWhole.
 
-    The set must contain all eligible replicas, which are returned. If all Sentrio sentinels are
-    available, all of them must store the set. ``sentinels`` lists all sentinels of the group.
-    Without a majority of them the set cannot change, so nothing is checked.
+    Return the eligible replicas, all of which must be in the set. ``sentinels`` lists all sentinels
+    of the group. If all Sentrio sentinels are available, all of them must store the set. If no
+    majority of them is available, the set cannot change, so nothing is checked.
     """
     voters = [sentinel for sentinel in sentinels if sentinel.is_ours]
     available = sum(sentinel.is_available and not sentinel.outages for sentinel in voters)

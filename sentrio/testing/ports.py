@@ -25,8 +25,8 @@ from typing import Final
 HOST: Final = "127.0.0.1"
 SINGLE_PORTS: Final = range(22000, 30400)
 RANGE_PORTS: Final = range(10500, 12000)
-"""The ports that `free_port_range` picks from. They do not overlap SINGLE_PORTS, even at offsets of
-10,000 and 20,000.
+"""The ports that `free_port_range` picks from. These ports stay outside SINGLE_PORTS
+even when 10,000 or 20,000 is added for the cluster bus or a sentinel.
 """
 MAX_RANGE: Final = 100
 

@@ -75,8 +75,8 @@ class ServerProcess(FaultTarget):
     """
 
     forks: ClassVar[bool] = True
-    """Whether Sentrio servers are forked from the fork server. Forks start in a tenth of the time,
-    and share memory.
+    """Whether Sentrio servers are forked from the fork server. Forks start ten times as fast as a
+    new interpreter, and share memory.
     """
     fork_servers: ClassVar[int] = 1
     """How many fork servers are used in rotation. All forks of one fork server share a hash seed.
@@ -253,7 +253,8 @@ class ServerProcess(FaultTarget):
         Raises StartFailed if the process exits, or does not answer within ``timeout`` seconds. A
         server that has exited can start again, with the same port and folder.
         """
-        # The default cluster bus port may be in use as an ephemeral port, so try other ports.
+        # The default cluster bus port (port + 10000) is not reserved, and an outgoing connection
+        # may be using it. If so, retry on another port, unless others may know the current one.
         may_move = self._handle is None and self.proxy is None
         for _ in range(MAX_START_ATTEMPTS - 1 if may_move else 0):
             try:
@@ -517,7 +518,7 @@ class ServerProcess(FaultTarget):
 
     @property
     def members(self) -> Sequence[ServerProcess]:
-        """A list with only this server, since a fault of this target affects no other server."""
+        """The servers that a fault of this target affects: only this server."""
         return [self]
 
     @property

@@ -3,10 +3,10 @@
 The proxy is a single-threaded event loop. While no fault is active, forwarding a chunk costs two
 system calls, and the proxy does not look up the sender of a connection.
 
-A cut behaves like a broken network: connections stay open but carry no data, and what was sent
-arrives after the cut ends, unless the sender has given up. There is one difference. The kernel
-accepts new connections before the proxy can prevent it, so they are established and stay silent,
-whereas on a broken network they would not be established at all.
+A cut (a network partition) behaves like a broken network: connections stay open but carry no data,
+and what was sent arrives after the cut ends, unless the sender has given up. There is one
+difference. The kernel accepts new connections before the proxy can prevent it, so they are
+established and stay silent, whereas on a broken network they would not be established at all.
 
 Only the standard library may be imported here. The process starts without importing the `sentrio`
 package (see `proxy.py`), which lets it start in a few hundredths of a second.
@@ -41,8 +41,8 @@ IN: Final = select.POLLIN
 OUT: Final = select.POLLOUT
 GONE: Final = getattr(select, "EPOLLRDHUP", 0)
 """The poll event for a peer that has closed its connection. Unlike IN, it is not triggered by data.
-On systems without this event, a connection that was opened and abandoned during a cut still reaches
-the server.
+On systems without this event, a connection that was opened and closed again during a network
+partition still reaches the server once the partition ends.
 """
 
 CHUNK_BYTES: Final = 256 * 1024
@@ -74,7 +74,7 @@ Find = Callable[
 
 
 class NetworkFault:
-    """A cut or a delay between servers.
+    """A network partition or a delay between servers.
 
     side     the names of the affected servers
     others   the names on the other side; None: all other servers
@@ -328,7 +328,7 @@ class ProxyLink:
         return min(self.bytes_left or CHUNK_BYTES, rate // 20 or CHUNK_BYTES, CHUNK_BYTES)
 
     def count_from_server(self, size: int) -> None:
-        """Charge ``size`` bytes from the server to the rate limit and to the byte limit."""
+        """Count ``size`` bytes from the server against the rate limit and the byte limit."""
         assert self.far is not None
         if self.route.rate:
             self.far.throttle(size / self.route.rate)

@@ -1,8 +1,8 @@
 """A node's side of the catalog, which replaces gossip's decisions under synchronous replication.
 
-The sentinels' catalog (:mod:`sentrio.node.replication.sync.catalog`) decides which nodes are
-members, which have failed, and which shard owns each slot. The bus only announces that the catalog
-has a new epoch, and which node has been promoted in a shard.
+The sentinels' catalog (:mod:`sentrio.node.replication.sync.catalog`) decides which nodes belong to
+the cluster, which have failed, and which shard owns each slot. The bus only announces that the
+catalog has a new epoch, and which node has been promoted in a shard.
 
 - :mod:`.client` finds or creates the cluster's catalog, and decides when to poll and to propose.
 - :mod:`.view` applies the catalog to this node's view of the cluster.

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from sentrio.node.replication.sync.catalog.messages import CatalogResponse
 
 # The intervals for polling all sentinels. IDLE is the normal one. ALERT applies while a node of
-# this node's shard seems to be down, and FAST while a command or this node's own recovery is
-# waiting.
+# this node's shard seems to be down, and FAST while a command or a change of this shard's slots
+# waits for the catalog, or while the catalog lists this node as failed.
 IDLE_POLL_MS: Final = 10_000
 ALERT_POLL_MS: Final = 1_000
 FAST_POLL_MS: Final = 200
@@ -56,7 +56,7 @@ class CatalogClient:
         self._abandoned: set[str] = set()  # the IDs of catalogs that the sentinels have lost
         # The result of `_describe_myself` that was last announced to the other nodes.
         self._published: tuple[object, ...] = ()
-        self._broadcast: tuple[object, ...] = ()  # the state that the last PONG broadcast carried
+        self._broadcast: tuple[object, ...] = ()  # the state sent in the last PONG broadcast
         self._planned: tuple[object, ...] = ()  # the inputs of the last plan
         self._wanted: Batch | None = None  # the batch that the last plan produced
         # This master's config epoch when the catalog last did not list its shard.
@@ -64,7 +64,8 @@ class CatalogClient:
         self._poll_interval = IDLE_POLL_MS
         self._urgent_until = 0
         self._changed_at = 0  # when this node's copy of the catalog last changed
-        # Since when this node has been the only candidate to create the catalog (see `_may_found`).
+        # When this node began to wait for an owner of lower slots to create the catalog. After a
+        # node timeout, this node creates the catalog itself (see `_may_found`).
         self._founder_since = 0
         self._founder_nodes = 0  # how many other nodes were known at `_founder_since`
 
@@ -101,7 +102,7 @@ class CatalogClient:
         self._urgent_until = self._machine.now + URGENT_MS
 
     def note_promotion(self) -> None:
-        """Note that this node has begun to serve as its shard's recorded master."""
+        """Plan the proposals again, because this node now serves as its shard's recorded master."""
         self._planned = ()
 
     # Joining, leaving and creating a catalog.
@@ -173,7 +174,7 @@ class CatalogClient:
     # Messages on the cluster bus.
 
     def publish(self) -> Publication | None:
-        """Return the catalog ID and epochs for pings, or None without sync-replication."""
+        """Return the catalog ID and epochs to send in pings, or None if sync-replication is off."""
         if not self.is_enabled:
             return None
         master_epoch = self._machine.shard.driver.master_epoch()
@@ -200,7 +201,7 @@ class CatalogClient:
             self.follower.note_epoch(epoch, self._machine.now)
 
     def note_meeting(self) -> None:
-        """Note a CLUSTER MEET that involves this node, which lets a removed node rejoin."""
+        """Note a CLUSTER MEET that involves this node, so that it may rejoin if it was removed."""
         self.planner.is_invited = True
         self._planned = ()
 
@@ -219,7 +220,11 @@ class CatalogClient:
         )
 
     def _announce_changes(self) -> None:
-        """Broadcast a PONG if this node's state has changed, since most links carry no pings."""
+        """Broadcast a PONG if this node's state has changed.
+
+        Other nodes might not learn of the change otherwise, because with a catalog most links carry
+        no regular pings.
+        """
         old, new = self._published, self._describe_myself()
         self._published = new
         if old and new != old and (old[0] or new[0]):

@@ -24,8 +24,8 @@ KINDS: Final = (DIRECTIVE, USER, LIBRARY, MODULES)
 PROPOSER_BITS: Final = 32
 ENTRY_OVERHEAD_BYTES: Final = 64
 MAX_DEFINITION_BYTES: Final = 5 * 1024 * 1024
-"""The limit for the total size of all definitions. A sentinel rewrites the definitions with each
-vote, so a higher limit would delay failovers.
+"""The limit for the total size of all definitions. A sentinel writes them all to disk each time it
+votes, so a higher limit would delay failovers.
 """
 # How many entries for deleted users and libraries are kept. The oldest are dropped first.
 MAX_TOMBSTONES: Final = 1_000
@@ -60,7 +60,9 @@ class Proposal(NamedTuple):
 
 
 class Definitions:
-    """A node's copy of the definitions, and its proposals. ``version`` changes with either.
+    """A node's copy of the definitions, and the changes to them that the node proposes.
+
+    ``version`` is incremented whenever the entries or the proposals change.
 
     >>> definitions = Definitions()
     >>> definitions.propose([Proposal((USER, b"app"), 7, b"on", max_stamp=0)])
@@ -88,7 +90,7 @@ class Definitions:
         return {key: entry for key, entry in self.entries.items() if key[0] in kinds}
 
     def propose(self, proposals: Iterable[Proposal]) -> None:
-        """Add proposals. They are repeated until they are decided or dropped."""
+        """Add proposals. Each stays pending until the catalog accepts it or it becomes obsolete."""
         self.proposals = list(filter(self._is_open, [*self.proposals, *proposals]))
         self.version += 1
 

@@ -6,7 +6,8 @@ more than `cluster-mesh-limit` nodes, a node opens a link only
 
 - to the nodes of its own shard, and of a shard with which it exchanges slots;
 - to a node that has opened a link to it;
-- to random nodes until one has linked back, which tells the node its own address;
+- to random nodes until one has linked back, because a node learns its own address from an inbound
+  link;
 - to all nodes, while its clients are subscribed to anything, while it publishes the routers'
   addresses, for a change of users that all nodes must confirm, and while it is cut off from the
   sentinels. Such a node is *fully linked*.
@@ -27,7 +28,7 @@ FULLY_LINKED_TIMEOUT_MS: Final = 60_000
 # How long a node that has just linked to all others waits for them to link back.
 LINK_TIMEOUT_MS: Final = 2_000
 # How long the sentinels may be silent before a node with an outdated catalog links to all nodes.
-# The time is long, because opening links makes an overloaded host worse.
+# The time is long because the silence may be due to overload, and opening links adds more load.
 MAX_SILENCE_MS: Final = 10_000
 
 
@@ -53,7 +54,7 @@ class LinkPolicy:
 
     @property
     def is_fully_linked(self) -> bool:
-        """Whether this node links to all others, although they do not link to each other."""
+        """Whether this node currently links to all others, although the mesh is sparse."""
         return self.is_sparse and self._machine.now < self._fully_linked_until
 
     def update(self) -> None:
@@ -61,7 +62,8 @@ class LinkPolicy:
         machine = self._machine
         state = self._state
         view = machine.catalog.view
-        # A node that is joining does not know the size of the cluster yet.
+        # A node that the catalog does not list yet is still joining. It does not know the size of
+        # the cluster, so it assumes that the cluster is large.
         self.is_sparse = (
             (self.is_large or not view.lists(machine.myself))
             and machine.catalog.is_binding

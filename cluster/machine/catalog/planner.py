@@ -10,7 +10,7 @@ the catalog gets                from
 a node's address and role       the node's report
 a shard's master, a new shard   the report of the master that the shard's record has promoted
 changes of a shard's slots      that master
-that a node has failed          any node that has that from a majority of the sentinels
+that a node has failed          any node that hears so from a majority of the sentinels
 that it has recovered           the node itself, once no majority considers it down
 the voters                      the master of the first shard, which copies them from its record
 =============================== ===============================================================
@@ -65,7 +65,7 @@ class CatalogPlanner:
                 self.removals.pop(name, None)
 
     def find_voters(self, follower: CatalogFollower) -> tuple[str, ...]:
-        """Return the sentinels that should vote on the epoch after the proposed one.
+        """Return the sentinels that should be the catalog's voters once the proposal is accepted.
 
         Masters may be configured with different sentinels for a while, so only the master of the
         first live shard changes the voters.
@@ -107,9 +107,9 @@ class CatalogPlanner:
         return draft
 
     def add_reports(self, draft: TopologyDraft, follower: CatalogFollower) -> None:
-        """Add the reports of other nodes to ``draft``, which saves each of them a proposal."""
+        """Add other nodes' reports to ``draft``, so that those nodes need not propose them."""
         reports = follower.list_reports(self._machine.now)
-        # Of two new shards with the same slot, the greater config epoch gets it, as in Redis.
+        # If two new shards claim a slot, the one with the greater config epoch wins, as in Redis.
         for report in sorted(reports, key=lambda report: -report.config_epoch):
             if report.node != self._state.myself.name and report.node not in self.removals:
                 self._enter(draft, report, follower.catalog.epoch + 1)
@@ -152,8 +152,8 @@ class CatalogPlanner:
             return entry
         if known.master and master and known.shard == myself.shard in topology.shards:
             master = known.master  # a failover is recorded in the shard's entry instead
-        # Only the first non-zero offset is recorded. The offset merely decides whether clients are
-        # told about the replica.
+        # Only the first non-zero offset is recorded. The exact value does not matter: it is used
+        # only to hide replicas whose offset is 0 from clients.
         return entry._replace(
             ip=entry.ip or known.ip, master=master, offset=offset and (known.offset or offset)
         )

@@ -72,8 +72,8 @@ class CatalogView:
         """Return whether a node uses, or may be using, synchronous replication."""
         if node.flags & SYNC or self.lists(node):
             return True
-        # No packet has arrived from the node yet. Nodes with synchronous replication always have
-        # NOFAILOVER, a flag that `nodes.conf` and gossip preserve.
+        # If no packet has arrived from the node yet, guess from NOFAILOVER. Nodes with synchronous
+        # replication always have that flag, and `nodes.conf` and gossip preserve it.
         return not node.data_received and node.flags & NOFAILOVER != 0
 
     def decides_health(self, node: ClusterNode) -> bool:
@@ -164,7 +164,10 @@ class CatalogView:
         return names
 
     def _is_in_contact(self, node: ClusterNode) -> bool:
-        """Return whether a node has sent packets recently, which may be newer than the catalog."""
+        """Return whether a node has sent packets recently.
+
+        What those packets say about the node may be more recent than its catalog entry.
+        """
         machine = self._machine
         is_linked = node.link is not None and node.link.open and node.name in self.announcements
         return is_linked and machine.now - node.data_received < machine.settings.node_timeout // 2
@@ -270,8 +273,8 @@ class CatalogView:
             return
         gained = entry.slots & ~had & ~kept
         for node in state.others():
-            # A node without synchronous replication has won these slots by Redis's rules. The
-            # listed shard is about to release them.
+            # If a node without synchronous replication has a greater config epoch, it has won its
+            # slots by Redis's rules. Leave them with it: the catalog's shard will give them up.
             if node.config_epoch > entry.config_epoch and not self.takes_part(node):
                 gained &= ~slot_bits(node.slots)
         # Unassign only the slots that no listed shard owns. Other slots stay with this master until

@@ -51,7 +51,9 @@ class _Publisher:
         self.leased_until = 0
         # The version and the deadline of each update that has yet to be acknowledged.
         self.awaited: deque[tuple[int, int]] = deque()
-        self.is_late = False  # it has missed an acknowledgement deadline, and sent none since
+        # Whether the publisher has missed an acknowledgement deadline, and has not acknowledged
+        # anything since.
+        self.is_late = False
 
     def is_urgent(self, now: int) -> bool:
         """Return whether this publisher must be told of subscription changes at once."""
@@ -90,7 +92,8 @@ class Announcer:
     def has_subscribers(self) -> bool:
         """Whether any client is subscribed, not counting the sentinels' hello channel.
 
-        Sentinels publish to each node on which they listen, so they need no forwarding.
+        Sentinels publish directly to each node on which they listen, so hello messages need no
+        forwarding.
         """
         return len(self._counts) > ((CHANNEL, HELLO_CHANNEL) in self._counts)
 
@@ -115,7 +118,8 @@ class Announcer:
         publisher = self._publishers.get(link)
         if publisher is None:
             return  # the first update exceeded cluster-link-sendbuf-limit and closed the link
-        # A node that can send but not receive would delay every SUBSCRIBE if it kept its lease.
+        # Grant no lease to a publisher that has stopped acknowledging. If it can send but not
+        # receive, every SUBSCRIBE would wait for it for as long as its lease is renewed.
         if update.lease and not publisher.is_late:
             publisher.leased_until = self._machine.now + LEASE_MS
             self._send(publisher, lease=update.lease)
@@ -164,7 +168,7 @@ class Announcer:
         return self._is_known(self._version)
 
     def await_acknowledgements(self, confirm: Callable[[], None]) -> None:
-        """Call ``confirm`` when the subscriptions so far may be confirmed."""
+        """Call ``confirm`` once all updates sent so far are acknowledged or have timed out."""
         self._waiters.append((self._version, confirm))
 
     def advance(self, now: int) -> int | None:

@@ -2,8 +2,8 @@
 
 A message that a node seems not to want is buffered until that node has granted a lease. The grant
 carries the node's latest subscriptions, which decide whether the message is sent. If the grant
-takes too long, or the node wants a later message, all buffered messages are sent, which preserves
-their order.
+takes too long, or the node wants a later message, all buffered messages are sent first, so that the
+node receives messages in order.
 """
 
 from __future__ import annotations
@@ -83,11 +83,11 @@ class Forwarder:
     # Links.
 
     def note_new_link(self) -> None:
-        """Note that an outbound link has opened, which gets all messages at first."""
+        """Note a new outbound link. Its peer gets every message until it grants a lease."""
         self._all_leased_until = 0
 
     def attach(self, link: ClusterLink) -> None:
-        """Begin to filter on an outbound link, whose node announces its subscriptions."""
+        """Start filtering messages on an outbound link whose peer announces its subscriptions."""
         if link not in self._subscribers and link.node is not None:
             self._subscribers[link] = _Subscriber(link, link.node)
 

@@ -20,8 +20,8 @@ WILDCARD: Final = 2
 Topic = tuple[int, bytes]
 """A subscription topic, as (kind, name)."""
 EVERYTHING: Final[Topic] = (WILDCARD, b"")
-"""The wildcard topic. A node announces it to receive all messages when its list of topics is
-incomplete.
+"""The wildcard topic. A node announces it to receive all messages when its topics are too many, or
+change too quickly, to be announced one by one.
 """
 REMOVED: Final = -1
 """The count of a topic that no longer has subscribers."""

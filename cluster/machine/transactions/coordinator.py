@@ -7,8 +7,8 @@ cycle of waiting transactions can form.
 
 **The commit** begins when all locks are held. One of the changed shards is the *decider*.
 
-1. Shards that were only read release their locks, which proves that they still held them. All
-   changed shards except the decider are prepared.
+1. Shards that were only read release their locks. Their replies prove that they held the locks
+   until then. All changed shards except the decider are prepared.
 2. The decider commits.
 3. The prepared shards commit.
 
@@ -138,7 +138,10 @@ class CoordinatorDriver:
         raise NotImplementedError
 
     def forget(self, node: object, txid: bytes) -> None:
-        """Tell the deciding node, eventually, that all shards have committed a transaction."""
+        """Tell the deciding node that all shards have committed, so it can drop its decision.
+
+        The message need not be sent at once.
+        """
 
 
 class KnownLocks:
@@ -194,9 +197,10 @@ class _Shard:
 class Coordinator(Execution):
     """The coordinator of one attempt to run a transaction across shards.
 
-    ``txid`` is unique, and ``tokens`` has the last fencing token of each node. After any exception,
-    the caller must send the messages of :meth:`abort`. The callback ``before_first_round`` may ask
-    for further locks. It runs only if a plan needs a reply before the commit.
+    ``txid`` must be unique to the attempt. ``tokens`` has the last fencing token received from each
+    node. After any exception, the caller must send the messages of :meth:`abort`. The callback
+    ``before_first_round`` may ask for further locks. It runs only if a plan (the generator that
+    executes a command as steps) needs a reply before the commit.
 
     With ``collects_steps``, a plan that needs a reply yields an empty round instead of messages.
     The caller may run other plans, and must then call :meth:`send_collected` before it resumes any
@@ -397,8 +401,9 @@ class Coordinator(Execution):
         yield from self._exchange(asked, messages)
         if decider is not None and token and any(shard.is_prepared for shard in shards):
             if self._tokens[decider.node] != token:
-                # The decider's token has changed. A prepared shard may have asked the decider
-                # before the transaction arrived there, and then aborted.
+                # The decider changes its token whenever it reports a transaction as absent. So a
+                # prepared shard may have asked about this transaction before it reached the
+                # decider, and aborted its part. Committing would then be unsafe.
                 raise AttemptFailed(True)
 
     def _make_vote(self, shard: _Shard, decider: _Shard | None) -> Message:
@@ -427,8 +432,8 @@ class Coordinator(Execution):
         if not prepared:
             return
         for shard in prepared:
-            # Name a slot that the shard has locked, so that no other shard's part of the
-            # transaction mistakes this COMMIT for its own.
+            # Name a slot that the shard has locked. If the COMMIT reaches another shard of the same
+            # transaction by mistake, that shard then rejects it.
             shard.missing = {shard.slot: False}
         messages = [self._make_message(shard, COMMIT, []) for shard in prepared]
         for each in messages:
@@ -506,7 +511,9 @@ class Coordinator(Execution):
                 ):
                     failure = error
         if self.may_offload:
-            yield from self._claim(shards)  # even after a failure, or child processes would linger
+            # Claim the tickets even after a failure. Otherwise the child processes that hold the
+            # replies would keep running.
+            yield from self._claim(shards)
         if failure is not None:
             raise failure
 
@@ -550,8 +557,9 @@ class Coordinator(Execution):
             if not self._is_time_fixed or not self._time:
                 self._time = max(self._time, int(items[2][1:-2]))
         if status == REFUSED:
-            # Discount the writes that did not run. A script may continue after the refusal, and
-            # must then not need a commit at a node that refuses writes.
+            # Do not count the writes that did not run. A script may continue after the refusal. If
+            # the shard still counted as changed, it would need a commit, which its node might
+            # refuse too.
             for step in shard.sent[len(items) - FIRST_REPLY - 1 :]:
                 shard.writes -= step.is_write
             raise StepRefused(items[-1])
@@ -593,8 +601,8 @@ class Coordinator(Execution):
             for each in others:
                 assert not each.steps, "a step is left out of the commit"
                 assert not each.missing, "a lock is missing at the commit point"
-                # Catches the model's EARLY_FORGET bug. Without the coordinator, the decider asks
-                # only the shards that its decision names.
+                # Catches the model's EARLY_FORGET bug. If the coordinator is lost, the decider
+                # checks only the shards named in its decision before it discards that decision.
                 assert each.is_prepared == (each.slot in slots), "the decision omits a shard"
 
     def _assert_all_ended(self) -> None:

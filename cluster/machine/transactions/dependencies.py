@@ -19,11 +19,11 @@ SHARD_NAME_LENGTH: Final = 10  # how many characters of the random shard ID an L
 EPOCH_SHIFT: Final = 36  # an LSN's upper bits are the epoch of the master that assigned it
 
 # The record types in a log entry. Each comment describes the words that follow the type.
-SEEN_RECORD: Final = b"seen"  # a prepared part's LSN, or in a snapshot each shard's highest
+SEEN_RECORD: Final = b"seen"  # a prepared part's LSN; in a snapshot, each shard's highest LSN
 COMMIT_RECORD: Final = b"commit"  # the transaction's ID, time and LSNs (the decision's first)
 GAP_RECORD: Final = b"gap"  # see `Gap.encode`
 LOSS_RECORD: Final = b"loss"  # the sentinels' description of the loss that opened the last gap
-CLOSE_RECORD: Final = b"close"  # the number up to which gaps are closed, and a report
+CLOSE_RECORD: Final = b"close"  # the LSN number up to which gaps are closed, and a report
 
 
 def parse_lsns(text: bytes) -> list[tuple[bytes, int]]:
@@ -99,8 +99,9 @@ class Dependencies:
     ) -> list[list[bytes]]:
         """Start assigning LSNs as the master of ``epoch``. Return any records that open a gap.
 
-        ``loss`` is what the sentinels have recorded about the shard's last loss of writes, or b"".
-        ``prepared`` has the LSN of each prepared part, by transaction ID.
+        ``loss`` is the sentinels' description of the last time that the shard lost writes, or b"".
+        A gap is opened if the log does not mention that loss yet. ``prepared`` has the LSN of each
+        prepared part, by transaction ID.
         """
         self.shard = shard[:SHARD_NAME_LENGTH]
         self._first = epoch << EPOCH_SHIFT

@@ -27,7 +27,8 @@ RECOVERY_PREFIX: Final = b"recovery"
 class SlotLocks:
     """The locks that transactions hold or wait for. A transaction is known by its ID.
 
-    While ``is_closed`` is set, all slots count as locked by a recovery that has yet to begin.
+    While ``is_closed`` is set, all slots count as locked. The shard is then waiting for the
+    transaction that rolls back incomplete transactions (:mod:`.rollback`).
 
     >>> locks = SlotLocks()
     >>> locks.acquire(b"reader", {7: False}), locks.acquire(b"writer", {7: True, 8: True})
@@ -78,7 +79,7 @@ class SlotLocks:
         """Take all these locks or none. Return whether they were taken.
 
         A transaction that already holds locks skips the queue, because the queued transactions may
-        be waiting for it.
+        be waiting for those locks, and queueing behind them would deadlock.
         """
         if txid not in self.held and (
             _meets(locks, self._queued) or (_meets(locks, self._reserved) and not self.is_closed)
@@ -171,7 +172,8 @@ def _find_conflict(holders: dict[bytes, bool] | None, is_exclusive: bool, asker:
     if holders is not None:
         for txid, is_theirs_exclusive in holders.items():
             if txid != asker:
-                # An exclusive holder is the only one, so the first other holder decides.
+                # Checking one other holder is enough: a slot has either one exclusive holder or
+                # only shared holders.
                 return txid if is_exclusive or is_theirs_exclusive else b""
     return b""
 

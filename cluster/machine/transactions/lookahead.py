@@ -1,9 +1,9 @@
 """Read-ahead for a transaction that repeatedly moves elements from one list to another.
 
 A move between two slots has to read its element before it can push it. The workers of a job queue
-make the same move one after the other, so one read fetches the elements for several moves. The list
-is locked, so the prefetched elements stay valid until the transaction itself changes the list in
-another way.
+repeat the same move, and such moves can share a transaction, so one read fetches the elements for
+several moves. The list is locked, so the prefetched elements stay valid until the transaction
+itself changes the list in another way.
 """
 
 # Compiled by mypyc with -O2.

@@ -52,13 +52,15 @@ USE: Final = b"USE"  # keys of this shard that the next command uses without nam
 # Steps that have a reply.
 #
 # CHECK checks a command's ACL permissions, and for a write the memory and disk limits. The reply is
-# what the command returns without any data. For a script, it is the source and Lua's memory limit.
+# what the command would return if its keys did not exist. For a script, the reply is the script's
+# source and Lua's memory limit.
 CHECK: Final = b"CHECK"
 # Checks permissions only. The words are the context for ACL LOG (empty to log nothing) and a
-# command. The reply is OK or the denial, which does not count as a refusal of the step.
+# command. The reply is OK or the ACL error. That error is an ordinary step reply, and does not make
+# the status REFUSED.
 PERMIT: Final = b"PERMIT"
-# Is refused if the memory or disk limits would refuse a write command. The only word is the
-# command's name, before any `rename-command`.
+# Checks only the memory and disk limits. The step is refused if they would refuse a write command.
+# The only word is the command's name, before any `rename-command`.
 ADMIT: Final = b"ADMIT"
 READ: Final = b"READ"  # a command that changes nothing
 WRITE: Final = b"WRITE"  # a single-slot write, executed now and undone if necessary
@@ -80,7 +82,8 @@ ADOPT: Final = b"ADOPT"
 SEND: Final = b"SEND"
 # Receives a chunk of a command's input. The words are the chunk's number, the chunk and a name.
 RECEIVE: Final = b"RECEIVE"
-# Like RECEIVE, but for a temporary key, whose database follows. The node logs the chunk.
+# Like RECEIVE, but the node stores the chunk in a temporary key, and logs it. A further word gives
+# the key's database.
 STAGE: Final = b"STAGE"
 DEFER: Final = b"DEFER"  # a command that is executed at the commit
 # Wraps the kind and the words of a read-only step. If the step is slow, a child process executes
@@ -102,7 +105,7 @@ REFUSED: Final = b"+REFUSED\r\n"  # a step was refused; its error follows the ea
 IS_PREPARED: Final = "prepared"
 IS_COMMITTED: Final = "committed"  # followed by a space and the transaction's time
 IS_ABSENT: Final = "absent"  # the transaction has ended, or will never commit here
-IS_UNDECIDED: Final = "undecided"  # a recovery that is still in progress: ask again
+IS_UNDECIDED: Final = "undecided"  # a rollback transaction is still in progress: ask again
 IS_ELSEWHERE: Final = "elsewhere"  # the node cannot answer for that slot
 
 # The push message that grants queued locks. The transaction's ID and CRLF follow.
@@ -138,7 +141,7 @@ class TransferFailed(Exception):
 
 
 class TransactionRequest:
-    """A parsed request. ``steps`` has the kind and the words of each step but TIME and LSNS."""
+    """A parsed request. ``steps`` has (kind, words) for each step except TIME and LSNS."""
 
     __slots__ = ("txid", "mode", "locks", "ending", "slots", "time", "lsns", "steps")
 
@@ -192,14 +195,17 @@ def is_overwritten(name: bytes, flags: Sequence[str]) -> bool:
     """
     if name == b"renamenx":
         return "OW" in flags
-    # SINTERSTORE declares that it reads its destination, too.
+    # SINTERSTORE only overwrites its destination, although its key flags say that it also reads it.
     return "update" in flags and ("OW" in flags or name == b"sinterstore")
 
 
 def make_request(
     txid: bytes, mode: bytes, locks: Locks, ending: bytes, slots: list[int], is_logged: bool
 ) -> list[bytes]:
-    """Return a request without steps. ``is_logged``: the participant may have to log something."""
+    """Return a request without steps.
+
+    ``is_logged`` must be True if the participant may have to write to its log for the request.
+    """
     name = b"TRANSACTION" if is_logged else b"TRANSACTION_RO"
     shared, exclusive = format_locks(locks)
     return [b"CLUSTER", name, txid, mode, shared, exclusive, ending, format_numbers(slots)]

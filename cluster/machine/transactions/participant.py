@@ -12,9 +12,10 @@ Invariants:
 
 - The decider commits only an open part, and aborts an open part when another shard asks about it.
   So it answers "absent" only for a transaction that can never commit, and need not log aborts. The
-  exception is a recovery transaction, which stays open, so that the other shard has to ask again.
-- If the question arrives before the request that opens the part, the decider changes its ``token``.
-  The coordinator compares tokens, and then aborts.
+  exception is a recovery transaction (:mod:`.rollback`). It stays open, and the other shard has to
+  ask again.
+- If another shard asks before the request that opens the part has arrived, the decider changes its
+  ``token``. The coordinator notices the changed token, and aborts.
 - A decision is kept until no shard is prepared for it any more.
 - Shards are addressed by a slot, which does not move while it is locked or has a decision. So if a
   prepared shard owns the decider's slot, the decider has lost its part without committing.
@@ -23,7 +24,7 @@ Invariants:
 - All parts execute their commands as of the same time. The coordinator chooses that time, and the
   decision records it. A slot in which a key has expired since then cannot be locked any more.
 
-:mod:`.invariants` asserts what one participant can see of these rules.
+:mod:`.invariants` asserts the parts of these rules that a single participant can check.
 """
 
 # Compiled by mypyc with -O2.
@@ -75,8 +76,8 @@ from sentrio.node.protocol.retries import MIXED_RELEASES
 
 # How long a coordinator may be silent, or leave a prepared part or a decision unresolved.
 COORDINATOR_TIMEOUT_MS: Final = 1_000
-# An unprepared part is aborted after this long without a request. The timeout cleans up after a
-# recovery that has died, or after a bug.
+# An unprepared part is aborted after this long without a request. The timeout frees the locks of a
+# recovery transaction whose coordinator has died, and any locks leaked by a bug.
 MAX_OPEN_MS: Final = 10_000
 RETENTION_MS: Final = 120_000  # how long replies are kept for the coordinator to fetch
 MAX_RETAINED_BYTES: Final = 64 * 1024 * 1024  # the limit for unfetched replies and decisions
@@ -89,8 +90,8 @@ OUTCOME_RECORD: Final = b"committed"
 FORGET_RECORD: Final = b"forget"
 DECISION_LSN_RECORD: Final = b"lsn"  # follows the outcome that it belongs to
 
-# Marks a change that holds a record of `Dependencies`, starting at its fourth word. The commit
-# applies and logs the record.
+# The first word of an entry of `TransactionPart.changes` that is not a command. From its fourth
+# word on, the entry is a record of `Dependencies`, which the commit applies and logs.
 RECORD_CHANGE: Final = b"record"
 
 
@@ -155,8 +156,9 @@ class CommitOutcome:
         self.time = time
         self.lsn = b""
         self.since = since
-        # An obsolete outcome is dropped as soon as the drop can be logged. A decision from a
-        # snapshot is obsolete from the start if only the decider's own slot is left.
+        # An obsolete outcome is dropped as soon as the drop can be logged. If `slots` has only the
+        # decider's own slot, no shard is still prepared, so the decision is already obsolete. That
+        # can happen when it is loaded from a snapshot.
         self.is_obsolete = len(slots) == 1
 
     @property
@@ -171,13 +173,13 @@ class ParticipantDriver(Protocol):
         """Return whether the node serves these slots, and is not about to give them away."""
 
     def read_clock(self) -> int:
-        """Return the time by which keys expire, in Unix milliseconds."""
+        """Return the current time, as used for key expiry, in Unix milliseconds."""
 
     def has_expired_keys(self, locks: Locks, time: int) -> bool:
         """Return whether a key in these slots may have been deleted by expiry after ``time``."""
 
     def may_log(self) -> bool:
-        """Return whether the node may change its data now, without a request."""
+        """Return whether the node may write to its log now, outside of any client's request."""
 
     def execute(
         self, part: TransactionPart, steps: list[tuple[bytes, list[bytes]]], replies: list[bytes]
@@ -233,7 +235,7 @@ class Participant:
     # Becoming and ceasing to be the master.
 
     def begin(self, now: int) -> None:
-        """Start acting as the master: restore the locks of the prepared parts, and resolve them."""
+        """Start acting as the master: restore the prepared parts and their locks."""
         self.is_active = True
         self.token += 1
         for txid, record in self.prepared.items():
@@ -270,7 +272,8 @@ class Participant:
     def note_new_slots(self) -> None:
         """Change the fencing token, because the node has gained slots.
 
-        The slots' previous owner may have been asked about a transaction.
+        The slots' previous owner may have reported a transaction as absent. The new token makes
+        that transaction's coordinator abort instead of committing here.
         """
         self.token += 1
 
@@ -369,7 +372,7 @@ class Participant:
         return QUEUED
 
     def _recall(self, request: TransactionRequest, replies: list[bytes]) -> bytes:
-        """Answer a COMMIT that arrives after the part has committed by asking the decider."""
+        """Answer a late COMMIT for a part that has already asked the decider and committed."""
         outcome = self.outcomes.get(request.txid)
         if outcome is None or outcome.slots or request.ending != COMMIT:
             return LOST
@@ -408,7 +411,11 @@ class Participant:
             outcome.is_obsolete = True
 
     def note_release(self, txid: bytes) -> None:
-        """Note that a RELEASE has arrived. It is never resent, so it counts even if refused."""
+        """Note that a RELEASE has arrived, so that the next tick aborts the part if it is open.
+
+        The coordinator never resends a RELEASE, so it must take effect even if the node refuses the
+        request.
+        """
         part = self.parts.get(txid)
         if part is not None:
             part.is_released = True
@@ -520,7 +527,8 @@ class Participant:
             elif (
                 part.is_released
                 or now - part.heard >= MAX_OPEN_MS
-                # A recovery's coordinator is silent for seconds while it restores a large key.
+                # A recovery transaction is exempt from the silence check, because its coordinator
+                # can be silent for seconds while it restores a large key.
                 or (self._driver.is_silent(part.link) and not part.txid.startswith(RECOVERY_PREFIX))
             ):
                 self._abort(part)
@@ -556,9 +564,9 @@ class Participant:
         part, token = self.parts.get(txid), self.token
         if part is not None:
             if txid.startswith(RECOVERY_PREFIX):
-                # Do not abort a recovery: a shard that takes over a second to prepare large keys
-                # would ask, and so abort it, in every attempt. The decider is also the recovery's
-                # coordinator, so it cannot have lost the coordinator.
+                # Do not abort a recovery transaction. Preparing large keys can take more than a
+                # second, so an already prepared shard would ask in every attempt, and no attempt
+                # would ever commit. Waiting is safe, because this node is also the coordinator.
                 return IS_UNDECIDED
             self._abort(part)
         self.token += 1

@@ -6,8 +6,8 @@ belongs to another transaction across shards, all parts of that transaction are 
 therefore pass the void transactions on to each other until no shard finds a new one.
 
 A void write always comes later than the write that it depends on, so the search never goes back
-further than the lost records. What is left is a serial history: each remaining write has seen the
-same values as it would have without the void writes.
+further than the lost records. The writes that remain form a serial history: each remaining write
+has seen the same values as it would have without the void writes.
 """
 
 # Compiled by mypyc with -O2.
@@ -21,7 +21,7 @@ from sentrio.cluster.machine.transactions.locks import RECOVERY_PREFIX
 IN_SNAPSHOT: Final = "a transaction may be older than the base of the append-only file"
 # The words with which a logged command sets a key's expiry time.
 DEADLINE_WORDS: Final = (b"PEXPIREAT", b"PXAT", b"ABSTTL")
-# Commands whose effect does not depend on a key's previous value.
+# Logged commands that at most delete keys, so their effect does not depend on a key's value.
 NEUTRAL_COMMANDS: Final = (b"DEL", b"UNLINK", b"SELECT", b"ECHO")
 
 Key = tuple[int, bytes]
@@ -80,8 +80,8 @@ class Trace:
     """One pass over a shard's log that finds the void writes, which the rollback must undo.
 
     Call :meth:`add` for each unit in order, then :meth:`finish`. ``void`` has the void transactions
-    that all shards have found so far. A write made more than ``window_ms`` after the first of these
-    transactions is never undone.
+    that all shards have found so far. The rollback fails rather than undo a write made more than
+    ``window_ms`` after the first of these transactions.
 
     units     the void units
     found     the void transactions that this pass has newly found
@@ -179,7 +179,8 @@ class Trace:
         if commit is not None:
             self._missing.discard(commit.txid)
             known = self._void.get(commit.txid)
-            # Only the decider's record names all shards.
+            # Also report a known transaction if this record has more LSNs, because only the
+            # decider's record lists the LSNs of all shards.
             if known is None or len(commit.lsns) > len(known.lsns):
                 self.found.append(commit)
 

@@ -36,13 +36,14 @@ from sentrio.cluster.machine.transactions.messages import (
 from sentrio.cluster.machine.transactions.turns import MESSAGES, OutOfTurn, Turns
 
 # The ways to deliver a message.
-PINNED: Final = 0  # to its node, without retries; if that fails, the reply is an error
+PINNED: Final = 0  # to `Message.node`, without retries; if that fails, the reply is an error
 COMMITTING: Final = 1  # to the owner of its slot, exactly once
 DIRECT: Final = 2  # as an ordinary request of the client, to the owner of its slot
 WATCH_CHECK: Final = 4  # as an empty transaction on the client's watching connection
 YIELD: Final = 5  # nothing is sent; the plan resumes after `delay_ns`, letting other work run
-# Claims the reply that a ticket stands for, on a separate connection. The ticket is the message's
-# only word. The reply is meant for the client, and if it is long, the plan sees only a part of it.
+# Fetches the reply of a slow read that a node computes in a child process, on a separate
+# connection. The message's only word is the ticket that the node returned for the read. The reply
+# is meant for the client, and if it is long, the plan sees only a part of it.
 CLAIM: Final = 6
 
 
@@ -77,7 +78,7 @@ class StepContext:
         self.words = [*self.unchecked_words, user, password, origin]
 
     def replace(self, db: int, protocol: int, origin: bytes) -> StepContext:
-        """Return a context with the same login and ``allows_oom``."""
+        """Return a copy with another database, protocol and origin."""
         return StepContext(db, protocol, self.user, self.password, self.allows_oom, origin)
 
     def allow_oom(self) -> StepContext:
@@ -296,7 +297,7 @@ class Execution(ABC):
             yield from self.run_deferred()
 
     def stop_awaiting(self) -> None:
-        """Note that a script goes on without the replies to the steps that it has deferred."""
+        """Note that a script continues without waiting for the replies to its deferred steps."""
         for step in reversed(self.deferred):
             if not step.is_awaited:
                 return

@@ -128,7 +128,8 @@ class ClusterCommands(ClusterFamily):
     def _changed(self, flush: bool = True) -> Status:
         """Return OK, and hold the reply until the changed cluster state is synced to disk.
 
-        Without ``flush``, the reply waits only until the change is journaled.
+        Without ``flush``, the reply waits only until the change is appended to the journal of
+        `nodes.conf`, and not for the fsync.
         """
         cluster = self._mode
         cluster.machine.recheck_state()
@@ -280,8 +281,8 @@ class ClusterCommands(ClusterFamily):
             bits = sum(1 << slot for slot in slots)
             mine = bits & slot_bits(state.myself.slots)
             if not add:
-                # Other nodes' slots are released only in this node's view, until it next hears from
-                # the catalog.
+                # Other nodes' slots are unassigned only in this node's view. The next update from
+                # the catalog assigns them again.
                 state.release(bits & ~mine)
             if add or mine:
                 return self._assign_in_catalog(
@@ -409,7 +410,8 @@ class ClusterCommands(ClusterFamily):
         node = self._find(name, b"ERR I don't know about node %b")
         if node.is_replica:
             raise ReplyError(b"ERR Target node is not a master")
-        # A master that has restarted without its data would report the slot as empty.
+        # Refuse if this master may have lost its data in a restart. The slot would look empty, so
+        # it would be handed over without its keys.
         self._require_data()
         if not self._mode.changes.prepare(ctx):
             return False
@@ -517,7 +519,8 @@ class ClusterCommands(ClusterFamily):
         node = state.find(argv[2].decode("latin-1"))
         if node is None:
             if state.is_forgotten(argv[2].decode("latin-1"), cluster.now()):
-                # Another node has already passed this FORGET on.
+                # The node is already forgotten, for example because gossip has relayed a FORGET
+                # that was sent to another node.
                 return OK
             raise ReplyError(b"ERR Unknown node %b" % argv[2])
         if node is state.myself:
@@ -599,13 +602,13 @@ class ClusterCommands(ClusterFamily):
         if not word and (master.failed or master.link is None or not master.link.open):
             raise ReplyError(b"ERR Master is down or failed, please use CLUSTER FAILOVER FORCE")
         if word == b"force" and cluster.lacks_data():
-            raise ReplyError(
-                refusals.REPLICA_WITHOUT_DATA
-            )  # without FORCE, the failover waits for the data
+            # Only FORCE is refused here, because an ordinary failover waits for the data.
+            raise ReplyError(refusals.REPLICA_WITHOUT_DATA)
         if word != b"takeover" and cluster.has_diverged():
             raise ReplyError(refusals.REPLICA_DIVERGED)
         if word:
-            # Without FORCE, the failover waits until this replica is in the in-sync set.
+            # FORCE and TAKEOVER act at once, so check now that this replica may be promoted. An
+            # ordinary failover waits until the replica is in the in-sync set.
             cluster.sync.check_promotion()
         if word == b"takeover":
             machine.log("notice", "Taking over the master (user request).")
@@ -640,7 +643,8 @@ class ClusterCommands(ClusterFamily):
             raise ReplyError(b"ERR CLUSTER RESET can't be called with master nodes containing keys")
         was_replica = machine.myself.is_replica
         machine.reset(word == b"hard", cluster.now())
-        # The old metadata of modules could otherwise replace that of the node's next cluster.
+        # Drop the modules' metadata, such as index definitions. Otherwise it could overwrite the
+        # metadata of the next cluster that this node joins.
         cluster.metadata.forget(ctx)
         if was_replica:
             self._delete_data(ctx)
@@ -666,7 +670,7 @@ class ClusterCommands(ClusterFamily):
         doc_flags=("syscmd",),
     )
     def announce_epoch(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return OK. A node with an older epoch fetches the changes from its own sentinels."""
+        """Return OK. If this node's catalog is older than the epoch, it polls its sentinels."""
         cluster = self._mode
         cluster.machine.now = cluster.now()
         cluster.machine.catalog.note_epoch(argv[2].decode("latin-1"), integer(argv[3]))
@@ -753,7 +757,10 @@ def _refuse(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def _refuse_clients(ctx: Session, argv: list[bytes]) -> Reply:
-    """Refuse the command, unless it is replayed: an error there would signal divergence."""
+    """Refuse the command from a client, but ignore it in a replication stream or an AOF.
+
+    An error for a replayed command would be taken to mean that the data have diverged.
+    """
     return OK if ctx.is_replaying else _refuse(ctx, argv)
 
 

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 GROUP: Final = Group("cluster")
 
-# Administration tools also query nodes that are still loading.
+# These commands are allowed during loading, because administration tools query such nodes too.
 ADMIN_QUERY: Final = "admin loading stale"
 QUERY: Final = "loading stale"
 

@@ -1,8 +1,8 @@
 """The routers of the cluster, so that tools and other routers can find them through any node.
 
-A router announces itself to each node every few seconds. The entry of a dead router stays as long
-as no other router outlives it by :data:`RETENTION_MS`. So a cluster whose only router has died
-keeps saying so, and routers that were replaced disappear.
+A router announces itself to each node every few seconds. A dead router's entry is removed only when
+another router announces itself at least :data:`RETENTION_MS` later. So a cluster whose only router
+has died keeps listing it as down, while routers that were replaced disappear.
 """
 
 from __future__ import annotations
@@ -60,7 +60,8 @@ class RouterRegistry(ClusterFamily):
         """
         action = argv[2].lower() if len(argv) > 2 else b""
         if action == b"forget" and len(argv) <= 4:
-            # A forgotten router would be skipped when the cluster secret is changed.
+            # Applications may not forget routers, because a later change of the cluster secret
+            # would skip a forgotten router.
             if ctx.is_application:
                 raise ReplyError(NEEDS_CLUSTER_SECRET % b"CLUSTER ROUTERS FORGET")
             for address in argv[3:] or list(self._routers):
@@ -70,8 +71,8 @@ class RouterRegistry(ClusterFamily):
             raise ReplyError(SYNTAX_ERROR)
         return self._describe_all()
 
-    # This is a separate subcommand with its own ACL permission, because routers send their clients'
-    # passwords to the announced address.
+    # Announcing is a separate subcommand, so that ACLs can allow CLUSTER ROUTERS without it. It is
+    # sensitive, because other routers send their clients' passwords to the announced address.
     @GROUP.command(
         "cluster|router_announce",
         4,

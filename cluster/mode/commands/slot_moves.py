@@ -73,7 +73,7 @@ class SlotMoveCommands(ClusterFamily):
         "[<start-slot:integer end-slot:integer> ...] NODE node-id:string> ...]",
     )
     def migrate(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return OK at once. GETSLOTMIGRATIONS shows the result. An error changes nothing."""
+        """Start the migrations, or none if any is invalid. Return OK without waiting for them."""
         cluster = self._mode
         wanted: list[tuple[list[tuple[int, int]], ClusterNode]] = []
         taken = 0
@@ -216,7 +216,8 @@ class SlotMoveCommands(ClusterFamily):
                 b"ERR CLUSTER SYNCSLOTS %b should only be used by slot migration clients" % word
             )
         if word == b"SNAPSHOT-EOF":
-            # Valkey 9.1 sends changes as if database 0 were selected, wherever its snapshot ended.
+            # After the snapshot, Valkey 9.1 assumes that database 0 is selected, even if the
+            # snapshot selected another database last.
             ctx.db = self.engine.keyspace.databases[0]
         cluster.machine.slot_moves.receive(move, word.decode("latin-1"), cluster.now())
         if move.state == SUCCESS and not move.is_export:
@@ -238,8 +239,8 @@ class SlotMoveCommands(ClusterFamily):
     def resubscribed(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Count the connection's subscription as renewed after a slot migration.
 
-        SSUBSCRIBE alone does not show that, because it may come from a new subscriber. See
-        :mod:`..migration.subscribers`.
+        The router sends this command because the node cannot tell from SSUBSCRIBE alone whether a
+        subscription is renewed or new. See :mod:`..migration.subscribers`.
         """
         self._mode.migration.subscribers.note_renewal(ctx, argv[2])
         return OK

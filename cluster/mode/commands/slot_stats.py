@@ -75,7 +75,8 @@ class SlotStatsCommand(ClusterFamily):
         if wanted == (self._stats is not None):
             return
         log = self.engine.command_log
-        # Each log entry is counted for one slot, so requests must not share an entry.
+        # While statistics are collected, do not merge several requests into one log entry, because
+        # the bytes of an entry are attributed to a single slot.
         self.engine.recorder.joins_requests = not wanted
         if self._stats is None:
             stats = SlotStats(self._redirector, self.engine.keyspace, lambda: self._replicas.online)
@@ -149,7 +150,8 @@ class SlotStatsCommand(ClusterFamily):
         if self._cluster is None:
             raise ReplyError(DISABLED)
         slots = [parse_slot(word) for word in argv[2:]]
-        # One large key often makes up most of a slot, and a few samples would miss it.
+        # Take as many samples as the budget allows. One large key often accounts for most of a
+        # slot's memory, and a small sample would miss that key.
         return self._measure(b"memory-bytes", slots, max(TOTAL_SAMPLES // len(slots), SAMPLES))
 
     def _measure(self, metric: bytes, slots: list[int], samples: int = SAMPLES) -> list[int]:
@@ -171,7 +173,11 @@ class SlotStatsCommand(ClusterFamily):
         return [found[slot] for slot in slots]
 
     def _describe(self, slots: list[int], protocol: int) -> Reply:
-        """Return the reply for these slots, encoded at once, since there may be thousands."""
+        """Return the reply for these slots.
+
+        It is encoded from a template, which is faster for thousands of slots than building reply
+        objects.
+        """
         metrics = self._metrics
         head = b"*%d" % (2 * len(metrics)) if protocol == 2 else b"%%%%%d" % len(metrics)
         names = [b"$%d\r\n%b\r\n:%%d\r\n" % (len(name), name) for name in metrics]

@@ -146,8 +146,8 @@ class SlotCommands(ClusterFamily):
         elif chosen is not None and chosen != at:
             raise ReplyError(b"ERR Cursor slot mismatch with SLOT argument")
         if matching is not None and matching != at:
-            # Only one other slot can match. Skip ahead to it, unless it is behind the cursor or
-            # excluded by SLOT.
+            # The pattern matches keys of only one slot, and the cursor is not at that slot. Skip
+            # ahead to the slot, unless the cursor has passed it or the SLOT option excludes it.
             is_over = matching < at or (chosen is not None and chosen != matching)
             return [ZERO_CURSOR if is_over else _first_cursor(matching), []]
         if at < 0:

@@ -1,11 +1,12 @@
 """CLUSTER SLOTS and CLUSTER SHARDS: which nodes serve which slots.
 
-Every client asks for this when it connects, and all at once after a failover, so replies are
-reused. A reply depends only on a *snapshot*: a tuple of everything that it contains. Taking a
-snapshot is cheap, however many ranges of slots there are. While it equals the last one, the encoded
-reply is sent again (:class:`~sentrio.node.protocol.resp.CachedReply`). So a reply is encoded once
-after each change, and not for each client. Where clients of different networks get different
-addresses, there is a reply for each audience (:mod:`sentrio.node.protocol.client_addresses`).
+Every client sends one of these commands when it connects, and all clients do so at once after a
+failover. Replies are therefore cached. A reply depends only on a *snapshot*: a tuple of everything
+that it contains. Taking a snapshot is cheap, however many ranges of slots there are. While the
+snapshot equals the previous one, the encoded reply is sent again
+(:class:`~sentrio.node.protocol.resp.CachedReply`). So a reply is encoded once after each change,
+and not for each client. Where clients of different networks get different addresses, there is a
+reply for each audience (:mod:`sentrio.node.protocol.client_addresses`).
 """
 
 # Compiled by mypyc.

@@ -32,7 +32,8 @@ SYNTAX: Final = (
     "ending=<KEEP | RELEASE | PREPARE | COMMIT> slots:string [step:string [step:string ...]]"
 )
 # A coordinator needs all rights, because it acts for other users and chooses which of its steps get
-# ACL checks. A backup only takes shared locks, so permission for the command is enough.
+# ACL checks. A request that only takes shared locks, as a backup does, needs only permission for
+# the command.
 NEEDS_ALL_RIGHTS: Final = b"NOPERM Only a user with all rights may coordinate transactions"
 
 
@@ -133,8 +134,9 @@ class TransactionCommands(ClusterFamily):
         except (ValueError, IndexError) as error:
             raise _refuse_malformed(error) from None
 
-    # This is an admin command, because each query forces open transactions to restart. The user
-    # that nodes log in as may always send it (`node/acl/selector.py`).
+    # This is an admin command, because a query aborts the transaction if it is still open, and
+    # changes the fencing token, which can make other transactions retry. The user that nodes log in
+    # as may always send it (`node/acl/selector.py`).
     @GROUP.command(
         "cluster|transaction_status",
         -4,

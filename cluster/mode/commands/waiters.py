@@ -31,8 +31,8 @@ GROUP: Final = Group("cluster")
 
 # Older entries are ignored. A router reads the key, and so updates its entry, once a second.
 MAX_ENTRY_AGE_NS: Final = 3_000_000_000
-# After two different connections have used WAIT_RANK, it replies with ranks instead of null for
-# this long.
+# WAIT_RANK replies null while only one router uses it. After calls from two different connections,
+# it replies with ranks for this long.
 SHARED_USE_NS: Final = 600_000_000_000
 
 QueueName = tuple[int, bytes, bytes]
@@ -78,9 +78,9 @@ class WaiterRegistry(ClusterFamily):
         """Record how long the router's first client has waited, and return the router's rank.
 
         The rank is the number of routers with an earlier client. A wait of 0 removes the router's
-        entry. The reply is null if no other router uses the command, and the entry then need not be
-        removed. A router whose rank has just improved gets an invalidation message, if the key
-        exists.
+        entry. The reply is null if no other router uses the command. In that case the router need
+        not remove its entry. A router whose rank has just improved gets an invalidation message, if
+        the key exists.
         """
         if self._cluster is None:
             raise ReplyError(DISABLED)

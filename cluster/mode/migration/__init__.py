@@ -1,1 +1,1 @@
-"""Atomic slot migration: connections, the forked child, and pauses around the state machine."""
+"""The I/O of slot migrations: connections, the forked snapshot child, and pauses of clients."""

@@ -64,8 +64,8 @@ if TYPE_CHECKING:
 
 # Poll interval for the child's exit, after its output has ended.
 EXIT_POLL_SECONDS: Final = 0.001
-# How long clients are served before a fork. A bare checkpoint is not enough, because trio may run
-# the hub last.
+# How long an export sleeps before it forks, so that waiting clients are served first. A bare
+# checkpoint is not enough, because trio may resume the export before the task that serves clients.
 FORK_DELAY_SECONDS: Final = 0.001
 # How many bytes of held changes are queued at a time once the target has received the snapshot.
 CHUNK_BYTES: Final = 1 << 20
@@ -152,7 +152,8 @@ class SlotMigration(TaskComponent, MigrationDriver):
 
     def keep_alive(self, now_ns: int) -> None:
         for number, move in self._senders.items():
-            # Any input shows liveness: the source sends no control messages during the snapshot.
+            # Count any received data as a sign of life, because the source sends no ACKs during the
+            # snapshot.
             silence = self.engine.keyspace.now - self.engine.sessions[number].last_read_ms
             move.last_received_at = max(
                 move.last_received_at, self._cluster.now() - max(silence, 0)
@@ -333,7 +334,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         self._cluster.settle()
 
     def _flush_all(self) -> None:
-        """Send the changes of a batch to all targets. Runs as a hub barrier."""
+        """Send the logged changes to all targets. Called after each batch of client requests."""
         for export in list(self._exports.values()):
             if export.has_log:
                 self._flush(export)
@@ -376,7 +377,8 @@ class SlotMigration(TaskComponent, MigrationDriver):
     def _is_changing(self, slots: int) -> bool:
         """Return whether a running transaction, FLUSHSLOT or MIGRATE will change the slots.
 
-        A write pause stops only requests that have not started yet.
+        The pause before the handover must wait for those, because it holds back only requests that
+        have not started yet.
         """
         if any(is_using(slots) for is_using in self.slot_users):
             return True
@@ -438,7 +440,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
             self._moves.fail(move, "Ran out of memory (OOM) during slot import")
         elif error.text == BAD_DATA:
             self._moves.fail(move, UNREADABLE_VALUE)
-        elif text.startswith("TRYAGAIN "):  # such as for a replica with another release of a module
+        elif text.startswith("TRYAGAIN "):  # e.g. a replica runs another release of a module
             self._moves.fail(move, text.removeprefix("TRYAGAIN "))
         else:
             self._moves.fail(

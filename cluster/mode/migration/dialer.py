@@ -27,7 +27,7 @@ class Rejected(Exception):
 
 
 class MigrationDialer:
-    """Opens connections with replication's source address, port, credentials and TLS."""
+    """Connects to other nodes with the same address, login and TLS settings as replication."""
 
     def __init__(self, server: Server, state: State) -> None:
         self._tls = server.tls
@@ -92,7 +92,7 @@ class MigrationDialer:
 
 
 async def _check_identity(stream: trio.abc.Stream, node: ClusterNode, role: str) -> None:
-    """Raise Rejected if the peer has the wrong node ID. An error reply passes the check."""
+    """Raise Rejected if the peer reports the wrong node ID. Accept a peer that refuses to say."""
     name = await _exchange(stream, encode_requests([IDENTIFY]))
     if isinstance(name, str) and name != node.name:
         raise Rejected(f"The node at the address of the {role} is {name}, not {node.name}")

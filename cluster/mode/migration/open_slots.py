@@ -3,8 +3,8 @@
 While a slot's keys are on two nodes, the slot cannot be locked, and a router's request for several
 of its keys may not be served. The tool that began the migration may have died. So once such a
 request has waited for `cluster-open-slot-timeout`, the source takes the remaining steps itself
-(:mod:`sentrio.cluster.machine.open_slots`). Each step is idempotent, so a tool that is merely slow
-finds its work done, and a successor of either node can start over.
+(:mod:`sentrio.cluster.machine.open_slots`). Each step is idempotent, so it does no harm if the tool
+is merely slow and repeats it, and a replica that replaces either node can start over.
 """
 
 from __future__ import annotations
@@ -206,8 +206,8 @@ class OpenSlots(TaskComponent):
 
     async def _assign(self, slot: int, target: ClusterNode) -> None:
         cluster = self._cluster
-        # Wait for a commit, so that no successor still has keys of the slot, and so that a master
-        # that has been replaced stops here.
+        # Wait until the keys' deletions are committed, so that no replica that could be promoted
+        # still has them. A master that has been replaced cannot commit, and so stops here.
         if cluster.machine.shard.is_serving and not await await_commit(cluster.sync):
             raise Obstacle("This node is no longer the master of its shard")
         await self._check_move(slot, target)

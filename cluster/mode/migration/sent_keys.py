@@ -3,7 +3,8 @@
 A MIGRATE that is interrupted, by a timeout or a failover, may leave a copy of a key at the target.
 If a client then deleted the key here, its next read would be redirected to the target, and find the
 copy. So the keys are recorded in the shard's slot table before they are sent. Until they have
-moved, they can be read but not changed, and the master resends them by itself.
+moved, they can be read but not changed. If the MIGRATE is interrupted, the master resends them by
+itself.
 
 A request of the interrupted MIGRATE may also arrive much later. So each connection presents a
 *fencing token*, as its client name: the shard, the epoch of its master, and how many transfers have
@@ -109,7 +110,8 @@ class SentKeys(Component):
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse a write to a key that may have a copy at the target.
 
-        If the key's MIGRATE is still in flight, that command postpones the write instead.
+        If the key's MIGRATE is still in flight, a client's write passes here, because MIGRATE's own
+        guard postpones it.
         """
         db = session.db.index
         for each, words in list_requests(session, command, argv):

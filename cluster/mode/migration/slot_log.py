@@ -22,7 +22,8 @@ FLUSHES: Final = frozenset((b"flushall", b"flushdb"))
 class SlotLog:
     """Collects the changes to the bit mask ``slots``, from :meth:`begin` to :meth:`end`.
 
-    ``wake`` is called with the first change of a batch, so that the hub runs its barriers.
+    ``wake`` is called when the first change since the last :meth:`take` is logged. It wakes the
+    event loop, which then sends the changes to the target.
     """
 
     __slots__ = (

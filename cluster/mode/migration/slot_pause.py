@@ -44,8 +44,8 @@ class SlotPause:
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Postpone a request that may change one of the slots.
 
-        That includes keyless writes such as FLUSHALL, and all scripts but the read-only forms: a
-        script can write to other slots than those of its declared keys.
+        That includes keyless writes such as FLUSHALL. It also includes every EVAL, EVALSHA and
+        FCALL, because a script can write to slots other than those of its declared keys.
         """
         if session.gate & GATE_NO_KEYSPACE or session.from_master or session.wake is None:
             return None

@@ -2,7 +2,8 @@
 
 A change is a compare-and-set in the sentinels' catalog, followed by copying the result to all
 masters. A cluster without a catalog uses its first master instead. Revisions are always read over a
-connection, even from this node itself, so that only committed revisions spread.
+connection, even from this node itself. Replies wait for the commit, so only committed revisions
+spread.
 """
 
 from __future__ import annotations
@@ -74,8 +75,8 @@ class Agreement:
     async def update(self, execution: AsyncExecution, changes: Changes) -> None:
         """Apply changes to the metadata, and return once all shards have them.
 
-        Raises StartOver if the metadata has changed since the command read it, so that the command
-        must start over.
+        Raises StartOver if the command has not written anything yet, and the metadata has changed
+        since the command read it.
         """
         retries = Retries(execution)
         can_restart = not execution.has_written
@@ -127,7 +128,8 @@ class Agreement:
     ) -> Revision:
         """Call :meth:`reconcile`, but report an error after a proposal as an interruption.
 
-        The original error would suggest that the proposal has failed.
+        The original error would suggest that the command had no effect, although the proposal may
+        have been accepted.
         """
         try:
             return await self.reconcile(masters)

@@ -102,7 +102,8 @@ class Answering:
     async def _await_commits(self) -> None:
         """Wait until the transactions that are now prepared on this node have ended.
 
-        They may already have committed on other shards, where clients can see them.
+        They may already have committed on other shards. Answering without waiting could therefore
+        show only a part of a transaction.
         """
         engine, participant = self._cluster.engine, self._cluster.transactions.participant
         prepared = [txid for txid, part in participant.parts.items() if part.decider >= 0]
@@ -123,7 +124,8 @@ class Answering:
     def _find_served(self) -> int:
         """Return the bit mask of the requested slots that this node can answer for.
 
-        A function that writes leaves out the migrating slots, so it waits until they have moved.
+        For a function that writes, migrating slots are left out. The coordinator then keeps asking
+        for those slots until they have moved.
         """
         cluster, state = self._cluster, self._cluster.state
         slots = slot_bits(state.myself.slots)

@@ -99,7 +99,7 @@ class CatalogedMetadata:
             self._sharing.check_room(len(revision.encode()) - len(self.revision.encode()))
 
     async def propose(self, revision: Revision) -> None:
-        """Propose a revision, and wait until the catalog has accepted it or a competing one.
+        """Propose a revision, and wait until the catalog has accepted it or a competing revision.
 
         Raises ShardUnavailable.
         """

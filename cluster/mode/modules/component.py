@@ -148,9 +148,9 @@ class ClusterShards(TaskComponent):
         return MAX_IDLE_SECONDS
 
     def _describe(self, node: ClusterNode) -> object:
-        """Return a value that changes whenever a master may have missed metadata.
+        """Return a value that changes whenever ``node`` may have missed a change of the metadata.
 
-        That is the case after a restart of the master, for example.
+        It changes when this node gets a new revision, and when ``node`` restarts or is promoted.
         """
         return self._metadata.revision.version, node.config_epoch, describe_standing(node)
 

@@ -5,7 +5,8 @@ covered. The remaining slots are requested again from whichever node has them by
 discarded, so a query finishes even if slots move all the time.
 
 If a slot is migrating key by key, its source answers first, and lists the keys that it still has.
-All other keys are at the target by then, which answers for the slot without the listed keys.
+All other keys are at the target by then. The target then answers for the slot, leaving out the
+listed keys.
 """
 
 from __future__ import annotations
@@ -45,9 +46,11 @@ class Gathering:
         self._request = request
         self._command = (*(WRITING if is_write else READING), CALL)
         self._pending = ALL_SLOTS
-        # Pairs of the bit of a result's lowest slot, which is the sort key, and the result.
+        # (sort key, result) pairs. The sort key is the bit of the lowest slot that the result
+        # covers.
         self._results: list[tuple[int, bytes]] = []
-        # The shards that need no second call, because their first result covers any of their slots.
+        # The shards whose result does not depend on the requested slots (`ShardAnswer.is_whole`).
+        # They are not called again.
         self._whole: set[str] = set()
         # For each migrating slot, the target that the source named in the last round.
         self._targets: dict[int, str] = {}
@@ -82,8 +85,8 @@ class Gathering:
     async def _update(self, outdated: list[ClusterNode]) -> None:
         """Bring the metadata of the ``outdated`` nodes up to date.
 
-        If that cannot be completed, the request's required version is lowered, so that reads do not
-        all fail.
+        If a master refuses the update, the request stops requiring that version of the metadata.
+        Otherwise every read would fail for as long as that master refuses writes.
         """
         try:
             newest = await self._agreement.reconcile([*self._agreement.list_masters(), *outdated])

@@ -1,8 +1,8 @@
-"""Connections to the masters, with replication's source address, port, credentials and TLS.
+"""Connections to the masters, with the same address, login and TLS settings as replication.
 
 Each connection carries one request at a time, so no request waits behind another. This node calls
-itself like any other master, so its own part passes the same guards and waits for the same
-confirmation of replies.
+itself like any other master, so the request for its own shard passes the same checks, and its reply
+likewise waits until the shard's log is committed.
 """
 
 from __future__ import annotations

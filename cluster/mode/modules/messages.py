@@ -3,7 +3,7 @@
     CALL ShardRequest   runs a shard function. The reply is a ShardAnswer
     METADATA            returns the node's revision of the metadata
     ADOPT revision      stores the revision if it is newer, and returns the node's revision
-    PROPOSE revision    like ADOPT, but only if the node has nothing newer than its parent
+    PROPOSE revision    like ADOPT, unless the node's revision is newer than this one's parent
 
 Sets of slots are bit masks. The parsers raise ValueError.
 """
@@ -64,8 +64,8 @@ class Referral(NamedTuple):
 class ShardAnswer(NamedTuple):
     """A shard function's ``result``, which covers ``slots`` except as the ``referrals`` say.
 
-    ``is_whole`` is True if the function never called ``find_exclusions``. A second call on the same
-    shard would then add nothing.
+    ``is_whole`` is True if the function never called ``find_exclusions``, so that its result is not
+    limited to ``slots``. A second call on the same shard would then add nothing.
     """
 
     result: bytes

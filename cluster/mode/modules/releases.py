@@ -7,7 +7,7 @@ its shard has a different list, a master:
 - logs the results of deterministic commands instead of the requests, since the other release may
   lack a command or compute something else;
 - refuses to write values in a format that the other node cannot read, and all writes of scripts.
-  The error is TRYAGAIN, so a router hides the few seconds between the restarts of a shard's nodes.
+  The error is TRYAGAIN, so routers retry, and clients see no errors during a rolling upgrade.
 
 A node that is down does not block any writes.
 """
@@ -69,8 +69,9 @@ class MixedReleases(Component):
     def _review(self) -> None:
         myself = self._state.myself
         myself.module_features = self._features
-        # A replica does this too, since it may be promoted between two ticks. Peers are selected by
-        # shard ID, because right after a promotion the former master is not yet known as a replica.
+        # Replicas also compare releases, since a replica may be promoted between two ticks. Peers
+        # are selected by shard ID, because right after a promotion the former master is not yet
+        # known as a replica.
         others = {
             node: node.module_features.split(",")
             for node in self._state.nodes.values()
@@ -104,7 +105,8 @@ class MixedReleases(Component):
             return None
         formats = self._list_formats(command, argv)
         if session.caller is not None and command.flags & WRITE:
-            # A script is checked only at its first write, and may call any module after that.
+            # A script cannot be refused after its first write, and may go on to call any module. So
+            # assume that it writes every format.
             formats = list(self._unreadable)
         elif command.name == b"exec" and session.transaction is not None:
             for queued in session.transaction.queue:

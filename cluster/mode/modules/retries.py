@@ -10,8 +10,8 @@ from sentrio.node.module_api.execution import AsyncExecution
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError
 
-# This is shorter than the timeout after which redis-py resends a command. When the wait ends, a
-# router retries the command.
+# The wait of a command that has not written yet. It is shorter than the timeout after which
+# redis-py resends a command. After this wait the command fails, and a router retries it.
 MAX_WAIT_SECONDS: Final = 3.0
 # A command that has already written cannot be retried, so its wait must outlast a failover.
 MAX_WRITE_WAIT_SECONDS: Final = 30.0

@@ -1,4 +1,4 @@
-"""Keeps clients away from a shard that has lost the end of its log, and starts the recovery."""
+"""Blocks clients of a shard that has lost the end of its log, and starts the rollback."""
 
 from __future__ import annotations
 
@@ -125,8 +125,9 @@ class CutRecovery(TaskComponent):
         state = self._cluster.state
         own = next((peer for peer in peers if peer.node is state.myself), None)
         if own is None or len(peers) == 1:
-            # This shard has no slots, or it is the only shard. A shard syncs its log before it
-            # gives slots away, so it has lost no writes to the slots that other shards own now.
+            # This shard has no slots, or it is the only shard, so there is nothing to roll back. A
+            # shard fsyncs its log before it gives slots away, so it has lost no writes to the slots
+            # that other shards own now.
             if self._cluster.machine.shard.is_decided and self.steps.may_write():
                 self._participant.close_gaps(NOTHING_TO_DO.encode())
             return
@@ -179,7 +180,8 @@ class CutRecovery(TaskComponent):
     async def _await_durability(self) -> None:
         """Wait until no power cut can make any commit so far incomplete.
 
-        A commit may depend on others through any shard, so all masters must have synced their logs.
+        A commit may depend, through other transactions, on a write at any shard. So every master
+        must have fsynced its log up to its current offset.
         """
         commits = self._dependencies.commits
         wanted: dict[str, int] = {}
@@ -190,7 +192,9 @@ class CutRecovery(TaskComponent):
                 is_durable = True
                 for peer, status in zip(peers, statuses, strict=True):
                     if status is not None:
-                        # A master that has lost the end of its log may never reach its old offset.
+                        # Wait for the offset that the master first reported. Lower that target if
+                        # the master's offset has dropped: it has then lost the end of its log, and
+                        # might never reach the old offset.
                         offset = min(status.offset, wanted.get(peer.node.name, status.offset))
                         wanted[peer.node.name] = offset
                         is_durable &= status.durable_offset >= offset and not status.gaps

@@ -53,7 +53,8 @@ class RecoveryAttempt:
     async def run(self, decide: Decide) -> None:
         """Lock all shards, roll back if possible, and call ``decide``. Raises MasterUnavailable.
 
-        The prepared shards ask for the decision when their connections have been closed.
+        No COMMIT is sent to the prepared shards. They ask this node for the decision once the
+        caller has closed their connections.
         """
         failure: MasterUnavailable | None = None
         async with trio.open_nursery() as nursery:

@@ -51,8 +51,8 @@ class LogFiles:
     ) -> None:
         """Read the log, and call ``on_unit`` for each unit (a request or a MULTI).
 
-        ``on_records``, if given, gets the keys of a snapshot. Reading begins with the unit
-        ``first``, if given, which must have a ``start`` offset.
+        ``on_records``, if given, gets the keys of a snapshot. If ``first`` is given, reading begins
+        at that unit's ``start`` offset.
         """
         for file, path in enumerate(self._paths):
             if first is not None and file < first.file:

@@ -94,7 +94,8 @@ class RecoverySteps(TaskComponent):
 
     def _report_status(self) -> Reply:
         if self._participant.dependencies.gaps and not self.may_write():
-            # Otherwise each attempt would lock the other shards, only to fail here.
+            # Refuse early. This shard could not log the closing of its gaps, so each attempt would
+            # lock the other shards and then fail.
             raise ReplyError(NO_WRITES)
         offset = self._cluster.sync.written()
         # A shard that never syncs its log reports everything as durable, so that nobody waits for
@@ -145,7 +146,8 @@ class RecoverySteps(TaskComponent):
                 except CannotRollBack as error:
                     self._result = [str(error).encode(), b""]
                 except Exception:
-                    # The log may contain anything, and the shard must be able to serve again.
+                    # Replaying the log can fail in unforeseen ways. Report the rollback as
+                    # impossible, so that the recovery ends and the shard serves clients again.
                     self._server.log.unexpected_error("a rollback", traceback.format_exc())
                     self._result = [b"a master has logged an unexpected error", b""]
             if self._work is scope:

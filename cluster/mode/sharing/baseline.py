@@ -2,8 +2,8 @@
 
 A node that restarts gets the directives and users that are in the catalog. But a value that has
 since been edited in the node's file or command line is newer, and must stay. To tell the two cases
-apart, the node records a checksum of its configured value for each shared setting. The record
-contains no values, and therefore no passwords.
+apart, the node records a checksum of its configured value for each shared setting. Only checksums
+are stored, so the file contains no passwords.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Baseline:
 
     @property
     def has_users(self) -> bool:
-        """Whether the catalog is known to have users, or may have since the file was damaged."""
+        """Whether the catalog had users when last seen. Also True if the file was damaged."""
         return self._was_damaged or any(kind == USER for kind, _ in self._stamps)
 
     def load(self) -> dict[Key, int]:
@@ -98,7 +98,7 @@ class Baseline:
         self.save()
 
     def save(self) -> None:
-        """Write the record if it has changed."""
+        """Write the stamps and checksums to the file if they have changed."""
         if not self._is_dirty:
             return
         self._is_dirty = False

@@ -32,7 +32,7 @@ class Sharing(TaskComponent):
 
     Definitions are directives, users, function libraries and the metadata of modules. Each callback
     in ``followers`` applies some kinds of them, and proposes the changes that this node has logged.
-    It returns whether it has work left, and if so is called again at the next tick.
+    A callback returns whether it has work left, and if so is called again at the next tick.
     """
 
     def __init__(
@@ -50,7 +50,7 @@ class Sharing(TaskComponent):
         self._transactions = transactions
         self._proposer = int(server.run_id, 16) % (1 << PROPOSER_BITS)
         self._last_ms = 0  # the time in this node's latest stamp
-        self._is_behind = False  # whether a follower has work left
+        self._is_behind = False  # whether a callback in `followers` has work left
         self._uncommitted: set[Proposal] = set()
         self._has_warned = False
 
@@ -100,7 +100,7 @@ class Sharing(TaskComponent):
         return 0.0 if self._is_behind else MAX_IDLE_SECONDS
 
     def review(self) -> None:
-        """Call the followers, which apply the catalog's definitions, if that is safe now."""
+        """Apply the catalog's definitions by calling ``followers``, if that is safe now."""
         if not self._cluster.machine.catalog.epoch:
             self._is_behind = False
         elif not self.is_trusted:
@@ -158,7 +158,8 @@ class Sharing(TaskComponent):
     def propose_logged(self, proposals: Sequence[Proposal]) -> None:
         """Propose changes that this master has logged, once they are committed.
 
-        If the master is replaced before the commit, it proposes nothing. The method is idempotent.
+        If the master is replaced before the commit, it proposes nothing. Proposals that are already
+        pending are skipped.
         """
         known = {*self._uncommitted, *self.definitions.proposals}
         new = [each for each in proposals if each not in known]

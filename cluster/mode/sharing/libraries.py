@@ -55,7 +55,8 @@ class SharedLibraries(Component):
         self._sharing = sharing
         self._functions = functions
         self._session = make_session(self.engine)
-        # The code has already been accepted by one node, so no limits apply to it.
+        # Load libraries as if they came from a master. Another node has already accepted their
+        # code, so this node's limits must not refuse it.
         self._session.from_master = True
         self._states: States = {}
         self._reviewed = -1  # the version of the definitions with which all states agree
@@ -73,7 +74,8 @@ class SharedLibraries(Component):
     def _list_code(self) -> dict[bytes, bytes]:
         found = {}
         for code in self.engine.keyspace.libraries:
-            # A loaded file may contain a library for another engine.
+            # Skip a library whose shebang cannot be parsed. A loaded RDB file may contain one for a
+            # scripting engine other than Lua.
             with contextlib.suppress(ReplyError):
                 found[parse_library_shebang(code)[0]] = code
         return found
@@ -211,6 +213,7 @@ class SharedLibraries(Component):
 def _measure_growth(command: Command, argv: list[bytes]) -> int:
     """Return roughly how many bytes a request adds to the catalog."""
     if command.name == b"function|restore":
-        with contextlib.suppress(DumpError, RdbError):  # the command itself reports these
+        # FUNCTION RESTORE reports these errors.
+        with contextlib.suppress(DumpError, RdbError):
             return sum(map(len, load_libraries(argv[2], verify_checksum=False)))
     return len(argv[-1]) if command.name == b"function|load" else 0

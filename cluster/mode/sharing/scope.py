@@ -10,7 +10,8 @@ from sentrio.node.engine.command import Command
 
 # What a node shares through the catalog, as `cluster_catalog_sharing` in CLUSTER INFO shows it.
 NOTHING: Final = "no"
-# Passwords are not shared, because anyone may read the catalog and write to the nodes.
+# Everything except passwords is shared. This applies if a sentinel requires no password, so that
+# anyone can read the catalog.
 NO_PASSWORDS: Final = "no-passwords"
 EVERYTHING: Final = "yes"
 
@@ -40,8 +41,9 @@ def is_shared_directive(name: str, scope: str) -> bool:
 def is_shared_user(name: bytes, scope: str) -> bool:
     """Return whether the catalog stores a user.
 
-    A catalog without a password does not store the default user. Once that user is restricted,
-    nodes no longer trust such a catalog, so the restriction could never be lifted through it.
+    If the sentinels require no password, the catalog does not store the default user. Nodes stop
+    trusting such a catalog once their default user is restricted, so a restriction that was shared
+    through the catalog could never be lifted through it.
     """
     return scope == EVERYTHING or (scope == NO_PASSWORDS and name != DEFAULT)
 

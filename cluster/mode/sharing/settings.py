@@ -97,8 +97,8 @@ class SharedSettings(Component):
         self._baseline = Baseline(self._server, self._state.myself.name)
         self._stamps = self._baseline.load()
         self._baseline.add_to(self._scrub)
-        # If the default password was edited locally, remove it from the catalog. A node that joins
-        # later knows nothing of the edit, and would get the former password.
+        # If the default password was edited locally, remove it from the catalog. Otherwise a node
+        # that joins later would get the old password from the catalog.
         self._removals = [
             Proposal(key, stamp, None, stamp)
             for key, stamp in self._stamps.items()
@@ -227,12 +227,13 @@ class SharedSettings(Component):
         self._stamps = {
             key: stamp for key, stamp in self._stamps.items() if key in entries or key in proposed
         }
-        # Directives come first, because `requirepass` changes the default user.
+        # Sorting puts directives before users. `requirepass` changes the default user, so that
+        # user's own entry must be applied after it.
         due = sorted(key for key in entries.keys() - proposed if not self._has(key, entries[key]))
         named = self.engine.users.named if self._reviewed < 0 else {}
         users = {name: user.describe() for name, user in named.items()}
-        # Try each entry twice, because a directive may depend on another one of the same CONFIG
-        # SET.
+        # Apply all entries, then retry those that failed. A directive may be valid only once
+        # another one from the same CONFIG SET has been applied.
         for key in [key for key in due if self._apply(key, entries[key])]:
             if fault := self._apply(key, entries[key]):
                 self.engine.log.warning(

@@ -53,7 +53,8 @@ if TYPE_CHECKING:
 # coordinator is considered silent.
 STALL_MS: Final = COORDINATOR_TIMEOUT_MS // 2
 MAX_QUESTIONS: Final = 1_000  # the most transactions in one CLUSTER TRANSACTION_STATUS
-# The timeout of CLUSTER TRANSACTION_STATUS. After it, the slot may have a new owner to ask.
+# The timeout of CLUSTER TRANSACTION_STATUS. It is short, because the node may have failed, and the
+# query must then be sent to the slot's new owner.
 QUESTION_TIMEOUT_SECONDS: Final = 1.0
 
 
@@ -179,7 +180,7 @@ class ShardTransactions(TaskComponent):
     # Locks.
 
     def set_closed(self, is_closed: bool) -> None:
-        """Make all requests for keys wait for a recovery, or let them run again."""
+        """Set whether requests for keys must wait for the rollback of incomplete transactions."""
         if is_closed != self.participant.locks.is_closed:
             self.participant.locks.is_closed = is_closed
             self._guard.is_due = True
@@ -215,7 +216,8 @@ class ShardTransactions(TaskComponent):
             return
         self._guard.resume()
         for part in self.participant.grant(self._now()):
-            # A recovery's coordinator polls, so it needs no notification.
+            # The coordinator of a recovery transaction polls for its locks, so it needs no push
+            # message.
             if not part.txid.startswith(RECOVERY_PREFIX):
                 self.engine.sessions[part.link].send(b"%b%b\r\n" % (GRANTED, part.txid))
 
@@ -250,13 +252,15 @@ class ShardTransactions(TaskComponent):
         state = cluster.state
         moves = cluster.machine.slot_moves
         leaving = moves.leaving if moves.all else 0
-        # A step may publish, so slots that still wait for their subscribers are unavailable, too.
+        # Newly imported slots are unavailable too while routers renew their subscriptions, because
+        # a step may publish a message that those subscribers would miss.
         leaving |= self._migration.subscribers.slots
         shrinking = self._migration.list_shrinking_slots()
         for slot in locks:
             if slot == WHOLE_SHARD:
-                # Coordinators find masters by their slots, so they would miss keys that have
-                # migrated to a master that has no slots yet.
+                # Refuse a lock on the whole shard while slots are being handed over, or while keys
+                # are migrating to a master without slots. Coordinators find masters by their slots,
+                # so they would miss the keys on that master.
                 if leaving or any(not node.slot_count for node in state.migrating.values()):
                     return False
             elif (
@@ -304,8 +308,9 @@ class ShardTransactions(TaskComponent):
         self.engine.propagation.log_entry(LOG_NAME, entry)
 
     def logged(self, part: TransactionPart) -> None:
-        # A rollback could not undo a recovery, FLUSHALL, FLUSHDB or SWAPDB. These rare parts are
-        # therefore synced at once, so that a power cut cannot leave them incomplete.
+        # The rollback after a power cut cannot undo a recovery transaction, FLUSHALL, FLUSHDB or
+        # SWAPDB. These are rare, so the AOF is fsynced before the reply, and a power cut cannot
+        # leave them incomplete.
         if part.txid.startswith(RECOVERY_PREFIX) or changes_all_keys(part):
             self._needs_sync = bool(self.participant.dependencies.shard)
 

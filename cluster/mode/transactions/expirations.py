@@ -17,7 +17,7 @@ from sentrio.node.protocol.slots import key_slot
 class Expirations(KeyspaceObserver):
     """The time of the latest expiry in each slot, in Unix milliseconds.
 
-    Evictions count as expiries too, which does no harm.
+    Evictions count as expiries too. At worst, that causes an unnecessary retry of a transaction.
     """
 
     __slots__ = ("_keyspace", "_times", "_known_since")

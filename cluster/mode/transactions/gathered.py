@@ -148,7 +148,8 @@ class GatheredCommands:
     def _use_stand_in(self, session: Session, key: bytes) -> bool:
         """Return whether the command can run on a placeholder instead of the key's value.
 
-        This applies to a large value, which RENAME and COPY only move without looking at it.
+        A placeholder is used for a large value, because RENAME and COPY move the value without
+        inspecting it.
         """
         if key not in self.given:
             value = session.db.peek(key)

@@ -61,8 +61,9 @@ class LockGuard:
     The guard must be installed while locks are held. ``is_due`` is set when :meth:`resume` should
     be called.
 
-    A request is refused after MAX_WAIT_NS. A proxy's request is refused after LONG_WAIT_NS, because
-    other clients' requests wait behind it. The proxy then resends it.
+    A request is refused after MAX_WAIT_NS. A router's request is refused after only LONG_WAIT_NS,
+    because other clients' requests wait behind it on the same connection. The router then resends
+    it.
     """
 
     def __init__(self, engine: Engine, redirector: Redirector, participant: Participant) -> None:
@@ -161,7 +162,7 @@ class LockGuard:
                 self._retry(reservation.wait)
 
     def tick(self) -> None:
-        """Retry all waiting requests, and forget those that another guard has handled."""
+        """Retry all waiting requests, and drop the reservations of those that no longer wait."""
         for session, reservation in list(self.waiting.items()):
             if not self._retry(reservation.wait):
                 if reservation.is_stale:

@@ -4,9 +4,9 @@ A write whose reply is needed before the commit runs on the real key, under an u
 slot is locked, so no other request sees the change. The commands and events that the write would
 have logged and emitted become the *changes* of this shard's part of the transaction.
 
-The changes alone define a part. The writes in place are only a cache of them. They are undone
-before the part is prepared or committed, and whenever something needs the committed data of the
-whole shard, as a snapshot does. The part's next step then applies its changes again.
+The list of changes is authoritative, and the in-place writes are only a cache of it. The writes are
+undone before the part is prepared or committed, and whenever something needs the committed data of
+the whole shard, as a snapshot does. The part's next step then applies its changes again.
 """
 
 # Compiled by mypyc with -O2.
@@ -197,9 +197,10 @@ class InPlaceWrites:
 
 
 def _delete_expired_keys(db: Database, command: Command, argv: list[bytes]) -> None:
-    """Delete a command's expired keys, which a pause has kept from being deleted.
+    """Delete the command's keys that have expired, while a pause has suspended normal expiry.
 
-    Otherwise the write's effects would find these keys when they are replayed.
+    The write treats these keys as missing. Without the deletions, its logged commands would be
+    replayed on the keys' old values.
     """
     try:
         positions = command.key_positions(argv)

@@ -32,12 +32,13 @@ UNCOUNTED_COMMANDS: Final = (b"select", b"publish", b"spublish")
 
 def changes_all_keys(part: TransactionPart) -> bool:
     """Return whether a transaction's part contains a FLUSHALL, FLUSHDB or SWAPDB."""
-    # Each change begins with three header words, and these commands have at most three more.
+    # A change is three header words and a command, and these commands have at most three words.
+    # Checking the length first skips longer changes cheaply.
     return any(len(each) <= 6 and each[3].lower() in GLOBAL_COMMANDS for each in part.changes)
 
 
 def read_entry(unit: LogUnit, entry: bytes) -> None:
-    """Parse a logged transaction entry, and store its commit and other shards' LSNs in ``unit``."""
+    """Parse a logged transaction entry, and store its commit and seen LSNs in ``unit``."""
     records: list[list[bytes]] = []
     take_requests(entry, MAX_LOGGED_BULK_BYTES, records)
     for record in records:
@@ -169,7 +170,9 @@ def _find_requests(commands: list[tuple[Command, list[bytes], int]]) -> list[int
             line = argv[1][len(REQUESTS_PREFIX) : argv[1].index(b"\n")]
             numbers = [int(word) for word in line.split()]
             if numbers[0] != len(counted):
-                break  # a replica's log may have different commands than its master's
+                # Do not split if the count differs. A replica may have logged different commands
+                # than the master that wrote the description.
+                break
             inner: set[int] = set()
             for group in range(1, len(numbers), 2):
                 inner.update(range(numbers[group] + 1, numbers[group + 1]))

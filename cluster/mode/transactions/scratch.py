@@ -36,7 +36,9 @@ def make_session(engine: Engine) -> Session:
     """
     session = Session(engine, SESSION_ID, engine.keyspace.databases[0])
     session.in_exec = True
-    session.info.name = ROUTER_NAME  # the router reports these commands to its monitors
+    # The router itself shows these commands to its MONITOR clients, and this name marks them as the
+    # router's.
+    session.info.name = ROUTER_NAME
     return session
 
 
@@ -107,7 +109,7 @@ class ScratchEngine(KeyspaceObserver):
         keyspace.notify_flags = real.notify_flags
 
     def has(self, command: Command) -> bool:
-        """Return whether this engine has a built-in command, that is, if it only works on data."""
+        """Return whether ``command`` is one of the built-in data commands that this engine runs."""
         return (command.container or command).name in self._engine.table.commands
 
     def run(self, client: Session, command: Command, argv: list[bytes]) -> Reply:

@@ -1,16 +1,18 @@
 """Sends and receives the values that are too large for one message of a transaction.
 
 A value travels in chunks, as the requests that recreate it (``DataType.rewrite``). The receiver
-executes them as they arrive, so neither side works for longer than a chunk takes.
+executes them as they arrive, so neither node is blocked for longer than one chunk takes.
 
 An *input* of a command is built only in the receiver's memory. A value that is to be stored is
 *staged*: it is built under a temporary key in its destination's slot, and those requests are logged
-at once. The commit only renames that key, whatever its size, and so do the replicas.
+at once. The commit is then only a RENAME of that key, which is fast for any size, on the master and
+on its replicas.
 
-A staged key has a deadline in the past from the start. So clients cannot see it, here or on any
-kind of replica, while logged commands can. The lock on its slot keeps it from being deleted.
-Without that lock, it disappears like any expired key, so no failure can leave it behind. Unlike
-other expired keys, it is not counted (:mod:`sentrio.node.keyspace.listing`).
+A staged key has a deadline in the past from the start. So it is invisible to clients, here and on
+all replicas, but replayed commands still find it because they ignore expiry. The lock on its slot
+keeps it from being deleted. Without that lock, it disappears like any expired key, so no failure
+can leave it behind. Unlike other expired keys, it is left out of key counts such as DBSIZE
+(:mod:`sentrio.node.keyspace.listing`).
 """
 
 # Compiled by mypyc with -O2.
@@ -46,7 +48,8 @@ from sentrio.node.protocol.resp import (
 )
 from sentrio.node.structures.collection import Collection, Value
 
-# A collection with more elements is not copied for a step that only reads it.
+# A step that only reads a collection works on a copy if it has at most this many elements, and on
+# the original otherwise.
 MAX_COPIED_ELEMENTS: Final = 512
 # The first byte of a chunk tells whether it ends with a whole request.
 WHOLE: Final = b"+"
@@ -296,7 +299,8 @@ class Transfers:
     def delete_leftovers(self) -> None:
         """Delete the temporary keys in unlocked slots, including those that a former master left.
 
-        Active expiry could take much longer, and a slot cannot be given away while it has a key.
+        These keys have expired, so looking one up deletes it. Waiting for active expiry could take
+        much longer, and a slot cannot be given away while it has a key.
         """
         for db in self._engine.keyspace.databases:
             for name in list_staged(db) if db.volatile else ():

@@ -2,7 +2,8 @@
 
 Writes whose replies can wait are deferred until the commit. The others run in place
 (:mod:`.in_place`), or with the keys of other shards (:mod:`.gathered`). Each change is for one
-slot, because a slot migration may begin before the commit, and cannot divide a command.
+slot, because a slot migration may begin before the commit, and cannot forward only a part of a
+multi-slot command.
 
 All commands of a part see the transaction's time, as those of a Redis transaction do, and its
 locked keys neither expire nor are evicted. So the commit finds the data that the steps have seen.
@@ -196,7 +197,8 @@ class Workspace:
             link, self._session, command, words, read, may_fork
         )
         if reply is CROWDED and self._has_child:
-            # All children may be busy with this same request, so waiting for one would not help.
+            # Run the step in this process. All child processes may be busy with earlier steps of
+            # this same request, so waiting for a free one would not help.
             return read()
         self._has_child |= type(reply) is Error and reply.text.startswith(TICKET)
         return reply
@@ -231,8 +233,8 @@ class Workspace:
     def _log_in(self, name: bytes, password: bytes) -> User:
         """Return a client's user. As on a connection, a login outlasts a change of the password.
 
-        The router has already verified the login. It need not prove that with a token, since it may
-        send unchecked steps anyway.
+        The router has already verified the login, and is trusted. Demanding proof would add no
+        security, since the router may also send steps without any ACL check.
         """
         users = self._engine.users
         if not name and not password:
@@ -240,8 +242,8 @@ class Workspace:
                 raise _refuse(NO_LOGIN)
             return users.default
         if name in (b"", DEFAULT) and users.operator.accepts(password):
-            # Several clients' steps share the session. It gets a copy of the operator, which cannot
-            # run the commands that are reserved for operators.
+            # Several clients' steps share the session, so it gets a copy of the operator user. The
+            # copy has the same ACL rules, but may not run the commands reserved for operators.
             return users.operator.copy()
         user = users.find(name) if name else users.default
         if user is None or self._logins.get((name, password)) is not user:
@@ -340,7 +342,8 @@ class Workspace:
 
     def _read(self, part: TransactionPart, command: Command, argv: list[bytes]) -> Reply:
         session = self._session
-        session.in_exec = command.name != b"bgsave"  # inside EXEC, BGSAVE would be postponed
+        # With `in_exec`, BGSAVE would only be scheduled.
+        session.in_exec = command.name != b"bgsave"
         reply = self._engine.call(session, command, argv)
         session.in_exec = True
         self._engine.keyspace.now = part.time

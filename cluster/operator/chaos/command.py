@@ -321,7 +321,7 @@ def describe_plan(
 
 
 def show(result: ChaosReport, is_json: bool, svg: Path | None) -> int:
-    """Print the report, draw the timeline if wanted, and return the exit code."""
+    """Print the report, draw the timeline if ``svg`` is given, and return the exit code."""
     from sentrio.cluster.operator.chaos import report, timeline
     from sentrio.node.system.replacement import replace_file
 

@@ -19,7 +19,10 @@ VIEW_TIMEOUT_SECONDS: Final = 1.0
 
 
 class ChaosDeployment(Protocol):
-    """The servers under test. All members reflect the last result of :meth:`await_healthy`."""
+    """The servers under test.
+
+    The properties and methods use the state that :meth:`await_healthy` last observed.
+    """
 
     @property
     def is_synchronous(self) -> bool:
@@ -34,7 +37,7 @@ class ChaosDeployment(Protocol):
         ...
 
     def locate(self, place: Victim) -> Address:
-        """Return the address of the server in the role ``place``. Raises Failed if none is."""
+        """Return the address of the server with this role. Raises Failed if there is none."""
         ...
 
     def make_client(self, pool: NodePool) -> MasterClient:
@@ -49,7 +52,7 @@ class ClusterDeployment:
         self._target = target
         self._health = HealthChecker(pool, target.size, target.entries, target.sentinels)
         self._topology = Topology({})
-        self._slots: Sequence[int] = ()  # one slot of each shard, in the clients' order of shards
+        self._slots: Sequence[int] = ()  # one slot of each shard, by the clients' shard index
 
     @property
     def is_synchronous(self) -> bool:

@@ -33,7 +33,7 @@ def fill_disk(pid: int) -> None:
 
 
 def free_disk(pid: int) -> None:
-    """Let the process and its children write again. The process may have ended."""
+    """Let the process and its children write again. Do nothing if the process has exited."""
     if pid:  # PID 0 would mean this process
         _set_file_size_limit(pid, full=False)
 
@@ -58,6 +58,7 @@ def _set_file_size_limit(pid: int, *, full: bool) -> None:
 def _list_children(pid: int) -> Iterator[int]:
     for path in PROC.glob("[0-9]*/stat"):
         with suppress(OSError):
-            # The process name, in parentheses, may contain any character.
+            # The parent's PID is the second field after the process name. Split at the last ")",
+            # because the name may contain any character.
             if path.read_text().rpartition(")")[2].split()[1] == str(pid):
                 yield int(path.parent.name)

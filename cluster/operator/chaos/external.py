@@ -1,4 +1,4 @@
-"""A cluster whose faults another program injects, such as `deploy/chaos/kill-masters`."""
+"""A cluster into which another program, such as `deploy/chaos/kill-masters`, injects the faults."""
 
 from __future__ import annotations
 
@@ -60,6 +60,9 @@ class ExternalTarget:
 
 
 async def wait_for_end_of_input() -> None:
-    """Wait until standard input is closed, which unlike a signal passes through `docker exec`."""
+    """Wait until standard input is closed.
+
+    This replaces a stop signal, because `docker exec` forwards the end of input but not signals.
+    """
     while await trio.to_thread.run_sync(os.read, 0, 4096, abandon_on_cancel=True):
         pass

@@ -98,7 +98,7 @@ class HealthChecker:
         return ""
 
     async def _is_tilted(self, sentinel: Address) -> bool:
-        """Return whether a sentinel is in TILT mode, because its clock has jumped."""
+        """Return whether a sentinel is in TILT mode, as it is after a clock jump or a pause."""
         try:
             info = parse_info(await self._pool.call(sentinel, "INFO", "sentinel"))
         except ErrorReply as error:

@@ -9,8 +9,8 @@ length of a read says where it belongs among them. The history is therefore line
 1. the final list has each acknowledged value once, at the position in its reply, each value with an
    unknown outcome at most once, and nothing else;
 2. every read returned a prefix of the final list; and
-3. no operation ended before one that precedes it in this order began. An append with an unknown
-   outcome never ends: the network may deliver it at any later time.
+3. if operation A precedes operation B in this order, B did not end before A began. An append with
+   an unknown outcome never ends: the network may deliver it at any later time.
 
 The check reports no false anomaly and misses none, and takes O(n log n) for n operations on lists
 of bounded length. All times are seconds of one clock.
@@ -33,9 +33,11 @@ from typing import Final
 
 ACKNOWLEDGED: Final = "acknowledged"
 REFUSED: Final = "refused"
-"""An error has shown that the operation was not executed, or it was never sent."""
+"""The operation was never sent, or its error reply proves that it was not executed."""
 UNKNOWN: Final = "unknown"
-"""No reply or UNCONFIRMED: the operation takes effect once, at any later time, or never."""
+"""There was no reply, or an inconclusive one such as UNCONFIRMED. The operation may take effect
+once, at any later time, or never.
+"""
 
 LOST: Final = "lost"
 DUPLICATED: Final = "duplicated"
@@ -139,7 +141,7 @@ class Analysis:
 
 
 def analyse(lists: Mapping[str, ListHistory]) -> Analysis:
-    """Check the history of each key. Raises ValueError if one has no final read."""
+    """Check the history of each key. Raises ValueError if a history has no final read."""
     analysis = Analysis()
     for key, history in lists.items():
         if history.final is None:

@@ -31,7 +31,7 @@ class NotExecuted(Exception):
 
 
 class IndeterminateOperation(Exception):
-    """The operation may have been executed, or may still be."""
+    """The operation may have been executed, or may be executed later."""
 
 
 class MasterClient(abc.ABC):
@@ -108,6 +108,7 @@ class MasterClient(abc.ABC):
                 self._refresh_requested.set()
                 raise IndeterminateOperation(str(error)) from None
             if isinstance(replies[0], ErrorReply) and replies[0].code == "READONLY":
-                # The server may have closed the connection, which would fail the next request.
+                # A demoted master may have closed the connection. Reusing the connection would then
+                # make the next request fail.
                 connection.close()
             return replies

@@ -52,7 +52,7 @@ MAX_FILLED_DISK_BYTES: Final = 1 << 30
 FILL_NAME: Final = "chaos.fill"
 BLOCK: Final = bytes(1 << 20)
 EXIT_TIMEOUT_SECONDS: Final = 3.0
-"""Seconds to wait for a node that may exit because its disk was full."""
+"""How long to wait, after a disk fault, to see whether the node exits and needs a restart."""
 POLL_INTERVAL_SECONDS: Final = 0.1
 
 
@@ -244,7 +244,7 @@ class LocalTarget:
             await run(words)
 
     def _all_ports(self, ports: Iterable[int]) -> list[int]:
-        """Return these ports and the bus ports of the nodes among them."""
+        """Return ``ports``, plus the cluster bus port of each node among them."""
         nodes = {address.port for address in self.entries}
         return sorted({*ports, *(port + BUS_PORT_OFFSET for port in ports if port in nodes)})
 

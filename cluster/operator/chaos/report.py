@@ -25,8 +25,8 @@ from sentrio.cluster.operator.chaos.schedule import DESCRIPTIONS, ClusterSize, F
 
 MAX_EXAMPLES_PER_KIND: Final = 3
 MAX_LEAD_SECONDS: Final = 0.2
-"""An anomaly, such as a lost write, is still attributed to a fault that began up to this much
-later.
+"""An anomaly, such as a lost write, may precede the start of a fault by this many seconds and still
+be attributed to that fault.
 """
 ASYNCHRONOUS_HINT: Final = (
     "Replication is asynchronous, so a failover can lose writes. Set sync-replication yes, or "

@@ -101,7 +101,8 @@ class Chaos:
         """Inject the faults under load, and return the report.
 
         If ``until`` is given, it is awaited in place of injecting faults. Raises Refused if the
-        cluster was not healthy before the first fault, and other ToolErrors.
+        cluster was not healthy before the first fault, and another ToolError if the run fails
+        later.
         """
         try:
             return await self._run(until or self._inject)
@@ -252,5 +253,5 @@ class Chaos:
 
 
 def format_plan(faults: Sequence[Fault], unsupported: dict[str, str]) -> list[str]:
-    """Return lines with the schedule, and with the kinds of faults that are not possible."""
+    """Return lines that list the unsupported kinds of faults, and then the schedule."""
     return [*list_unsupported(unsupported), *list_schedule(faults)]

@@ -104,7 +104,8 @@ def generate_schedule(
         fault = Fault(
             len(faults) + 1,
             kind,
-            # Sentinels rarely write to disk, and have no file system of their own.
+            # Exclude sentinels from disk faults. They rarely write to disk, and have no file system
+            # of their own.
             _choose_victims(source, replace(size, sentinels=0) if kind == FULL else size),
             round(now, 1),
             round(source.uniform(*length), 1),
@@ -121,7 +122,7 @@ def _choose_victims(source: random.Random, size: ClusterSize) -> tuple[Victim, .
     if source.random() >= PAIR_PROBABILITY:
         return (first,)
     second = _choose_victim(source, size)
-    # With two of three sentinels down, there is no majority, and no failover is possible.
+    # Never hit two sentinels at once. With two of three down, there is no majority for a failover.
     if second == first or second.role == first.role == SENTINEL:
         return (first,)
     return (first, second)

@@ -47,7 +47,7 @@ class _Canvas:
         self.parts.append(f'<text x="{x}" y="{y}" text-anchor="{anchor}">{escape(text)}</text>')
 
     def bar(self, start: float, end: float, y: float, colour: str, title: str) -> None:
-        """Draw a bar from one time to another."""
+        """Draw a horizontal bar from the time ``start`` to the time ``end``."""
         left, right = self.x(start), self.x(end)
         self.parts.append(
             f'<rect x="{left}" y="{y}" width="{max(right - left, 1.5):.1f}" height="{ROW - 6}" '

@@ -30,13 +30,13 @@ APPEND_PROBABILITY: Final = 0.6
 MAX_APPENDS_PER_LIST: Final = 50
 """After this many appends, a shard's clients switch to a new list, so that reads stay cheap."""
 EXTRA_TIMEOUT_SECONDS: Final = 4.0
-"""The extra timeout for half of the clients, so that they get the replies of a master that delays
-them or was paused. Meanwhile, the other clients switch to the new master.
+"""Half of the clients wait this much longer for a reply. They thus receive the late replies of a
+slow or paused master, while the other clients switch to the new master.
 """
 PROBE_TIMEOUT_SECONDS: Final = 0.5
 WAIT_TIMEOUT_MS: Final = 500
 FINAL_READ_TIMEOUT_SECONDS: Final = 30.0
-"""Seconds that reading a key at the end may take."""
+"""How long a failing request is retried while the final data is read or deleted."""
 RETRY_INTERVAL_SECONDS: Final = 0.2
 DELETE_BATCH_KEYS: Final = 100
 
@@ -44,7 +44,7 @@ DELETE_BATCH_KEYS: Final = 100
 class Workload:
     """Concurrent clients on every shard. Each client uses one shard, and never retries.
 
-    ``routes`` are the connections to the masters, which are assigned to the clients round-robin.
+    Each of the ``routes`` reaches all masters. The routes are assigned to the clients round-robin.
     The first route also probes the shards, every ``probe_interval`` seconds, and reads the final
     data. ``rate`` is the maximum number of operations per second of all clients together.
     ``replicas`` is how many replicas must confirm a write (WAIT) before it counts as acknowledged.

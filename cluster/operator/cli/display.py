@@ -136,7 +136,7 @@ class Display:
 
     @contextmanager
     def progress(self, what: str, slots: int, keys: int) -> Iterator[ProgressMeter]:
-        """Show the progress of work on about ``keys`` keys, and on ``slots`` slots unless 0."""
+        """Show progress towards about ``keys`` keys and, if ``slots`` is not 0, that many slots."""
         if self.terminal and not self.as_json:
             bar = Progress(
                 TextColumn("{task.description}"),
@@ -221,7 +221,7 @@ class ProgressMeter:
         self._estimates: dict[str, int] = {}
 
     def add(self, keys: int = 0, slots: int = 0) -> None:
-        """Add slots and keys that have moved."""
+        """Add to the counts of moved keys and slots."""
         self.keys_done += keys
         self.slots_done += slots
         # Clients add and delete keys during the move, so the initial count is an estimate.
@@ -229,7 +229,7 @@ class ProgressMeter:
         self._show()
 
     def estimate(self, source: str, keys: int) -> None:
-        """Set the estimate of keys that ``source`` has sent and that `add` has not yet counted."""
+        """Record about how many keys ``source`` has sent that :meth:`add` has not counted yet."""
         self._estimates[source] = keys
         self._show()
 

@@ -82,8 +82,8 @@ class EntryCommand(CliCommand):
 def _is_mistyped_entry(error: click.BadParameter, args: Sequence[str]) -> bool:
     """Return whether the word in ENTRY's position looks like a mistyped address.
 
-    In that case the command must fail, and not fall back to the default cluster. A path never
-    counts as a mistyped address.
+    After such a typo, the command must fail rather than fall back to the default cluster. A path
+    never counts as a mistyped address.
     """
     if isinstance(error, click.MissingParameter) or not error.param or error.param.name != "entry":
         return False

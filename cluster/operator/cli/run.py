@@ -55,7 +55,7 @@ class CommandRunner:
         self.pool = NodePool(self.network, self.entries[0], credentials, options.pop("timeout"))
 
     def place(self, address: Address) -> Address:
-        """Return ``address``, with the entry node's host if it consists of a port only."""
+        """Return ``address``, with the entry node's host filled in if only a port was given."""
         return address.on(self.pool.entry.host)
 
     async def log_in(self) -> None:

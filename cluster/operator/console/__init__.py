@@ -9,9 +9,9 @@ running job (:mod:`.jobs`). Pages that show this state send nothing to the nodes
 tabs put no load on the nodes. One stream of server-sent events tells a browser when to reload such
 a page.
 
-Everything else is requested with the rights of the logged-in user (:mod:`.accounts`): the
-:mod:`.keyspace` with its :mod:`.values` and their :mod:`.analysis`, the :mod:`.prompt`, and the
-:mod:`.reports`.
+All other data is requested with the rights of the logged-in user (:mod:`.accounts`). That covers
+the key browser (:mod:`.keyspace`, :mod:`.values`, :mod:`.analysis`), the command :mod:`.prompt` and
+the cached :mod:`.reports`.
 
 Under `sentrio up`, the :mod:`.playground` injects faults, while a sample :mod:`.shop` counts the
 orders that fail or are lost.

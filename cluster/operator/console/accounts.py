@@ -69,7 +69,8 @@ class Account:
         )
         self.keyspace = KeyBrowser(self.pool, observer)
         self.analysis = KeyAnalysis(self.keyspace, JobSlot(nursery, on_change))
-        # `sentrio up` puts all nodes on one host on purpose.
+        # Suppress warnings about placement, since `sentrio up` puts all nodes on one host on
+        # purpose.
         ignored = () if settings.up_folder is None else ("placement",)
         self.reports = Reports(self.open_pool, nursery, on_change, ignored)
         self.prompts = Prompts(self.pool, observer, settings.is_read_only)

@@ -35,7 +35,7 @@ TRACKING_SECONDS: Final = 3
 
 
 class RankedKey(NamedTuple):
-    """A key, and the figure by which it is ranked."""
+    """A key and the number by which it is ranked, such as its size in bytes."""
 
     figure: int
     key: KeyRef
@@ -44,7 +44,7 @@ class RankedKey(NamedTuple):
 class PrefixUsage(NamedTuple):
     """The count and total memory of the keys with one prefix.
 
-    An empty ``name`` stands for all other keys.
+    An empty ``name`` stands for the keys without a prefix, and for prefixes beyond MAX_PREFIXES.
     """
 
     name: bytes
@@ -84,11 +84,11 @@ class KeyAnalysis:
         ]
 
     def measure_memory(self, database: int) -> None:
-        """Begin to measure every key of a database. Raises Refused."""
+        """Start a job that measures the memory of every key in a database. Raises Refused."""
         self.slot.start("Measuring memory", partial(self._measure_memory, database))
 
     def find_hot_keys(self, database: int) -> None:
-        """Begin to look for the keys that are used most. Raises Refused."""
+        """Start a job that finds the most used keys. Raises Refused."""
         self.slot.start("Finding hot keys", partial(self._find_hot_keys, database))
 
     async def _measure_memory(self, database: int, job: BackgroundJob) -> None:

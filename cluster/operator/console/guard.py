@@ -4,7 +4,7 @@
 | --- | --- |
 | DNS rebinding | The Host header must be an IP address, `localhost` or a configured name |
 | cross-site request forgery | A request that is not a GET must have the console's own Origin |
-| inclusion by another site | Of that site's requests, only a link that the user follows is served |
+| inclusion by another site | A cross-site request is served only if the user followed a link |
 | clickjacking | No page may be framed |
 | markup in keys or values | Templates escape everything, and no inline script or style would run |
 """
@@ -58,8 +58,8 @@ class CrossSiteProtection:
                 headers["cache-control"] = "no-cache" if is_static else "no-store"
                 if scope["method"] not in ("GET", "HEAD"):
                     # The server closes the connection if it responds before it has read the
-                    # request's body. Announce that, or the client may send its next request on the
-                    # same connection and lose it.
+                    # request's body. Without this header, the client might send its next request on
+                    # the closing connection, and that request would be lost.
                     headers["connection"] = "close"
             await send(message)
 

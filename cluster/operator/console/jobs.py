@@ -73,7 +73,7 @@ class JobSlot:
             raise Refused(f"“{self.job.title}” is still running. Wait until it has finished.")
 
     def start(self, title: str, work: Callable[[BackgroundJob], Awaitable[object]]) -> None:
-        """Begin a job. Raises Refused if another is running."""
+        """Start a job. Raises Refused if another is running."""
         self.require_idle()
         self.job = BackgroundJob(title)
         self._nursery.start_soon(self._run, self.job, work)

@@ -1,4 +1,4 @@
-"""Finds keys on all masters, with requests that are cheap at any size of key or database."""
+"""Finds keys on all masters, using requests that stay cheap however large a key or database is."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ PAGE_KEYS: Final = 50
 MIN_SCAN_COUNT: Final = 20
 MAX_SCAN_COUNT: Final = 1000
 SEARCH_SECONDS: Final = 1.0
-"""After this long, a search returns what it has found, and where to continue."""
+"""After this long, a search returns the keys found so far and a position to continue from."""
 MAX_REDIRECTS: Final = 3
 
 

@@ -31,8 +31,8 @@ class Playground:
     """The faults and the sample traffic for the `sentrio up` cluster in ``folder``.
 
     ``cut_off`` is the process that is cut off from the network, if any. ``cut_obstacle`` says why
-    no process can be cut off, and is empty if one can. ``shop`` is the running or the most recent
-    shop.
+    no process can be cut off, and is empty if one can. ``shop`` is the running or most recent
+    :class:`Shop`, which generates the traffic.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class Playground:
         return await ask(self._folder, *words, log=log)
 
     async def open_shop(self, pool: NodePool) -> None:
-        """Start the traffic, with new counts. Raises Refused."""
+        """Start the sample traffic with fresh counts, unless it is running. Raises Refused."""
         router = self.processes.router
         if router is None:
             raise Refused("The shop needs the router. Start `sentrio up` without --router no.")
@@ -68,7 +68,7 @@ class Playground:
             self._nursery.start_soon(self.shop.run)
 
     async def close_shop(self) -> None:
-        """Stop the traffic, and keep its counts."""
+        """Stop the sample traffic, and keep its order counts."""
         if self.shop is not None:
             self.shop.stop()
 

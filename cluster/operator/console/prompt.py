@@ -1,4 +1,4 @@
-"""The console's prompts: what they refuse, what they confirm, and how much they show."""
+"""The console's command prompts, with their restrictions, confirmations and output limits."""
 
 from __future__ import annotations
 
@@ -22,9 +22,10 @@ MAX_PROMPTS: Final = 20
 """The maximum number of open prompts per user. Opening another closes the least recently used."""
 # These commands change the logged-in user, or need a lasting connection to the browser.
 TERMINAL_ONLY: Final = frozenset(["auth", "reset", "quit", *STREAMING])
-# Servers flag these as `readonly`, but a script can block a node until someone else kills it.
+# A read-only console refuses these commands although servers flag them as `readonly`, because a
+# script can block a node until someone kills the script.
 READ_ONLY_SCRIPTS: Final = frozenset(["eval_ro", "evalsha_ro", "fcall_ro"])
-# What a read-only console runs, besides the commands that the server flags as `readonly`.
+# The commands that a read-only console allows in addition to those flagged as `readonly`.
 HARMLESS: Final = frozenset(
     [
         "ping",

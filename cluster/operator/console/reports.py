@@ -137,7 +137,7 @@ async def _measure_slots(pool: NodePool) -> SlotLoads:
     topology = await pool.survey()
     try:
         return SlotLoads(*await measure_loads(pool, topology, "load", LOAD_SAMPLE_SECONDS))
-    except Refused:  # Servers without CLUSTER SLOT-STATS can still count their keys.
+    except Refused:  # Without CLUSTER SLOT-STATS, use each slot's key count as its load.
         keys: dict[int, int] = {}
         for master in topology.masters():
             keys |= await pool.count_own_keys(master, master.me.slot_set)

@@ -10,7 +10,8 @@ from sentrio.node.client.address import Address
 
 WINDOW_SECONDS: Final = 300
 MIN_INTERVAL_SECONDS: Final = 0.9
-"""The minimum time between samples. Surveys arrive once a second, and more often during a change.
+"""The minimum time between samples. The observer normally reports once a second, but more often
+while the deployment changes.
 """
 
 

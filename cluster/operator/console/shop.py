@@ -1,9 +1,9 @@
 """A sample shop whose clients count their orders, and check that each order is stored once.
 
 The clients are deliberately naive: they know only the router's address, and never retry. Like any
-connection pool, they only replace a connection that was closed while it was idle. Each client
-appends its order numbers to lists. The lists are read back repeatedly, until a failover could no
-longer roll them back.
+connection pool, they do replace a connection that was closed while it was idle. Each client appends
+its order numbers to lists. The lists are read back repeatedly, until a failover could no longer
+roll them back.
 """
 
 from __future__ import annotations
@@ -140,7 +140,7 @@ class Shop:
 
 
 def _browse() -> list[Request]:
-    """Return a visit's requests besides its order: to a session, a cache, a ranking and a queue."""
+    """Return the requests that accompany an order: a session, a cache, a ranking and a queue."""
     customer = random.randrange(CUSTOMERS)
     product = PRODUCTS[int(random.triangular(0, len(PRODUCTS), 0))]
     session, page = f"sample-session:{customer}", f"sample-page:{random.randrange(CUSTOMERS // 10)}"

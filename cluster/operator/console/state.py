@@ -46,7 +46,7 @@ class Console:
 
     @property
     def survey(self) -> Survey:
-        """The latest survey. It is empty until the servers have first been asked."""
+        """The latest state of all servers. It is empty until the observer has polled them once."""
         return self.observer.survey
 
     def notify(self) -> None:

@@ -1,8 +1,9 @@
 """Serves HTTP connections with Hypercorn, so that one connection cannot affect the others.
 
-With Hypercorn 0.18's public `serve`, an exception in one connection ends the whole server, and one
-connection can delay the exit. This module therefore runs each connection with Hypercorn's internal
-classes. With any other version of Hypercorn, it uses `serve` (docs/internals/tricks.md).
+With Hypercorn 0.18's public `serve`, an exception in one connection ends the whole server, and an
+open connection can delay the server's shutdown. This module therefore runs each connection with
+Hypercorn's internal classes. With any other version of Hypercorn, it uses `serve`
+(docs/internals/tricks.md).
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ TESTED_HYPERCORN: Final = "0.18."
 async def serve_clients(
     application: Starlette, config: Config, tls: ssl.SSLContext | None, listener: socket.socket
 ) -> None:
-    """Accept and serve connections until cancelled. This function takes over ``listener``.
+    """Accept and serve connections until cancelled. This function owns and closes ``listener``.
 
     ``tls`` is the context that ``config`` creates, or None without TLS.
     """

@@ -8,6 +8,6 @@
 - :mod:`.folder` writes the generated files, and :mod:`.rollout` installs them over ssh.
 - :mod:`.command` is the command line.
 
-No file says which node is a master. Every host runs `sentrio cluster form` when it starts, which
-creates the cluster, or adds the host's nodes to the existing cluster.
+No file says which node is a master. Every host runs `sentrio cluster form` when it starts. That
+command creates the cluster, or adds the host's nodes to the existing cluster.
 """

@@ -79,7 +79,7 @@ def parse_name(text: str) -> str:
 
 
 def parse_ip(text: str) -> str:
-    """Parse an IP address that a host can have. Raises ValueError."""
+    """Parse an IP address that other machines can reach. Raises ValueError."""
     address = ipaddress.ip_address(text)
     if address.is_unspecified or address.is_loopback or address.is_multicast or "%" in text:
         raise ValueError(f"'{text}' is not an address at which other machines can reach a host.")
@@ -87,7 +87,7 @@ def parse_ip(text: str) -> str:
 
 
 def parse_archive(text: str) -> str:
-    """Parse an s3:// URL or an absolute path, which need no quoting. Raises ValueError."""
+    """Parse an s3:// URL or an absolute path that needs no shell quoting. Raises ValueError."""
     if not ARCHIVE.fullmatch(text):
         raise ValueError(
             f"'{text}' is neither s3://BUCKET/PREFIX nor an absolute path of letters, digits, dots "

@@ -66,7 +66,8 @@ def _describe(plan: DeploymentPlan, service: Service) -> Iterator[str]:
     if service.config and not service.config_path.startswith(service.folder):
         yield f"  - {service.config_path}:{service.config_path}"
     if service.kind in ("node", "router"):
-        # For the modules. The link is resolved when the container starts.
+        # Mount the current release for its modules. The symlink `current` is resolved when the
+        # container starts.
         yield f"  - {RELEASES}/current:{RELEASES}/current:ro"
     if plan.tls:
         # Mount the folder and not the single files, so that the container sees renewed

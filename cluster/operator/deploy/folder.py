@@ -4,7 +4,7 @@
 | --- | --- |
 | `deployment.json` | the plan, from which hosts are added later |
 | `admin.env` | variables with which `sentrio` and `redis-cli` reach the cluster |
-| `ca.crt`, `ca.key` | with TLS: the certificate that clients trust, and the key that no host gets |
+| `ca.crt`, `ca.key` | with TLS: the CA certificate, and its key (never copied to a host) |
 | `modules` | the modules for all nodes and routers, if there are any |
 | `10.0.0.1` ... | everything for one host |
 """

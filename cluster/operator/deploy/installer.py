@@ -30,8 +30,8 @@ from sentrio.cluster.operator.deploy.systemd import TARGET, name_unit
 
 HEALTH_TIMEOUT_SECONDS: Final = 600
 ROUTER_TIMEOUT_SECONDS: Final = 60
-"""How long the installer waits for a new router process to take over. This is longer than the old
-router waits for its successor.
+"""How long the installer waits for a new router process to take over. This exceeds the old router's
+own timeout for the handover.
 """
 VISIBLE_MEMORY: Final = 0.9
 """MemTotal shows at least this fraction of the memory. The kernel reserves the rest."""

@@ -1,7 +1,7 @@
 """The modules of a deployment: the files and packages in its folder `modules`.
 
-Each host's folder gets a copy, which the installer makes a part of the release. So a new module is
-rolled out and rolled back like a new version of the program.
+Each host's folder gets a copy of them, and the installer adds that copy to the release. So a new
+module is rolled out and rolled back like a new version of the program.
 """
 
 from __future__ import annotations

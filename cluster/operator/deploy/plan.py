@@ -33,7 +33,7 @@ MIN_MAXMEMORY: Final = 64 * MIB
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """A machine. ``name`` is as the operator gave it, and may be the same as ``ip``."""
+    """A machine. ``name`` is the host name or IP address that the operator gave."""
 
     name: str
     ip: str
@@ -54,7 +54,7 @@ class Host:
 
     @property
     def node_memory(self) -> int:
-        """Each node's memory limit: an equal share of what the system and other processes leave."""
+        """Each node's memory limit: an equal share of the memory not reserved for anything else."""
         system = max(MIN_SYSTEM_MEMORY, self.memory // 10)
         rest = self.memory - system - self.router_memory - SENTINEL_MEMORY
         return rest // max(1, self.nodes) // MIB * MIB
@@ -144,7 +144,7 @@ def lay_out(draft: DeploymentPlan, shards: int | None) -> DeploymentPlan:
 
 
 def add_hosts(plan: DeploymentPlan, hosts: Sequence[Host], shards: int | None) -> DeploymentPlan:
-    """Return the plan with ``hosts`` added, which run all additional nodes. Raises Refused.
+    """Return the plan with ``hosts`` added. All new nodes run on these hosts. Raises Refused.
 
     ``shards`` is the new total. By default, the new hosts get about as many nodes as the existing
     hosts.
@@ -214,7 +214,7 @@ def _check_spread(plan: DeploymentPlan) -> DeploymentPlan:
 
 
 def check_address(plan: DeploymentPlan) -> None:
-    """Raise Refused if the hosts cannot take turns in holding the plan's address."""
+    """Raise Refused if the plan's virtual IP is a host's own address, or of another IP version."""
     for host in plan.hosts if plan.address else ():
         if host.ip == plan.address:
             raise Refused(

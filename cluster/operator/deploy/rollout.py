@@ -42,7 +42,7 @@ from sentrio.node.system.network import SystemNetwork
 REMOTE_FOLDER: Final = "sentrio-install"
 """The copy of a host's folder, in the home directory of the user that ssh logs in as."""
 SSH: Final = ("ssh", "-o", "ServerAliveInterval=15")
-"""Without the option, ssh would wait for hours for a host that dies during a step."""
+"""Without ServerAliveInterval, ssh would wait for hours for a host that dies during a step."""
 REPLY_TIMEOUT_SECONDS: Final = 5.0
 START_TIMEOUT_SECONDS: Final = 120.0
 
@@ -138,7 +138,10 @@ class Rollout:
         return True
 
     async def run(self) -> None:
-        """Carry out all steps, once the folders are written. Raises ToolError, Unreachable."""
+        """Carry out all steps.
+
+        The hosts' folders must have been written. Raises ToolError, Unreachable.
+        """
         plan, display = self._plan, self._display
         source = [f"{REMOTE_FOLDER}/source/{self._source.name}"] if self._source else []
         install = ["sudo", f"{REMOTE_FOLDER}/{INSTALLER_NAME}", *source]
@@ -154,7 +157,7 @@ class Rollout:
             display.step("Forming the cluster")
             await self._form(pool)
             await self._stop_leaving(pool)
-            pool.close()  # an upgrade would leave the connections stale
+            pool.close()  # an upgrade restarts the nodes, which would break these connections
             for host in plan.hosts:
                 display.step(f"Installing on {host.name}")
                 await self._run_on(host, shlex.join(install))
@@ -228,7 +231,7 @@ class Rollout:
             await self._run_on(host, script, file)
 
     async def _run_on(self, host: Host, script: str, given: IO[bytes] | None = None) -> None:
-        """Run a shell command on a host, whose output goes to the operator. Raises Failed."""
+        """Run a shell command on a host, and show its output to the operator. Raises Failed."""
         try:
             done = await trio.run_process(
                 [*SSH, host.name, script], stdin=given or subprocess.DEVNULL, check=False

@@ -27,12 +27,14 @@ from sentrio.node.config.credentials import CREDENTIALS_NAME
 CONFIG_FOLDER: Final = "/etc/sentrio"
 DATA_FOLDER: Final = "/var/lib/sentrio"
 RELEASES: Final = "/opt/sentrio"
-"""Has a folder for each installation, and the link `current` to one of them.
+"""The folder with one subfolder for each installed release, and a symlink `current` to one of them.
 
-A folder has the modules, and under systemd also the program's virtual environment.
+A release contains the modules, and under systemd also the program's virtual environment.
 """
 MODULE_OPTIONS: Final = ("--include", f"{RELEASES}/current/modules*.conf")
-"""A pattern may match nothing, as in a release without modules."""
+"""The options that load the modules. The path is a glob pattern, because a plain path would fail in
+a release without modules.
+"""
 TLS_FOLDER: Final = f"{CONFIG_FOLDER}/tls"
 FORM_ENVIRONMENT: Final = f"{CONFIG_FOLDER}/form.env"
 ARCHIVER_ENVIRONMENT: Final = f"{CONFIG_FOLDER}/archiver.env"
@@ -79,7 +81,7 @@ class Service:
 
     @property
     def folder(self) -> str:
-        """The folder of the process."""
+        """The process's data folder."""
         return f"{DATA_FOLDER}/{self.name}"
 
 
@@ -210,7 +212,7 @@ def format_archiver_environment(plan: DeploymentPlan, variables: Mapping[str, st
 
 
 def format_form_environment(plan: DeploymentPlan) -> str:
-    """Return the file FORM_ENVIRONMENT, which keeps the password off the command line."""
+    """Return the text of FORM_ENVIRONMENT. That file keeps the password off the command line."""
     return _join(
         [
             f"SENTRIO_AUTH={plan.cluster_secret}",

@@ -102,8 +102,8 @@ def format_units(services: Sequence[Service]) -> dict[str, str]:
 
 
 def _format_unit(service: Service, services: Sequence[Service]) -> str:
-    # Nodes start after the sentinel, so they stop before it. A master needs the sentinels to
-    # continue without a replica that stops.
+    # Nodes start after the sentinel, so they stop before it. The order matters because a master
+    # needs the sentinels to remove a stopped replica from its in-sync set.
     needed = {"node": "sentinel", "form": "node", "archiver": "node"}.get(service.kind)
     after = ["network-online.target", *(name_unit(s) for s in services if s.kind == needed)]
     command = [f"{RELEASES}/current/bin/sentrio", *service.arguments]

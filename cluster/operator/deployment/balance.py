@@ -12,10 +12,12 @@ from sentrio.cluster.operator.deployment.topology import Member, Topology
 def plan_promotions(topology: Topology, zones: Mapping[str, str] | None = None) -> list[Member]:
     """Return the replicas to promote to balance the masters, at most one for each shard.
 
-    ``zones`` maps node IDs to zones. Masters accumulate on the hosts that were not the last to fail
-    or restart. Each step moves a master to a host that has at least two fewer masters, if necessary
-    through a chain of failovers across other hosts. A difference of one master is enough if the
-    target's zone has at least two fewer masters than the source's zone.
+    ``zones`` maps node IDs to zones. The masters become unbalanced because a host that fails or
+    restarts loses its masters to the other hosts.
+
+    Each step moves a master to a host that has at least two fewer masters, if necessary through a
+    chain of failovers across other hosts. A difference of one master is enough if the target's zone
+    has at least two fewer masters than the source's zone.
     """
     shards = _list_shards(topology)
     by_host = {m.address.host: (zones or {}).get(m.id, "") for m in topology.members.values()}

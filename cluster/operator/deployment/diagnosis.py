@@ -81,7 +81,7 @@ def diagnose_guarantees(topology: Topology) -> list[Finding]:
 
 
 def describe_broken_link(replica: Member) -> str:
-    """Return the text about a replica whose link is down."""
+    """Return the warning for a replica whose link to its master is down."""
     return (
         f"The replica {replica.name} is not connected to its master, and may lack data. Unless it "
         "is still synchronizing, its log says why."
@@ -197,7 +197,7 @@ def _find_strays(topology: Topology, strays: Strays) -> list[Finding]:
     open_slots = topology.open_slots()
     for slot, counts in strays.items():
         if slot in open_slots:
-            continue  # an open slot has keys on both sides
+            continue  # a migrating slot has keys on both its source and its target
         for node_id, count in counts.items():
             slots[node_id].append(slot)
             keys[node_id] += count

@@ -20,7 +20,7 @@ EXIT_DECLINED: Final = 5
 EXIT_DOWN: Final = 6
 """`sentrio status` found that some keys cannot be read or written."""
 EXIT_INTERRUPTED: Final = 130
-"""Ctrl-C; the same code as in shells."""
+"""The program was interrupted by Ctrl-C. Shells use the same code."""
 
 
 class ToolError(Exception):

@@ -39,7 +39,7 @@ STOPS: Final = (NO_GOOD_COPY, LOST_VOTERS)
 
 @dataclass(frozen=True, slots=True)
 class SyncReport:
-    """One node's report on synchronous replication. ``state`` is empty if that is disabled."""
+    """One node's synchronous replication status. ``state`` is empty if the feature is disabled."""
 
     state: str = ""
     guarantee: str = ASYNCHRONOUS
@@ -140,7 +140,7 @@ class SyncProblem(NamedTuple):
 
     @property
     def is_outage(self) -> bool:
-        """Whether the shard refuses requests, and is not merely more vulnerable."""
+        """Whether the problem makes the shard refuse requests, rather than only adding risk."""
         return self.kind in (UNAVAILABLE, WAITING, *STOPS)
 
 
@@ -198,7 +198,8 @@ def _explain_damage(name: str, reports: Mapping[str, SyncReport]) -> SyncProblem
 
 def _explain_lost_voters(name: str, reports: Mapping[str, SyncReport]) -> SyncProblem:
     shard = {node: each for node, each in reports.items() if each.shard == reports[name].shard}
-    # A replaced master may have a greater offset, from writes that were never acknowledged.
+    # Compare epochs before offsets, because a replaced master may have a greater offset from writes
+    # that were never acknowledged.
     best = max(shard, key=lambda node: (shard[node].master_epoch, shard[node].offset))
     text = (
         f"The shard of {name} has stopped, because most sentinels have lost their state, and "

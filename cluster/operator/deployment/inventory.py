@@ -21,8 +21,8 @@ from sentrio.node.client.info import parse_info
 HELLO_TIMEOUT_SECONDS: Final = 3.0
 """How long to wait for the sentinels' hello messages, which they publish every two seconds."""
 OPTIONAL_TIMEOUT_SECONDS: Final = 1.0
-"""The timeout for sentinels and routers. It is short because their addresses may belong to another
-network.
+"""The timeout for sentinels and routers. It is short because they may be on a network that this
+program cannot reach.
 """
 
 

@@ -31,15 +31,17 @@ MIN_POLL_INTERVAL_SECONDS: Final = 0.01
 """The first interval when polling. It doubles up to POLL_INTERVAL_SECONDS."""
 MAX_POLL_INTERVAL_SECONDS: Final = 2.0
 STATS_BATCH_SLOTS: Final = 128
-"""Slots per CLUSTER SLOT-STATS request, which blocks the node's other clients. Divides SLOTS."""
+"""The number of slots per CLUSTER SLOT-STATS request. It is small because the request blocks the
+node's other clients, and it must divide SLOTS.
+"""
 KEY_COUNT: Final = b"key-count"
 FAILED_NODE_TIMEOUT_SECONDS: Final = 2.0
 """Seconds to wait for a node that other nodes report as failed."""
 LOADING_TIMEOUT_SECONDS: Final = 600.0
 """Seconds to wait for a node that is loading its data."""
 MAX_DISCONNECTIONS: Final = 3
-"""How often an idempotent request is retried after a disconnection: once for each of the usual
-three sentinels.
+"""How many times an idempotent request is retried after a disconnection. After a failover, each of
+the usual three sentinels may disconnect a node's clients once.
 """
 
 
@@ -47,7 +49,7 @@ async def pause_polling(began: float, interval: float = POLL_INTERVAL_SECONDS) -
     """Sleep between two surveys. ``began`` is the time at which the last survey started.
 
     The pause is as long as that survey took, so that polling leaves a large cluster time to
-    converge. It is at least ``interval``, and otherwise at most MAX_POLL_INTERVAL_SECONDS.
+    converge. It is capped at MAX_POLL_INTERVAL_SECONDS, but is never shorter than ``interval``.
     """
     await trio.sleep(max(interval, min(trio.current_time() - began, MAX_POLL_INTERVAL_SECONDS)))
 
@@ -369,8 +371,8 @@ class NodePool:
     async def count_own_keys(self, master: Member, slots: Collection[int]) -> dict[int, int]:
         """Count the keys of slots that this master owns, in all databases.
 
-        Return the counts above 0 by slot. This takes a few requests, if the node supports CLUSTER
-        SLOT-STATS. Raises Failed, Unreachable.
+        Return the counts above 0 by slot. This uses CLUSTER SLOT-STATS if the node supports it, and
+        otherwise one request per slot. Raises Failed, Unreachable.
         """
         wanted = set(slots)
         if not wanted:
@@ -504,11 +506,11 @@ def total_keys(counts: Mapping[int, Mapping[str, int]]) -> int:
 
 
 def is_stable(topology: Topology) -> bool:
-    """Return whether all nodes agree on the owners of the slots, and no slot is open."""
+    """Return whether all nodes agree on the owners of the slots, and no slot is migrating."""
     return topology.agreed() and not topology.open_slots()
 
 
 def knows_all(view: View, ids: Iterable[str]) -> bool:
-    """Return whether a node knows all of these nodes as members."""
+    """Return whether ``view`` lists all of these node IDs as cluster members."""
     known = view.members()
     return all(node_id in known for node_id in ids)

@@ -28,7 +28,8 @@ def renew_value(value: str, kinds: tuple[str, ...]) -> str:
     """
     path = os.environ.get(FOLLOW_VARIABLE)
     if path and value:
-        # With an unreadable file, the old value is tried, and a failed login reports the problem.
+        # If the file is unreadable, keep the old value. If that value is no longer valid, the login
+        # will report the error.
         with contextlib.suppress(OSError, ValueError):
             changes = read_changes(path)
             renewed = (changes[kind].renew(value) for kind in kinds if kind in changes)

@@ -37,8 +37,8 @@ _MOVED_TEXTS: Final = (
     "Slots are not served by this node",
     "Requested slots span multiple shards",
 )
-# SETSLOT is refused with these errors until an atomic migration has ended, such as one that a
-# router has started to colocate hot slots.
+# SETSLOT is refused with these errors while an atomic slot migration is running. A router may start
+# such a migration at any time, to colocate hot slots.
 _MIGRATION_TEXTS: Final = ("ERR Slot export in progress", "ERR Slot import in progress")
 
 

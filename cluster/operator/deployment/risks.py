@@ -19,9 +19,11 @@ from sentrio.cluster.operator.deployment.topology import Topology
 MAX_NAMES: Final = 3
 """The maximum number of servers that one finding names."""
 RENEWAL_SECONDS: Final = 14 * 86400
-"""Certificates with less time left are reported. cert-manager renews its own 30 days ahead."""
+"""A certificate is reported if it expires within this time. cert-manager renews certificates 30
+days before they expire, so a working renewal causes no warning.
+"""
 FINDING_SECONDS: Final = 7 * 86400
-"""How long a problem that the scrub has found continues to be reported."""
+"""How long damage found by a server's background integrity check (scrub) is still reported."""
 UNCONFIRMED_AFTER_MS: Final = 3000
 """How long a master waits for its replicas before it answers UNCONFIRMED."""
 ROUTER_TIMEOUT_MS: Final = 30000

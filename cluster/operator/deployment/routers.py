@@ -83,9 +83,9 @@ async def _find_answering(
 async def fetch_routers(pool: NodePool, nodes: Iterable[Address]) -> list[RouterReport] | None:
     """Return the routers known to the first of ``nodes`` that answers, or None if none answers.
 
-    A router is up if the nodes hear from it. That test works even if this program is outside the
-    router's network. A router is also up if it answers a PING, since it may have lost its
-    connection to a node only a moment ago.
+    A router counts as up if that node reports it as up, so this program need not be able to reach
+    the router. A router that is reported as down still counts as up if it answers a PING, since it
+    may have only briefly lost its connection to the node.
     """
     for node in nodes:
         with suppress(ErrorReply, Unreachable):

@@ -62,7 +62,7 @@ class ReportedCluster:
 
     @property
     def others(self) -> int:
-        """The number of other sentinels that monitor the shard with the fewest sentinels."""
+        """The number of other sentinels that monitor a shard, as the minimum over all shards."""
         return min((shard.others for shard in self.shards), default=0)
 
     def as_json(self) -> dict[str, Any]:

@@ -82,7 +82,11 @@ class Topology:
         return [*(member.me for member in self.members.values()), *self.absent.values()]
 
     def is_caught_up(self, node_id: str) -> bool:
-        """Return whether a node is a connected replica, and in the in-sync set if it should be."""
+        """Return whether a node is a replica with a working link to its master.
+
+        If the replica is eligible for synchronous replication, it must also be in its master's
+        current in-sync set.
+        """
         replica = self.members.get(node_id)
         master = self.members.get(replica.me.master) if replica else None
         if replica is None or master is None or replica.is_link_down:
@@ -93,7 +97,7 @@ class Topology:
         return own.is_member and (own.shard, own.epoch) == (theirs.shard, theirs.epoch)
 
     def replicas_of(self, node_id: str) -> list[Member]:
-        """Return the replicas that report this master, sorted by address."""
+        """Return the reachable replicas of the master ``node_id``, sorted by address."""
         return sorted(
             (member for member in self.members.values() if member.me.master == node_id),
             key=lambda member: member.address,

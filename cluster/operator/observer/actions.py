@@ -20,7 +20,7 @@ from sentrio.node.client.info import parse_info
 
 SLOW_LOG_LENGTH: Final = 128
 FAILOVER_TIMEOUT_SECONDS: Final = 30.0
-"""Seconds until a planned failover must be complete."""
+"""How long to wait for a requested failover to complete."""
 POLL_INTERVAL_SECONDS: Final = 0.1
 
 Caller = Callable[..., Awaitable[Reply]]
@@ -49,8 +49,8 @@ def plan_failover(
     replica, master = choose_replica(survey, node)
     old, warning = str(master.address), ""
     if not master.is_reachable:
-        # Put this in the question and not only in the warning, because the console compares the
-        # question to detect changes since the user was asked.
+        # Mention the master's failure in the question, not only in the warning. The console
+        # compares questions to detect that the situation has changed since the user was asked.
         old += ", which does not answer"
         warning = "Writes that the replica has not received are lost."
     question = f"Promote {replica.address} in place of {old}?"

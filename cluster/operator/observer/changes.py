@@ -1,4 +1,4 @@
-"""Describes what has changed between two surveys, a line for each event."""
+"""Describes what has changed between two surveys, with one line for each event."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def compare(before: Survey, after: Survey, now: dt.datetime) -> list[tuple[str, 
                 events.append((f"{node.address} joined as {_describe(node)}", Severity.GOOD))
             continue
         is_new = was.state == CONNECTING and node.state == OK
-        # The program that has started a process already reports its exit and restart.
+        # Skip exits and restarts of supervised processes, since `sentrio up` reports them itself.
         is_reported = node.ended or (was.ended and not node.is_reachable)
         is_known = is_new or is_reported or _is_orphaned(node, was, after)
         if node.state != was.state and not is_known:

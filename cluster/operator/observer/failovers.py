@@ -22,7 +22,7 @@ from sentrio.cluster.operator.observer.survey import Cause, Phase
 from sentrio.node.client.address import Address
 
 REQUEST_TIMEOUT_SECONDS: Final = 30.0
-"""Seconds after which a requested failover is not expected any more."""
+"""How long after an operator's request a failover is still attributed to that request."""
 
 
 class Milestone(Enum):
@@ -69,7 +69,7 @@ class DetectedFailover:
 
 @dataclass(slots=True)
 class _Incident:
-    """What has been seen since the first sign that a master may be replaced."""
+    """The observations about one master since the first sign of its failure or failover."""
 
     silent_since: float | None = None
     suspected_since: float | None = None  # when the master stopped answering a sentinel
@@ -203,7 +203,9 @@ def _find_failure_time(incident: _Incident) -> float | None:
 
 
 def _divide(began: float, ends: Iterable[tuple[str, float | None]]) -> tuple[Phase, ...]:
-    """Return consecutive phases. A phase whose end was not observed is merged with the next.
+    """Split the time from ``began`` into phases, given each phase's name and end time.
+
+    A phase whose end was not observed is merged with the next.
 
     >>> _divide(1.0, [("detection", 3.0), ("election", None), ("promotion", 3.5)])
     (Phase(name='detection', seconds=2.0), Phase(name='election and promotion', seconds=0.5))

@@ -19,7 +19,7 @@ DEGRADED: Final = "Degraded"
 NO_FAILOVER: Final = "No failover"
 DOWN: Final = "Down"
 
-# The advice for the operator, by the state of a server that answers.
+# The advice for the operator, by server state. `_explain` handles servers that are down or silent.
 REMEDIES: Final = {
     CONNECTING: "It has not replied yet.",
     LOADING: "It serves again once it has loaded its data.",
@@ -52,7 +52,7 @@ class Problem(NamedTuple):
 
 
 class Health(NamedTuple):
-    """A deployment's health: its name (``word``), a summary, and the problems, the worst first."""
+    """A deployment's health: a verdict such as `Healthy`, a summary, and problems (worst first)."""
 
     word: str
     level: Severity

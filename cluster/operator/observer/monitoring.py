@@ -1,4 +1,4 @@
-"""Parses what sentinels reply, announce and publish, whether they are Sentrio's or Redis's."""
+"""Parses the replies and the published events of Sentrio and Redis sentinels."""
 
 from __future__ import annotations
 

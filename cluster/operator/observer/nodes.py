@@ -45,12 +45,13 @@ class NodeTracker:
         self._aliases: dict[Address, Address] = {}
 
     def resolve(self, address: Address) -> Address:
-        """Return the address at which a node is observed."""
+        """Return the address at which a node is probed, given any of its addresses."""
         return self._aliases.get(address, address)
 
     def locate(self, line: NodeLine) -> Address:
         """Return the address at which the node of a CLUSTER NODES line is probed."""
-        # A node may not know its own address yet.
+        # For the reporting node's own line, use the address at which that node was reached. A new
+        # node may not know its own address yet.
         is_own = "myself" in line.flags
         return self.resolve(self._reporter if is_own else Address(line.host, line.port))
 
@@ -166,7 +167,7 @@ class NodeTracker:
             self._reporter = best.address
 
     def collect_observations(self, now: float) -> dict[Address, NodeObservation]:
-        """Return what is known of each node that has ever answered."""
+        """Return the failover detector's input for each node that has ever answered."""
         observations = {}
         for address, probe in self.probes.items():
             if probe.has_answered:

@@ -62,7 +62,7 @@ ALERT_SECONDS: Final = 20.0
 SETTLING_TIME: Final = dt.timedelta(seconds=1)
 REENTRY_INTERVAL_SECONDS: Final = 5.0
 SENTINEL_DISCOVERY_TIMEOUT_SECONDS: Final = 3.0
-"""Seconds until all sentinels must have announced themselves. They do it every two seconds."""
+"""How long to wait for all sentinels' hello messages, which they publish every two seconds."""
 MAX_FAILOVERS: Final = 50
 MAX_EVENTS: Final = 200
 
@@ -71,9 +71,9 @@ class DeploymentObserver:
     """Observes a cluster, or masters with their replicas, and their sentinels.
 
     ``entries`` are the addresses of some nodes, or of a sentinel. All other nodes and sentinels are
-    discovered. ``survey`` is the latest survey. The attribute ``sentinels`` is the minimum number
-    of sentinels expected, and ``has_loaded_history`` is true once their past failovers have been
-    read.
+    discovered. ``survey`` is the latest :class:`Survey`, a snapshot of the state of all servers.
+    The attribute ``sentinels`` is the minimum number of sentinels expected, and
+    ``has_loaded_history`` is true once their past failovers have been read.
     """
 
     def __init__(
@@ -88,7 +88,7 @@ class DeploymentObserver:
         self.survey = Survey(())
         self.sentinels = len(sentinels)
         self.has_loaded_history = False
-        self._has_no_sentinel = False  # true if no sentinel was subscribed at the entry node
+        self._has_no_sentinel = False  # true if the hello channel had no subscribers at startup
         self._entries = list(entries)
         self._owner = owner
         self._known_sentinels = sentinels
@@ -117,12 +117,12 @@ class DeploymentObserver:
 
     @property
     def is_undecided(self) -> bool:
-        """Whether any server shown as connecting or silent has not reached its timeout yet."""
+        """Whether any server is shown as connecting or silent, but may still answer in time."""
         probes = (*self._nodes.probes.values(), *self._sentinels.probes.values())
         return any(probe.is_undecided(trio.current_time()) for probe in probes)
 
     def is_sentinel(self, address: Address) -> bool:
-        """Return whether a sentinel has this address, even one that no survey has listed yet."""
+        """Return whether a sentinel has this address, even if no survey has listed it yet."""
         return address in self._sentinels.probes
 
     async def call(self, address: Address, *words: Word) -> Reply:
@@ -220,9 +220,10 @@ class DeploymentObserver:
         on_survey: Callable[[Survey], None] | None = None,
         on_event: Callable[[LogEvent], None] | None = None,
     ) -> None:
-        """Observe until the caller cancels.
+        """Poll the servers and build surveys until cancelled.
 
-        ``on_survey`` receives each survey, and ``on_event`` each event, which the surveys list too.
+        ``on_survey`` receives each survey, and ``on_event`` each event. The surveys also list the
+        events.
         """
         if on_event is not None:
             self._listeners.append(on_event)
@@ -240,7 +241,7 @@ class DeploymentObserver:
                     turn = math.floor(trio.current_time() / self._interval + 1)
                     with trio.move_on_at(turn * self._interval + DEBOUNCE_SECONDS):
                         await self._changed.wait()
-                        # Several servers often change at the same time.
+                        # Wait for further changes, since several servers often change at once.
                         await trio.sleep(DEBOUNCE_SECONDS)
                     self._changed = trio.Event()
                     self._update(nursery, on_survey)
@@ -373,8 +374,8 @@ class DeploymentObserver:
             for address, probe in self._sentinels.probes.items()
         ]
         routers = self._routers or []
-        # Ignore newly promoted masters, which warn about their sentinels and replicas until they
-        # have connected to them.
+        # Leave newly promoted masters out of the warnings. They report missing sentinels and
+        # replicas until those connections are established.
         promoted = {each.new for each in self._failovers if _now() - each.at < SETTLING_TIME}
         settled = [node for node in nodes if str(node.address) not in promoted]
         is_any_up = any(each.is_up and not self._describe_end(each.address) for each in routers)

@@ -1,8 +1,8 @@
 """Finds what would make the failover of a working master fail right now.
 
-What counts is the servers' own view, and not whether this program can reach them: a sentinel that
-answers this program may still be unable to log in to the nodes. Masters without any replica are
-skipped, since no failover is expected of them.
+The checks rely on the servers' own reports, not on whether this program can reach the servers. For
+example, a sentinel that answers this program may still be unable to log in to the nodes. Masters
+without any replica are skipped, since no failover is expected of them.
 """
 
 from __future__ import annotations
@@ -46,8 +46,8 @@ def list_obstacles(
 ) -> list[str]:
     """Return one sentence for each obstacle, with its masters and its remedy.
 
-    ``sentinels`` is None while some may have yet to be discovered. ``resolve`` translates an
-    address that a server reports to the one in the survey.
+    ``sentinels`` is None until all sentinels have been discovered. ``resolve`` maps an address that
+    a server reports to the address used in the survey.
     """
     masters: dict[str, list[str]] = defaultdict(list)
     for master in survey.masters:
@@ -101,7 +101,8 @@ def _examine_sentinels(
         for seen in (() if probe.fault else probe.masters)
         if resolve(seen.address) == master
     ]
-    # Assume that a sentinel works if this program cannot reach it, unless its process has exited.
+    # Count the sentinels that this program cannot query. They are assumed to work, unless their
+    # process has exited.
     unknown = sum(
         not probe.has_exited if probe.fault else not probe.has_answered for probe in sentinels
     )

@@ -29,7 +29,7 @@ UNRESPONSIVE_AFTER_SECONDS: Final = 1.0
 """A poll that stays unanswered for this long counts as a failure."""
 REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 SECTIONS: Final = ("memory", "stats", "replication", "keyspace", "clients", "persistence")
-"""The sections of INFO that are shown."""
+"""The INFO sections that each poll requests."""
 
 
 class ServerProbe:
@@ -74,7 +74,7 @@ class ServerProbe:
 
     @property
     def has_exited(self) -> bool:
-        """Whether the error indicates that the process has exited, and does not merely hang."""
+        """Whether the last error shows that the process has exited, as opposed to hanging."""
         signs = (REFUSED, os.strerror(errno.ECONNRESET), "connection closed")
         return any(sign in self.fault for sign in signs)
 
@@ -168,9 +168,10 @@ def _is_busy(reply: Reply) -> bool:
 class NodeProbe(ServerProbe):
     """Polls a node with INFO and, in cluster mode, CLUSTER INFO.
 
-    ``lines`` is the node's CLUSTER NODES, if the last poll asked for it: during a failure, and
-    while ``is_view_source`` is set. ``own`` is its own line, as last seen. ``master_since`` is when
-    it was first seen as a master, and ``writable_since`` when it was first seen to accept writes.
+    ``lines`` is the node's CLUSTER NODES, if the last poll asked for it. Polls do so at first,
+    during a failure, and while ``is_view_source`` is set. ``own`` is the node's own line, as last
+    seen. ``master_since`` is when the node was first seen as a master, and ``writable_since`` when
+    it was first seen to accept writes.
     """
 
     def __init__(
@@ -245,7 +246,7 @@ class NodeProbe(ServerProbe):
         return self.cluster.get("cluster_state", "ok") == "ok"
 
     def _summarize(self) -> tuple[object, ...]:
-        """Return the facts whose change warrants a new survey at once."""
+        """Return the values that trigger an immediate survey when they change."""
         has_view = self.is_view_source and bool(self.lines)
         return self.role, self._is_cluster_up, self.writable_since, self.is_master_down, has_view
 

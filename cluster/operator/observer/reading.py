@@ -206,13 +206,14 @@ def arrange(nodes: Sequence[NodeStatus]) -> list[NodeStatus]:
             visit(node.address)
 
     visit(None)
-    # Two nodes may report each other as master during a failover.
+    # Add any nodes that were not visited because they form a cycle. During a failover, two nodes
+    # may each report the other as their master.
     for rest in list(followers):
         visit(rest)
     return found
 
 
 def _rank(node: NodeStatus) -> tuple[bool, int, Address]:
-    """Sort by the first slot. Masters without slots and other nodes come last."""
+    """Return a sort key that orders nodes by their first slot, with slotless nodes last."""
     first = (node.slots & -node.slots).bit_length()
     return first == 0, first, node.address

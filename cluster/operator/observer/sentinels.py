@@ -75,7 +75,7 @@ class SentinelTracker:
         return self._anonymous_pool
 
     def add(self, address: Address, name: str, nursery: trio.Nursery) -> None:
-        """Observe a sentinel. ``name`` is the name of a master that it monitors."""
+        """Start observing a sentinel. ``name`` is a master that it monitors, or "" if unknown."""
         if address in self.probes:
             return
         first, fallback = (
@@ -148,16 +148,16 @@ class SentinelTracker:
     async def _listen(self, probe: SentinelProbe) -> None:
         """Receive a sentinel's events.
 
-        Every sentinel needs a subscription, since only a failover's leader publishes most of its
-        steps.
+        Each sentinel is subscribed to, since most steps of a failover are published only by the
+        sentinel that leads it.
         """
         address = probe.address
 
         def read(message: Reply) -> None:
             if address not in self._subscribed:
                 self._subscribed.append(address)
-            # Every sentinel publishes the events that are logged, so log them from just one working
-            # sentinel.
+            # Several sentinels publish the same events. To avoid duplicates, log the events of just
+            # one working sentinel.
             speaker = min(self._subscribed, key=lambda each: bool(self.probes[each].fault))
             if event := read_event(message):
                 probe.poll_now()
@@ -179,7 +179,7 @@ class SentinelTracker:
 
 
 class SentinelProbe(ServerProbe):
-    """Polls a sentinel for its masters, their replicas, and its peers for the master ``name``.
+    """Polls a sentinel for its masters, their replicas, and the other sentinels of master ``name``.
 
     ``without_candidate`` names the masters that have no replica that this sentinel could promote.
     ``without_quorum`` names the masters for which it reaches too few sentinels.

@@ -31,7 +31,7 @@ class Severity(IntEnum):
 
     GOOD = 0
     TRANSIENT = 1
-    """The state resolves without intervention, as after a restart."""
+    """The state resolves without intervention. An example is loading data after a restart."""
     BAD = 2
 
 
@@ -121,7 +121,7 @@ class Cause(Enum):
 
     @property
     def is_planned(self) -> bool:
-        """Whether the master is known to have given up its role while it was working."""
+        """Whether the old master is known to have been healthy when it gave up its role."""
         return self in (Cause.REQUESTED, Cause.HANDOVER)
 
 

@@ -49,11 +49,11 @@ class PromptClient(PromptSession):
         return address if any(address in nodes for _, _, nodes in ranges) else None
 
     async def disconnect(self) -> None:
-        """Call :meth:`close`, which works only while trio runs."""
+        """Disconnect. This wraps :meth:`close`, which must be called inside `trio.run`."""
         self.close()
 
     async def fetch_commands(self) -> dict[str, CommandHelp]:
-        """Return the help for the server's commands, or nothing if the server does not give it."""
+        """Return the help for the server's commands, or an empty dict if COMMAND DOCS fails."""
         try:
             return read_command_docs(await self.connection.call("COMMAND", "DOCS"))
         except (ErrorReply, *EXPECTED_ERRORS):

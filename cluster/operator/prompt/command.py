@@ -135,7 +135,7 @@ def _read_requests() -> Iterator[list[bytes]]:
 
 
 async def _run_all(client: PromptClient, requests: Iterable[list[bytes]]) -> int:
-    """Run all requests, also after an error reply, and return the exit code."""
+    """Run all requests, continuing after error replies, and return the exit code."""
     code = EXIT_DONE
     for words in requests:
         if not await client.run(words):

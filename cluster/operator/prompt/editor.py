@@ -1,4 +1,4 @@
-"""The interactive prompt of `sentrio cli`, on prompt_toolkit."""
+"""The interactive prompt of `sentrio cli`, built on prompt_toolkit."""
 
 from __future__ import annotations
 
@@ -85,6 +85,6 @@ def _run(client: PromptClient, words: list[bytes]) -> None:
     try:
         trio.run(client.run, words)
     except KeyboardInterrupt:
-        # Closing is the only way to end a blocked command or a subscription.
+        # Disconnect, since the prompt has no other way to end a blocked command or a subscription.
         trio.run(client.disconnect)
         click.echo()

@@ -98,7 +98,8 @@ class PromptSession(ABC):
             raise Refused("This prompt cannot run this command. Use redis-cli.")
         has_multi = self.is_in_transaction
         is_last = name in ("exec", "reset") or name == ("discard" if has_multi else "unwatch")
-        # A new connection would execute the rest of a transaction at once, and without its WATCH.
+        # Do not reconnect in the middle of a transaction. A new connection would have no MULTI or
+        # WATCH, and would execute the remaining commands immediately.
         self._is_lost |= (has_multi or self._has_watch) and not self.connection.is_open
         if self._is_lost:
             if is_last or name == "discard":

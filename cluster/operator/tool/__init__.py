@@ -11,8 +11,8 @@ The tool shows the resulting plan before it changes anything. Executors carry th
 :mod:`.mover` moves slots, :mod:`.fixing` applies repairs, and :mod:`.membership` creates clusters
 and changes their members.
 
-The order in which a slot moves loses no data, wherever the move is interrupted: IMPORTING on the
-target, MIGRATING on the source, the keys, then NODE on the target, on the source and on all other
-masters. Each executor reads the current state before it acts, so a second run completes an
+A slot moves in steps whose order loses no data, wherever the move is interrupted: SETSLOT IMPORTING
+on the target, MIGRATING on the source, the keys, then NODE on the target, on the source and on all
+other masters. Each executor reads the current state before it acts, so a second run completes an
 interrupted first one.
 """

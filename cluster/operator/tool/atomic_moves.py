@@ -32,7 +32,9 @@ from sentrio.node.protocol.slots import SLOTS
 JOB_BYTES: Final = 1 << 30
 """The approximate size of one job's data."""
 MAX_JOBS: Final = 8
-"""The approximate limit on jobs to drain one master. For large masters, jobs exceed JOB_BYTES."""
+"""About how many jobs it may take to drain one master. If a master has too much data for that, its
+jobs are made larger than JOB_BYTES.
+"""
 MIN_POLL_INTERVAL_SECONDS: Final = 0.01
 """The interval at which a new job's status is polled."""
 POLL_INTERVAL_RATIO: Final = 0.02
@@ -59,7 +61,7 @@ class _AtomicMoveRefused(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _JobRoute:
-    """The nodes between which slots move, and their dialect."""
+    """The nodes between which slots move, and the migration commands (dialect) that they use."""
 
     dialect: Dialect
     source: Member
@@ -105,7 +107,8 @@ class AtomicMover:
         route = _JobRoute(dialect, source, target)
         opened = source.view.own.migrating.keys() | target.view.own.importing.keys()
         closed = [slot for slot in slots if slot not in opened]
-        # If the target has keys of a slot already, Redis drops them, and Valkey 9.1 crashes.
+        # Slots in which the target already has keys must move key by key. In an atomic migration,
+        # Redis would drop those keys, and Valkey 9.1 would crash.
         there = await self._pool.count_foreign_keys(target, closed, source.id)
         whole = [slot for slot in closed if slot not in there]
         left = [slot for slot in slots if slot in opened or slot in there]
@@ -136,7 +139,7 @@ class AtomicMover:
         return not (isinstance(reply, ErrorReply) and _NO_DATABASE in reply.text)
 
     async def _max_keys(self, source: Member) -> int:
-        """Return how many keys a job may have, by the mean size of the source's keys."""
+        """Return the maximum number of keys per job, based on the source's mean key size."""
         memory = parse_info(await self._pool.call(source.address, "INFO", "memory"))
         used = max(int(memory.get("used_memory", 0)), 1)
         return max(source.keys, 1) * max(JOB_BYTES, used // MAX_JOBS) // used + 1
@@ -144,7 +147,7 @@ class AtomicMover:
     async def _move_group(
         self, route: _JobRoute, slots: list[int], keys: Mapping[int, int]
     ) -> None:
-        """Move slots by one job. Raises _AtomicMoveRefused if the nodes refuse."""
+        """Move slots in one migration job. Raises _AtomicMoveRefused if the nodes refuse."""
         job = None
         async with self._reserved(route):
             while job is None:
@@ -184,7 +187,7 @@ class AtomicMover:
     async def _run(
         self, route: _JobRoute, slots: list[int], keys: Mapping[int, int]
     ) -> SlotJob | None:
-        """Start a job and return it when it has ended, or None if another job was running."""
+        """Start a job and return it once it has ended. Return None if another job was running."""
         earlier = {job.id for job in await self._pool.list_jobs(route.manager)}
         words = route.dialect.start_words(slots, route.target.id)
         try:

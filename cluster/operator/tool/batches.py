@@ -47,7 +47,10 @@ class RoundSizer:
 
     @property
     def limit(self) -> float:
-        """How many seconds a MIGRATE may take. If it takes longer, the caller measures the RTT."""
+        """How many seconds a MIGRATE should take at most.
+
+        After a slower MIGRATE, the caller measures the round-trip time for :meth:`record_rtt`.
+        """
         return max(ROUND_SECONDS, 3 * self._rtt)
 
     @property

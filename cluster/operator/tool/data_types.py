@@ -2,7 +2,7 @@
 
 Redis 8 and servers with modules have types that Sentrio lacks, older servers cannot read hashes
 with fields that expire, and JSON documents need a module. A move would stop at the first such key,
-with its slot open, and a replica would never load its snapshot.
+leaving its slot half migrated, and a replica would never load its snapshot.
 """
 
 from __future__ import annotations
@@ -25,8 +25,9 @@ from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.format import HASH_LISTPACK_EX, HASH_METADATA, VALKEY_HASH
 
 Check: TypeAlias = Callable[[AsyncConnection, Container[int]], Awaitable[None]]
-"""Raises Refused if the connection's database has unreadable keys in these slots, and Failed or
-Unreachable if it cannot tell."""
+"""A check of a source connection's database. It raises Refused if the given slots have keys that
+the target cannot read, and Failed or Unreachable if the check itself fails.
+"""
 
 DOCUMENT_TYPE: Final = "ReJSON-RL"
 # Matches the JSON module in INFO. Redis calls it ReJSON, and Valkey calls it json.

@@ -35,9 +35,9 @@ from sentrio.node.client.codec import Request, Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
 
 SETTLE_TIMEOUT_SECONDS: Final = 5.0
-"""Seconds that gossip may take to settle a disagreement without a repair."""
+"""How long to wait for gossip to settle a disagreement, before repairing it."""
 STATE_TIMEOUT_SECONDS: Final = 30.0
-"""Seconds until all masters must report `cluster_state:ok` after slots were assigned."""
+"""How long to wait for all masters to report `cluster_state:ok` after slots were assigned."""
 
 
 async def fix(
@@ -228,7 +228,7 @@ async def apply_repairs(
 
 
 def _open_on_owners(repairs: Sequence[Repair], topology: Topology) -> dict[str, set[int]]:
-    """Return the slots to close before their stray keys are moved, by owner.
+    """Return the slots that need SETSLOT STABLE before their stray keys are moved, by owner.
 
     An owner that is migrating a slot does not accept keys for it.
     """

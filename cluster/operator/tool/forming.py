@@ -51,7 +51,7 @@ RESYNC_TIMEOUT_SECONDS: Final = 3600.0
 """Seconds that a new replica may take to copy its master's data."""
 FAILOVER_TIMEOUT_SECONDS: Final = 30.0
 MAX_RESTARTS: Final = 10
-"""How often a run starts over because a node has closed a connection."""
+"""How many times a run may start over because a node has closed a connection."""
 LOCK_NAME: Final = "sentrio-form"
 """The client name of the connections that act as a lock between concurrent runs."""
 
@@ -105,7 +105,7 @@ async def form(
 async def _reconcile(
     pool: NodePool, request: FormRequest, options: MoveOptions, display: Display
 ) -> tuple[dict[str, Any], bool]:
-    """Carry out the steps that a new survey calls for. Return what :func:`form` does."""
+    """Query the nodes, and carry out the steps that are still needed. Return as :func:`form`."""
     roll = await _await_nodes(pool, request, display)
     async with _take_turns(pool, next(iter(roll.answering)), display):
         roll = await _call_roll(pool, request.nodes)
@@ -199,7 +199,11 @@ def _is_at(line: NodeLine, address: Address) -> bool:
 
 
 async def _await_nodes(pool: NodePool, request: FormRequest, display: Display) -> _Roll:
-    """Wait for the nodes that are needed. Raises Unreachable if none answers in time."""
+    """Wait up to ``request.wait`` seconds for the listed nodes to answer.
+
+    Existing cluster members are awaited only when pruning or replacing sentinels. Raises
+    Unreachable if no node answers at all.
+    """
     deadline = trio.current_time() + request.wait
     reported: list[Address] = []
     while True:
@@ -352,7 +356,7 @@ class _Formation:
         return "noaddr" in line.flags or any(_is_at(line, each) for each in self._addresses)
 
     async def _place(self, topology: Topology) -> list[PlacedNode]:
-        """Return the members as input for the planner, with the listed ones first, in order."""
+        """Return all cluster nodes as input for :mod:`.placement`, the requested nodes first."""
         zones = await self._pool.fetch_zones(topology.members.values())
         order = {node_id: position for position, node_id in enumerate(self._listed)}
         nodes = []
@@ -378,8 +382,8 @@ class _Formation:
     async def _rebalance(self, topology: Topology, masters: Sequence[str]) -> None:
         """Divide the slots evenly among ``masters``.
 
-        A later run does not rebalance just because the shares are uneven, since the operator may
-        have chosen them. So the journal records that this rebalancing is unfinished.
+        The journal records that this rebalancing is unfinished, so that a later run resumes it.
+        That run could not tell from uneven shares alone, since the operator may have chosen them.
         """
         journal = self._open_journal(topology)
         try:

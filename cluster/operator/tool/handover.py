@@ -5,9 +5,9 @@ the former owner may still be in flight, and they can win in two ways:
 
 - The new owner has not yet seen the former owner's config epoch, so its own new epoch is not
   greater.
-- Redis 7.0.15 marks a slot as free for any claim when its owner's packet omits the slot, like all
-  packets that predate SETSLOT. The mark stays, even when the node imports the slot much later
-  (``findings/returning-slot-loses-its-keys.sh``).
+- Redis 7.0.15 marks a slot as open to any claim when a packet from the slot's owner omits the slot,
+  as all of the new owner's packets from before SETSLOT do. The mark stays, even if the node imports
+  the slot much later (``findings/returning-slot-loses-its-keys.sh``).
 """
 
 from __future__ import annotations

@@ -238,8 +238,8 @@ async def call_all(
         for member in chosen:
             display.say(f"{member.name}: {' '.join(words)}")
         return {"nodes": [member.id for member in chosen]}, True
-    # Use new connections. After a failover, the sentinels may have closed the survey's connections,
-    # and the command is not safe to retry.
+    # Use new connections, because the command is not safe to retry. After a failover, the sentinels
+    # may have closed the pooled ones.
     pool.close()
     answers = await pool.broadcast(chosen, [list(words)])
     replies = []

@@ -18,7 +18,9 @@ from sentrio.node.protocol.slots import SLOTS
 
 MIN_MASTERS: Final = 3
 SAME_DOMAIN_COST: Final = 10000
-"""The cost of a replica in its master's domain. Two replicas in one domain cost 1."""
+"""The penalty for a replica in its master's failure domain (zone or host). By comparison, the
+penalty for two replicas in one domain is 1.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -55,7 +55,9 @@ MEET_INTERVAL_SECONDS: Final = 3.0
 """Seconds after which CLUSTER MEET is sent again."""
 POLL_INTERVAL_SECONDS: Final = 0.1
 STAR_TIMEOUT_SECONDS: Final = 10.0
-"""Seconds without progress after which all nodes of a large cluster meet each other."""
+"""In a large cluster, each node initially meets only the first node. After this many seconds
+without progress, CLUSTER MEET is sent for every pair of nodes instead.
+"""
 
 
 async def create(
@@ -105,8 +107,8 @@ async def create(
     display.step("Assigning slots and epochs")
     await _assign(pool, places, members)
     # In a large cluster with synchronous replication, each node meets only the first node (a star).
-    # The sentinels' catalog then introduces the nodes to each other, which is much cheaper than a
-    # handshake for every pair.
+    # The nodes then learn of each other from the catalog, the list of members that the sentinels
+    # store. That is much cheaper than a handshake for every pair.
     is_star = len(nodes) > MAX_MESHED_NODES and all(m.sync.takes_part for m in members.values())
     if is_star:
         # Make the replicas before the shards meet, so that the role changes need not be announced
@@ -253,7 +255,8 @@ async def _assign(
     for number, place in enumerate(places, start=1):
         member = members[place.address]
         missing = sorted(set(place.slots or ()) - member.me.slot_set)
-        # Once the nodes know each other, they resolve equal config epochs themselves.
+        # Set the config epoch only on a node that knows no others yet. Once nodes know each other,
+        # they resolve equal epochs themselves.
         if member.me.epoch == 0 and len(member.view.lines) == 1:
             await _send(pool, place.address, "CLUSTER", "SET-CONFIG-EPOCH", number)
         if missing:
@@ -294,7 +297,8 @@ async def _make_replicas(
 async def _await_catalog(pool: NodePool, founder: Address) -> None:
     """Wait until ``founder``, the owner of slot 0, has created the catalog.
 
-    Gives up silently after a timeout, since the sentinels may not be running yet.
+    The catalog is the list of members that the sentinels store. Gives up silently after a timeout,
+    since the sentinels may not be running yet.
     """
     with trio.move_on_after(CATALOG_TIMEOUT_SECONDS):
         while True:
@@ -632,7 +636,8 @@ async def fail_over(
         await pool.call(replica.address, "CLUSTER", "FAILOVER", *([how] if how else []))
     except ErrorReply as error:
         raise Refused(f"{replica.name}: {error.text}") from None
-    # Do not wait for agreement about the slots: gossip does not update open slots.
+    # Wait only for the new role, and not for agreement about the slots. Gossip does not update the
+    # owner of a slot that is being imported, so the nodes might never agree.
     await pool.wait_for(
         lambda now: all(
             replica.id in member.view.lines and member.view.lines[replica.id].is_master

@@ -20,11 +20,11 @@ class MoveOptions:
     """The options for moving keys.
 
     ``timeout`` is passed to MIGRATE, in milliseconds. ``stall_timeout`` is in seconds. ``max_keys``
-    and ``round_bytes`` limit a round (see :mod:`.batches`).
+    and ``round_bytes`` limit each pipeline of MIGRATE commands (see :mod:`.batches`).
 
-    ``conflicts`` applies to a key with different values on two nodes, in a slot that was not open
-    the whole time: `report` changes neither copy, `stray` keeps the copy that is not on the owner
-    (as `--replace` does), and `owner` keeps the owner's.
+    ``conflicts`` applies to a key with different values on two nodes, in a slot that was not in the
+    MIGRATING and IMPORTING states the whole time: `report` changes neither copy, `stray` keeps the
+    copy that is not on the owner (as `--replace` does), and `owner` keeps the owner's.
     """
 
     timeout: int = 60000

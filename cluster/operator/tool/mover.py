@@ -9,7 +9,8 @@ Each step is one pipeline to one node.
    to the target for keys that it no longer has.
 2. MIGRATE of the keys in rounds (:mod:`.batches`), until the source has none.
 3. NODE on the target, which takes the slots with a greater config epoch, then on the source, then
-   on all other masters. Gossip has to precede these requests (:mod:`.handover`).
+   on all other masters. The source and the other masters are told only after they have had time to
+   learn the new owner by gossip (:mod:`.handover`).
 
 An interruption between any two steps loses no data, and a second run completes the move. Different
 sources work at the same time. A source works on one group at a time, since MIGRATE blocks it.
@@ -82,9 +83,9 @@ class MoveResult:
 class _KeyRoute:
     """The source and target for moving the keys of one database.
 
-    ``source`` is a connection to that database. ``trusted`` has the slots in which the source's
-    copy of a key wins, because they have been open for the whole move. It is None if the source
-    does not own the slots.
+    ``source`` is a connection to that database. ``trusted`` has the slots that have been open for
+    the whole move. In these slots, the source's copy of a key wins a conflict. ``trusted`` is None
+    if the source does not own the slots.
     """
 
     source: AsyncConnection
@@ -134,9 +135,9 @@ class Mover:
         self._pool = pool
         self._atomic = atomic
         self._sizers: dict[Address, RoundSizer] = {}  # by source
-        self._late: set[str] = (
-            set()
-        )  # IDs of masters that `await_claim` gave up on; awaited again only as a move's source
+        # The IDs of masters that did not learn of a new slot owner in time (`await_claim`). Later
+        # moves wait for such a master only if it is their source.
+        self._late: set[str] = set()
         self._topology = topology
         self._options = options
         self._meter = meter
@@ -279,8 +280,9 @@ class Mover:
         """
         # Repeat, because MOVE and COPY may put a key into a database that was empty before.
         while await self._pool.count_keys([source], slots):
-            # Move database 0 last. Once it is empty, Sentrio nodes move the other databases' keys
-            # themselves, which fails if authentication or conflict resolution is needed.
+            # Move database 0 last. Once it is empty, a Sentrio node tries to move the other
+            # databases' keys by itself, and that attempt fails if authentication or conflict
+            # resolution is needed.
             for database in reversed(await self._pool.find_databases([source])):
                 async with self._pool.connected(source.address, database) as connection:
                     await self._empty_database(_KeyRoute(connection, target, trusted), slots)
@@ -330,7 +332,7 @@ class Mover:
                 await backoff.wait()
 
     async def _measure(self, route: _KeyRoute, keys: Sequence[bytes]) -> dict[bytes, int]:
-        """Return the approximate size of each key in bytes, without keys that no longer exist."""
+        """Return the approximate size of each key in bytes. Keys that are gone are omitted."""
         replies = await self._ask(
             route.source, not route.from_owner, [["MEMORY", "USAGE", key] for key in keys]
         )

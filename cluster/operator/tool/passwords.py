@@ -65,10 +65,11 @@ class PasswordRequest:
 
 @dataclass(slots=True)
 class _PasswordHolder:
-    """A server, its last change, and the hashes of all values that it has or had.
+    """A server, its last credential change, and the hashes of its current and former values.
 
-    Only nodes tell ``hashes`` and the change's new ``value``. For another server, ``value`` is the
-    node's value that the server has confirmed, or empty.
+    ``value`` is the new password or secret of that change. Only nodes report ``value`` and
+    ``hashes``. A sentinel or router is instead asked to check the values that the nodes reported,
+    and its ``value`` stays empty if none matches.
     """
 
     role: str
@@ -278,7 +279,10 @@ class _Rotation:
                     raise self._refuse_missing(str(error), removal) from None
 
     def _find_own_files(self) -> list[CredentialFiles]:
-        """Return the folders with a current or former value of this cluster. Raises Refused."""
+        """Return the folders that hold a current or former credential of this cluster.
+
+        Raises Refused.
+        """
         known = {digest for server in self._servers for digest in server.hashes}
         own = []
         for each in find_files(self._request.folders, self._request.kind):
@@ -385,7 +389,10 @@ class _Rotation:
             await node.call("ACL", "SETUSER", "default")
 
     async def _rewrite_configs(self) -> None:
-        """Run CONFIG REWRITE on all nodes, since a config file survives the loss of the data."""
+        """Run CONFIG REWRITE on all nodes, to remove the retired value from their config files.
+
+        A node that loses its data would otherwise start with the retired value.
+        """
         for server in self._servers:
             if server.role == "node":
                 try:

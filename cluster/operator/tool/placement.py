@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 @dataclass(frozen=True, slots=True)
 class PlacedNode:
-    """A member of the cluster. ``master`` is the ID of a replica's master, ``slots`` a count."""
+    """A member of the cluster. ``master`` is its master's ID, and ``slots`` its slot count."""
 
     id: str
     domain: str
@@ -58,7 +58,7 @@ def plan_attachments(
 
     Nodes that are leaving do not count as copies of a shard, but nodes that are down do. If each
     step is finished before the next begins, a shard's number of running copies never drops below
-    both its target and its previous number.
+    its target or its previous number, whichever is smaller.
     """
     planner = _Planner(nodes, masters, replicas + 1)
     for allow_shared in (False, True):

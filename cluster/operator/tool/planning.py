@@ -118,7 +118,7 @@ def compute_shares(slots: Slots, weights: Mapping[str, float], use_empty: bool) 
 
 
 def exceeds_threshold(shares: Sequence[SlotShare], threshold: float) -> bool:
-    """Return whether a master's share differs by more than ``threshold`` percent of its slots."""
+    """Return whether any master would gain or lose over ``threshold`` percent of its slots."""
     for share in shares:
         if not share.slots:
             if share.expected > 1:
@@ -254,7 +254,7 @@ def group_by_route(moves: Sequence[Move]) -> dict[tuple[str, str], list[int]]:
 def split_groups(
     slots: Sequence[int], keys: Mapping[int, int], max_slots: int, max_keys: int
 ) -> list[list[int]]:
-    """Split the slots into groups that are open at the same time.
+    """Split the slots into groups. The slots of one group are migrated at the same time.
 
     A group has at most ``max_keys`` keys, unless a single slot has more.
     """

@@ -3,8 +3,8 @@
 Three places list the sentinels, and all must change:
 
 - Each node has the directive `sync-sentinels`.
-- Each shard's record has the voters, which its master replaces once all configured sentinels have
-  answered.
+- Each shard's record lists its voters: the sentinels that vote on its changes. The shard's master
+  replaces the voters once all configured sentinels have answered.
 - Each sentinel remembers every other sentinel that it has ever met, and counts it in elections.
 """
 

@@ -43,8 +43,8 @@ class Repair:
 
     The slot is assigned to ``owner`` if ``claim`` is set, and unassigned from the nodes in
     ``unassign``. A migration to the node ``finish`` is completed. Keys on the nodes in ``collect``
-    are moved to :attr:`last_owner`. The nodes in ``close`` get SETSLOT STABLE. ``reason`` is
-    human-readable.
+    are moved to :attr:`last_owner`. The nodes in ``close`` get SETSLOT STABLE. ``reason`` describes
+    the problem to the operator.
     """
 
     slot: int

@@ -81,7 +81,7 @@ class Top(App[int]):
     ) -> None:
         super().__init__(driver_class=TolerantDriver, ansi_color=True)
         self.theme = "ansi-dark"
-        # With a process owner, quitting the view also stops the servers.
+        # If ``owner`` runs the servers (`sentrio up`), quitting the view also stops the servers.
         self.bind("q", "leave", description="stop" if owner else "quit")
         self.animation_level = "none"
         self._on_leave = on_leave or self._cancel
@@ -150,7 +150,7 @@ class Top(App[int]):
         return self.screen_stack[0].query_one(selector, kind)
 
     def on_resize(self, event: Resize) -> None:
-        """Choose the columns for the new width. `App.size` changes only later."""
+        """Redraw for the width in the event, since `App.size` has not been updated yet."""
         self._width = event.size.width
         self._draw()
         self._draw_events()

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from sentrio.cluster.operator.top.app import Top
 
 DEFAULT_ENTRY: Final = Address(LOOPBACK, FIRST_PORT)
-"""The default address to connect to, where a `sentrio up` in another directory is likely to listen.
+"""The address to use if no other is known. By default, `sentrio up` starts its first node there.
 """
 RETRY_INTERVAL_SECONDS: Final = 0.5
 PLAIN_WIDTH: Final = 120

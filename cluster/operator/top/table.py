@@ -36,7 +36,7 @@ UNITS: Final = ("", "K", "M", "G", "T", "P")
 
 @dataclass(frozen=True, slots=True)
 class TableColumn:
-    """A column of the table. ``draw`` returns the cell of a node, in at most ``width`` columns."""
+    """A column of the table. ``draw`` returns a node's cell, for ``width`` characters."""
 
     name: str
     width: int

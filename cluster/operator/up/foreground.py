@@ -107,7 +107,7 @@ class Foreground:
             await self._run_until_stopped(log, read_result, partial(app.observe, self._observer))
             return EXIT_DONE
 
-        # The view also exits when it receives a signal.
+        # The view handles signals itself, and calls `on_leave` for them too.
         run_app(Top(work, self._processes, on_leave=partial(os.kill, self._pid, signal.SIGINT)))
         self._log(last)
 

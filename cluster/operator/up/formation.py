@@ -24,7 +24,8 @@ REJOIN_TIMEOUT_SECONDS: Final = 60.0
 
 FORMATION_NODE_TIMEOUT_MS: Final = 2000
 """A short `cluster-node-timeout` that speeds up forming a cluster with asynchronous replication.
-Its nodes gossip changes within half of it, and serve clients only after it has passed.
+The nodes of such a cluster gossip changes within half of this timeout, and serve clients only after
+the whole timeout has passed.
 """
 
 
@@ -60,7 +61,7 @@ async def form(pool: NodePool, plan: ClusterPlan, folder: Path, log: Callable[[s
 
 
 def _has_masters(topology: Topology) -> bool:
-    """Return whether all slots have a serving master. That may depend on the sentinels."""
+    """Return whether all slots have a master that serves. A master may wait for the sentinels."""
     states = [master.sync.state for master in topology.masters() if master.me.slots]
     return not topology.uncovered() and set(states).isdisjoint(UNAVAILABLE_STATES)
 

@@ -1,7 +1,7 @@
 """Runs the supervisor as a process of its own, which has no terminal.
 
-The process is a fork of `sentrio up`, so that it starts at once, and has claimed its folder and its
-ports before `sentrio up` continues.
+The supervisor is forked from `sentrio up`, so it starts quickly and inherits the folder and the
+ports that `sentrio up` has already claimed.
 """
 
 from __future__ import annotations
@@ -124,8 +124,8 @@ async def _supervise(
         print(f"{dt.datetime.now().astimezone():%Y-%m-%d %H:%M:%S} {event}", flush=True)
         control.log(event)
 
-    # Let the supervisor, the console and the archiver follow password rotations through the first
-    # node's credentials file.
+    # After a password rotation, the supervisor, the console and the archiver read the new password
+    # from the first node's credentials file.
     os.environ[FOLLOW_VARIABLE] = str(node_home(folder, plan.addresses[0]) / CREDENTIALS_NAME)
     supervisor = ClusterSupervisor(plan, folder, claims, log)
     control = ControlServer(ControlHandlers(supervisor).handlers, FOLLOWING_REQUESTS)

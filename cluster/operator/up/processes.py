@@ -1,8 +1,8 @@
 """Starts the processes of nodes and sentinels, watches them, and stops them together.
 
-Each process has a folder and a process group of its own. So Ctrl-C on the terminal stops only
-`sentrio up`, which then stops the others in an orderly way. If `sentrio up` itself is killed, the
-kernel stops them (on Linux).
+Each process has a folder and a process group of its own. So Ctrl-C on the terminal reaches only
+`sentrio up`, which has the supervisor stop the servers in an orderly way. If the supervisor itself
+is killed, the kernel stops the servers (on Linux).
 
 A process that exits is not restarted automatically, because the exit is assumed to be intentional.
 """
@@ -78,7 +78,10 @@ class ManagedProcess:
         return self.has_started(pid) and is_running(pid)
 
     def _find_successor(self) -> None:
-        """Check a router's PID file for a successor, which writes it before the old one exits."""
+        """Read a router's PID file to find out whether a new process has replaced the router.
+
+        The new process writes the file before the old process exits.
+        """
         if self.is_router:
             with contextlib.suppress(OSError, ValueError):
                 pid = int((self.folder / ROUTER_PID_NAME).read_text())

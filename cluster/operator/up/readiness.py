@@ -83,8 +83,8 @@ async def await_archive(pool: NodePool, archiver: ManagedProcess) -> bool:
         while not archiver.ended:
             with contextlib.suppress(Unreachable, ErrorReply):
                 info = parse_info(await pool.call(pool.entry, "INFO", "replication"))
-                # Compare the archive's age with the waiting time, so that the archive of an earlier
-                # run does not count.
+                # The archive must have been updated since this wait began, so that the archive of
+                # an earlier run does not count.
                 if 0 <= int(info.get("archive_age_seconds", -1)) <= trio.current_time() - began - 1:
                     return True
             await trio.sleep(POLL_INTERVAL_SECONDS)
@@ -127,11 +127,11 @@ async def _check_identity(pool: NodePool, process: ManagedProcess) -> None:
 async def find_readiness_problem(
     pool: NodePool, sentinels: Sequence[ManagedProcess]
 ) -> tuple[str, bool]:
-    """Return why the cluster is not ready, or "" if it is, and whether that needs an operator.
+    """Return why the cluster is not ready ("" if it is), and whether an operator must act.
 
-    It is ready when all slots are served, all replicas are connected to their masters, and each
-    sentinel monitors all shards and knows all other sentinels. With synchronous replication, the
-    replicas must also be in sync.
+    The cluster is ready when all slots are served, all replicas are connected to their masters, and
+    each sentinel monitors all shards and knows all other sentinels. With synchronous replication,
+    the replicas must also be in sync.
     """
     try:
         topology = await pool.survey()

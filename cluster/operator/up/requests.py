@@ -43,7 +43,7 @@ from sentrio.node.config.credentials import PASSWORD, SECRET
 MEMBER_FIELDS: Final = ("id", "role", "master", "slots", "slots_count", "keys", "epoch", "state")
 """The fields that `status` adds to each node. They are None if the node does not answer."""
 FOLLOWING_REQUESTS: Final = ("follow", "down")
-"""The requests that receive all events. After a `down` request, all events are about the shutdown.
+"""The requests whose sender receives all of the supervisor's events until the request is answered.
 """
 
 

@@ -35,15 +35,17 @@ FAILOVER_TIMEOUT_MS: Final = 10_000
 
 
 def prepare(folder: Path, plan: ClusterPlan) -> bool:
-    """Create the missing config files of the sentinels. Return whether a catalog was deleted.
+    """Create the missing config files of the sentinels.
+
+    Return whether the sentinels' catalog of users and settings was deleted.
 
     Call this only while none of the cluster's processes is running. Raises OSError.
 
     If the number of sentinels has changed, all their folders are deleted first, because sentinels
     count majorities among all sentinels that they have ever known. That also deletes the in-sync
     sets and the catalog, so the nodes' state files are removed too, and each master begins a new
-    set. The same happens when synchronous replication is switched off, since the sets would become
-    stale.
+    in-sync set. The same happens when synchronous replication is switched off, since the in-sync
+    sets would become stale.
 
     If the password has changed, or TLS was switched on or off, the files are regenerated and keep
     only their votes.

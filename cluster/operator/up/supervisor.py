@@ -192,7 +192,8 @@ class ClusterSupervisor:
 
     def restart_exited(self, processes: Sequence[ManagedProcess]) -> list[ManagedProcess]:
         """Restart the ``processes`` that have exited, and return them. Raises ToolError."""
-        # The poll may report unrelated exits, which do not belong in this request's reply.
+        # `poll` may log the exits of unrelated processes. Keep those events out of the reply to the
+        # current control request.
         with outside_request():
             self.poll()
         ended = [process for process in processes if process.ended]
@@ -333,8 +334,8 @@ class ClusterSupervisor:
             raise Failed(f"{self.folder}: {error.strerror}") from None
         size = read_size(self.folder)
         await self._start_nodes(count_nodes(self.folder, plan))
-        # Start the sentinels during cluster formation, which is mostly idle time. If they started
-        # earlier, they would fail over masters that are still starting.
+        # Start the sentinels only now that the nodes answer, or they would fail over masters that
+        # are still starting. Their startup overlaps with the formation of the cluster.
         self._start_sentinels()
         if plan.router:
             home = self.folder.absolute() / ROUTER_HOME
@@ -382,7 +383,7 @@ class ClusterSupervisor:
         raise Failed("All nodes have exited.")
 
     async def _describe_size(self) -> str:
-        """Describe the cluster's size, which `sentrio cluster` may have changed from the plan's."""
+        """Describe the actual size of the cluster, which `sentrio cluster` may have changed."""
         try:
             lines = list((await self.pool.survey()).lines())
         except EXPECTED_ERRORS as error:
@@ -423,8 +424,8 @@ class ClusterSupervisor:
         """Start the sentinels, if there are any. Raises Failed."""
         for address in self.plan.sentinel_addresses:
             home = sentinel_home(self.folder, address)
-            # A sentinel saves `protected-control` in its config file, so without a secret, the
-            # value from an earlier run must be overridden.
+            # Without a cluster secret, turn `protected-control` off explicitly, because the
+            # sentinel may have saved `yes` in its config file during an earlier run.
             secret_words = self.plan.secret_words or ["--protected-control", "no"]
             words = [*SENTINEL_COMMAND, str(home / CONFIG_NAME), *secret_words]
             self.sentinels.append(self._start(words, home, address))

@@ -2,8 +2,8 @@
 
 These commands apply to the connections of applications: the clients of any router, and the cluster
 clients of the nodes. The links of routers, replicas and sentinels are neither shown nor killed.
-Client IDs are unique among all servers (:func:`.peers.find_id_base`), and are translated for the
-nodes.
+Client IDs are unique among all servers (:func:`.peers.find_id_base`), and are translated to a
+node's own IDs in requests to that node.
 
 A request from another router, which has sent HELLO with PROXY, applies only to this router's
 clients. Servers that do not answer are left out.
@@ -197,7 +197,8 @@ class ClusterClients:
     async def _pause(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Handle CLIENT PAUSE and UNPAUSE on all routers and nodes.
 
-        Masters pause only writes, even for PAUSE ALL, or their sentinels would fail them over.
+        Masters pause only writes, even for PAUSE ALL. A fully paused master would not answer its
+        sentinels, and they would fail it over.
         """
         request = argv
         if command.name == b"client|pause" and [w.upper() for w in argv[3:]] in ([], [b"ALL"]):
@@ -206,7 +207,8 @@ class ClusterClients:
         nodes = [
             node for node in self._dispatcher.list_nodes() if node in masters or len(argv) == 2
         ]
-        # The nodes come first, because they check the client's rights and the arguments.
+        # Ask the nodes before the routers, because the nodes check the client's rights and the
+        # arguments.
         replies = await self._ask_nodes(client, nodes, lambda link, *_: link.call(*request))
         if not replies:
             raise ReplyError(NO_NODE)

@@ -38,9 +38,9 @@ from sentrio.node.protocol.slots import SLOTS
 WINDOW_SECONDS: Final = 1.0
 MAX_PAUSE_WINDOWS: Final = 60  # the longest backoff after attempts that move nothing
 MIN_STAY_SECONDS: Final = 300  # how long a slot stays in place after any migration
-# The minimum time between two exports from one master, per GB of its memory. A migration forks its
-# source, which stalls it for about 10 ms per GB. This interval keeps the stalls below 0.1% of the
-# time.
+# The minimum time between two exports from one master, per GB of its memory. The source of a
+# migration forks, and the fork stalls it for about 10 ms per GB. This interval keeps the stalls
+# below 0.1% of the time.
 EXPORT_INTERVAL_SECONDS_PER_GB: Final = 10
 MAX_REMEMBERED_GROUPS: Final = 64
 MAX_CANDIDATES: Final = 8  # the number of slot groups that one attempt considers
@@ -55,7 +55,7 @@ class _MasterReport:
     moves: list[dict[str, Reply]]
 
     def is_settled(self, earlier: _MasterReport | None) -> bool:
-        """Return whether the master is healthy, and no slot has been moving since ``earlier``."""
+        """Return whether the master is healthy, and none of its slots moved since ``earlier``."""
         line = self.line
         return (
             earlier is not None
@@ -141,12 +141,12 @@ class Colocation:
         self._log = dispatcher.engine.log
         self._is_running = False
         self._has_warned = False
-        # The groups that were colocated recently. They are no longer sampled, but must not be split
-        # to colocate another group.
+        # The groups that were colocated recently. Their requests no longer cross shards and so are
+        # not sampled, but these groups must not be split to colocate another group.
         self._colocated: deque[SlotGroup] = deque(maxlen=MAX_REMEMBERED_GROUPS)
 
     def tick(self) -> None:
-        """Start watching if requests have begun to cross shards."""
+        """Start the colocation task if there are samples of cross-shard requests."""
         if self._affinity.samples and not self._is_running:
             self._is_running = True
             self._start(self._watch)

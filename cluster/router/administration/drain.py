@@ -3,8 +3,8 @@
 When a connection closes, client libraries resend the unanswered requests, and many resend the whole
 pipeline. So a connection must end where a pipeline ends, but the protocol does not mark that point.
 The router finds it by holding back the replies: a client that then stops sending is waiting for
-them. That client gets its replies, followed at once by the end of the stream. Later requests are
-not executed.
+them. That client gets its replies, followed at once by the end of the stream (TCP FIN). Later
+requests are not executed.
 
 `router-drain-timeout` is divided into stages, for clients that never pause:
 
@@ -50,7 +50,8 @@ MIN_IDLE_MS: Final = 500
 MAX_HOLD_SECONDS: Final = 0.25
 HOLD_INTERVAL_SECONDS: Final = 1.0
 # How long a client gets to read its last replies and close the connection. A request that arrives
-# at a closed socket causes a reset, on which the client may discard the replies.
+# at a closed socket causes a TCP reset, and the client may then discard replies that it has not
+# read.
 LINGER_SECONDS: Final = 1.0
 MAX_REPORTED_CLIENTS: Final = 20
 
@@ -169,7 +170,7 @@ class ClosingConnection:
         self._count_undelivered = network.count_undelivered
         self._held_since = 0.0  # when a held reply was first seen; 0 if there is none
         self._hold_at = 0.0  # when replies may be held again
-        self._linger_end = 0.0  # when to close the socket; 0 until the output has ended
+        self._linger_end = 0.0  # when to close the socket; 0 until its write side is shut down
 
     @property
     def _is_in_transaction(self) -> bool:
@@ -193,7 +194,10 @@ class ClosingConnection:
         return not is_waiting and not session.out and session.no_pending_replies
 
     def advance(self, progress: float) -> None:
-        """Advance the drain of this connection. ``progress`` is the elapsed part of the timeout."""
+        """Advance the drain of this connection.
+
+        ``progress`` is the fraction of `router-drain-timeout` that has elapsed.
+        """
         connection, client = self.connection, self._session.promises
         if isinstance(client, Client) and client.withdraw is not None:
             client.withdraw()
@@ -210,7 +214,7 @@ class ClosingConnection:
     def _find_closure(self, progress: float) -> Closure | None:
         """Return how the connection closes, or None if it should still accept requests."""
         connection, session = self.connection, self._session
-        if connection.ignores_input:  # the client's blocking command was withdrawn
+        if connection.ignores_input:  # the drain has cancelled the client's blocking command
             return Closure.IN_TRANSACTION if self._is_in_transaction else Closure.CLEAN
         # Read pending input first, or a delay in this process would look like a client's pause.
         self._hub.read_now(connection)

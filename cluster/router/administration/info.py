@@ -1,4 +1,4 @@
-"""INFO through a router: merges the masters' replies and its own figures into one reply.
+"""INFO through a router: merges the masters' replies and the router's figures into one reply.
 
 Numbers are summed over the masters, unless a table below has another rule. Text values come from
 the first master. Percentages, ratios and human-readable sizes are recomputed from the merged
@@ -41,8 +41,8 @@ OWN_FIELDS: Final = frozenset(
         *("client_query_buffer_limit_disconnections", "client_output_buffer_limit_disconnections"),
     )
 )
-# The statistics in which the router counts like another master, because it executes commands such
-# as PING itself and has errors of its own.
+# The statistics to which the router's own figures are added, because the router executes commands
+# such as PING itself and has errors of its own.
 COUNTED_SECTIONS: Final = ("Commandstats", "Errorstats", "Latencystats")
 COUNTED_FIELDS: Final = (
     *("total_commands_processed", "total_error_replies"),

@@ -67,8 +67,8 @@ class MonitorRouting:
         self._engine = dispatcher.engine
         self._start = start
         self._feeds: dict[Session, MonitorFeed] = {}
-        # Each client's last request. A postponed request passes the guards again, and must not be
-        # reported twice.
+        # Each client's last request. A postponed request reaches `_observe` again when it is
+        # resumed, and must not be reported twice.
         self._last_requests: dict[Session, list[bytes]] = {}
         handlers[b"monitor"] = self._monitor
 
@@ -104,12 +104,12 @@ class MonitorRouting:
             return NO_KEYSPACE
         last = self._last_requests.get(session, [])
         self._last_requests[session] = argv
-        # HELLO is routed a second time without its three words of credentials.
+        # After a login, HELLO is routed a second time without `AUTH user password`.
         is_hello = command.name == b"hello"
         if argv is last or (is_hello and last[:2] == argv[:2] and len(last) == len(argv) + 3):
             return None
         if is_hello and ROUTER_NAME in argv:
-            return None  # a peer router, whose other requests are admin commands
+            return None  # do not show the handshake of another router
         transaction = session.transaction
         if transaction is not None:
             if command.name not in NEVER_QUEUED:
@@ -169,7 +169,7 @@ class MonitorFeed:
                 session.monitor = True
                 session.set_gate(GATE_NO_KEYSPACE, True)
                 self._reply(OK)
-                if session.is_proxy:  # a peer router needs the nodes only to check its rights
+                if session.is_proxy:  # the client is another router, which follows the nodes itself
                     nursery.cancel_scope.cancel()
                     return
                 while True:

@@ -41,7 +41,7 @@ WILDCARD_ADDRESSES: Final = frozenset(("*", "::*", "0.0.0.0", "::"))
 
 
 def find_id_base(run_id: str) -> int:
-    """Return what is added to a server's client IDs to make them unique in the deployment.
+    """Return the offset that makes a server's client IDs unique in the deployment.
 
     Two servers have the same base with a probability of one in two million.
     """
@@ -96,7 +96,8 @@ class Peers:
     async def _retract_announcement(self) -> None:
         """Make the nodes list this router as down, so that sentinels stop naming it to clients.
 
-        A node does so once the connection of the last announcement has closed.
+        A node lists a router as down once the connection that carried the router's last
+        announcement has closed. So send one more announcement, and close that connection.
         """
         request = self._describe_address()
 
@@ -151,7 +152,8 @@ class Peers:
         async with trio.open_nursery() as nursery:
             for node in found:
                 nursery.start_soon(announce, node)
-        # The lists are not merged, because two nodes may see one router at different addresses.
+        # Use the longest list. Merging the lists could count a router twice, because two nodes may
+        # see it at different addresses.
         addresses = max(found.values(), key=len, default=[])
         return [address for address in addresses if address not in self._own_addresses]
 

@@ -14,7 +14,7 @@ MAX_SLOT_RATIO: Final = 1.05
 # The limits for a target's memory use and load, as multiples of the mean over all masters.
 MAX_MEMORY_RATIO: Final = 1.25
 MAX_LOAD_RATIO: Final = 1.5
-# The load, in cores, up to which a target is acceptable however idle the other masters are.
+# A target with at most this load, in cores, is exempt from MAX_LOAD_RATIO.
 HIGH_LOAD: Final = 0.7
 MAX_MEMORY_SHARE: Final = 0.9  # the fraction of its `maxmemory` that a target may reach
 

@@ -78,7 +78,8 @@ def list_report_merges(dispatcher: Dispatcher) -> dict[bytes, ReportMerge]:
 def merge_slow_log(argv: list[bytes], parts: list[bytes]) -> bytes:
     """Merge SLOWLOG GET or COMMANDLOG GET, newest first.
 
-    The nodes give a router each entry's Unix time in microseconds as its ID.
+    Entries are sorted by ID. In replies to a router, a node uses each entry's Unix time in
+    microseconds as the entry's ID.
     """
     items = [item for part in parts for item in read_items(part)]
     entries = [(read_number(read_items(item)[0]), item) for item in items]

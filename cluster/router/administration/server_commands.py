@@ -44,7 +44,10 @@ def _route_info(
     client: Client,
     call: Call,
 ) -> Reply:
-    """Answer `INFO router` without the masters: tools use it to find the nodes in an outage."""
+    """Broadcast INFO to the masters, but answer `INFO router` locally.
+
+    Tools use `INFO router` to find the nodes, so it must work during an outage too.
+    """
     if [word.lower() for word in call.argv[1:]] != [b"router"]:
         return broadcasting.broadcast(client, call)
     dispatcher = client.dispatcher

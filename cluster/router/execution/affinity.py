@@ -42,7 +42,7 @@ class Affinity:
         """Return the groups of hot slots that at least ``min_requests`` requests used together.
 
         The most frequent group comes first. Requests that use more cold slots than hot ones are
-        ignored, because they would span the shards anyway.
+        ignored, because they would still span shards after their hot slots were moved together.
         """
         samples, self.samples = self.samples, []
         counts: dict[int, int] = {}

@@ -66,17 +66,17 @@ MAX_SHARED_LOCK_WAIT_ROUND_TRIPS: Final = 400
 # shorter.
 MIN_CONFLICT_TIMEOUT_NS: Final = 5_000_000_000
 MAX_IMMEDIATE_RETRIES: Final = 3
-# After this many lock conflicts, a batch of several jobs is dissolved, and a single job that keeps
-# finding new keys locks all shards.
+# After this many lock conflicts, a batch of several jobs is dissolved, and a single job locks all
+# shards, since it may otherwise keep running into keys that it has not locked.
 MAX_CONFLICTS: Final = 8
 # After this many round trips' worth of time, a batch commits and leaves its remaining jobs to the
-# next batch. With a fixed time limit, slow round trips would leave one job per commit, just when
-# sharing matters most.
+# next batch. The limit is not a fixed time, because a slow network would then allow only one job
+# per commit, just when batching saves the most.
 MAX_PLANNING_ROUND_TRIPS: Final = 20  # amounts to at least 10 ms
 MAX_PLANNING_NS: Final = MAX_LOCK_WAIT_NS // 4
 HEARTBEAT_AGE_NS: Final = 100_000_000  # an attempt older than this sends heartbeats to its nodes
-# The interval between the keep-alive requests that stop a node from timing out its idle part of a
-# transaction.
+# The interval between keep-alive requests. Without them, a node that gets no steps for a while
+# would time out its part of the transaction.
 KEEP_ALIVE_NS: Final = 300_000_000
 INTERNAL_ERROR: Final = encode_error(refusals.COORDINATOR_FAILED)
 
@@ -114,13 +114,16 @@ class TransactionBatch:
         self.attempt: Coordinator | None = None
         self.missing = 0  # the number of outstanding replies in the current round
         self.held_back: list[Job] = []  # later jobs that wait for this batch's locks
-        self.chunks: list[bytes] = []  # the chunks of a slow read's long reply, once claimed
+        self.chunks: list[bytes] = []  # the long reply of an offloaded read, once fetched
         self._driver = driver
         self._dispatcher = driver.masters.dispatcher
         self._began_ns = self._kept_alive_ns = self.created_ns  # both are reset for each attempt
-        self._sent_ns = 0  # when the current round was sent; 0 if its replies may be delayed
-        # A single job sends its direct messages over this pool. The reference keeps the pool open
-        # even if the client disconnects.
+        # When the current round of messages was sent; 0 if the round may wait (for locks, say) and
+        # so does not measure the round-trip time.
+        self._sent_ns = 0
+        # The first client's connections. A batch of one job uses them for the requests that it
+        # sends outside the transaction protocol. Counting a reference keeps the pool open even if
+        # the client disconnects.
         self._pool = jobs[0].client.pool
         self._pool.ref_count += 1
         self._commits: list[Request] = []  # messages of the attempt that may have changed something
@@ -175,7 +178,7 @@ class TransactionBatch:
         self._pool.ref_count -= 1
         if self._pool.close_requested:
             self._dispatcher.close_pool(self._pool)
-        # The attempt and the receivers refer back to the batch, and the cycles would keep it alive.
+        # Break the reference cycles: the attempt and the receivers refer back to this batch.
         self.attempt = None
         for request in self._commits:
             request.receiver = None
@@ -223,8 +226,8 @@ class TransactionBatch:
             self._commits.clear()
             if isinstance(failure, StepRefused):
                 if failure.wire == RUNAWAY_REQUEST:
-                    # Fail all started jobs. If they were retried alone, the job at fault would hang
-                    # the next master, too.
+                    # One of the jobs has hung a master. Fail all started jobs, because if they were
+                    # retried alone, the job at fault would hang the next master too.
                     self._replies = [failure.wire] * max(self._planned, 1)
                 else:
                     self._replies = [] if self.is_shared else [failure.wire]
@@ -266,7 +269,8 @@ class TransactionBatch:
     def _lock_remaining(self) -> None:
         """Add the remaining jobs' locks to the first lock request.
 
-        Only an attempt's first lock request may wait. Later locks are merely tried.
+        Only an attempt's first lock request may wait for a lock. A later request fails at once if
+        the lock is taken.
         """
         assert self.attempt is not None
         for job in self.jobs[self._planned :]:
@@ -459,4 +463,4 @@ async def _continue_later(delivery: _Delivery) -> None:
     dispatcher = delivery.batch.masters.dispatcher
     dispatcher.engine.refresh()
     delivery.finish(b"")
-    dispatcher.flush()  # this task runs outside the hub's batches, which normally flush
+    dispatcher.flush()  # the event loop flushes after it handles input, but not after this task

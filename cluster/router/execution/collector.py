@@ -14,8 +14,9 @@ from sentrio.node.protocol.replies import ERROR
 class ReplyCollector:
     """Collects the replies to the parts of a request, and merges them.
 
-    ``on_end`` is called with the merged reply, or with the first error. If ``on_chunks`` is set and
-    long arrays are concatenated, it is called instead, with the result in chunks.
+    ``on_end`` is called with the merged reply, or with the first error. If long arrays are
+    concatenated and ``on_chunks`` is set, ``on_chunks`` is called instead, with the merged reply as
+    a list of chunks.
     """
 
     __slots__ = (
@@ -34,7 +35,8 @@ class ReplyCollector:
         self.merge = merge
         self.one_success_suffices = False  # if set, errors are ignored unless all parts fail
         self.on_chunks: Callable[[list[bytes]], None] | None = None
-        self._chunks: dict[int, list[bytes]] = {}  # each long reply's chunks after the first
+        # By part: a long reply's chunks, except the first chunk, which is in `parts`.
+        self._chunks: dict[int, list[bytes]] = {}
 
     def take_chunks(self, number: int, chunks: list[bytes]) -> None:
         """Take a long reply to one part."""
@@ -56,8 +58,8 @@ class ReplyCollector:
             if all(part[:1] == b"*" or part == SKIPPED for part in self.parts):
                 self.on_chunks(chain_arrays(self.parts, self._chunks))
                 return
-            # Report the error, because `parts` holds only the first chunk of each long reply and
-            # cannot be merged.
+            # Some part has failed. Report its error, because `parts` holds only the first chunk of
+            # each long reply and cannot be merged.
             self.one_success_suffices = False
         self.parts = [part for part in self.parts if part != SKIPPED] or [SKIPPED]
         errors = [part for part in self.parts if part[0] == ERROR]

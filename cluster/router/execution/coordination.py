@@ -2,9 +2,9 @@
 
 One batch runs at a time, and the jobs that arrive meanwhile form the next batch. So batches grow
 with the load, and a router's own transactions do not compete for locks. A batch that is stalled by
-a fault or a long script delays the next batch only briefly. It holds back for longer only the jobs
-that need its locks, because they would otherwise queue up at a node as many small transactions, and
-make each other time out.
+a fault or a long script delays the next batch only briefly. Only the jobs that need the stalled
+batch's locks are held back for longer, because they would otherwise queue up at a node as many
+small transactions, and make each other time out.
 """
 
 # Compiled by mypyc with -O2.
@@ -32,12 +32,13 @@ MAX_JOBS: Final = 1_024  # the limit for one batch
 MAX_BATCH_BYTES: Final = 512 * 1024
 MAX_DELAY_NS: Final = 20_000_000  # how long a running batch may delay the next batch
 MAX_HOLD_NS: Final = 2_000_000_000  # how long a batch may hold back jobs that need its locks
-# How often a job may join another batch after its batch was dissolved. It then runs alone, since it
-# may be the job that makes the batches fail.
+# How often a job may join another batch after its batch has failed and was dissolved (see
+# `batch.py`). After that, the job runs alone, since it may be the job that makes the batches fail.
 MAX_REGROUPINGS: Final = 2
-# A script that breaks the serial order of a batch twice within this many runs is no longer
-# interleaved with conflicting requests, for about as many runs. A single violation may be chance:
-# two of its keys may have hashed to the same slot.
+# Interleaved scripts must appear to run one after the other (`interleaving.py`). A script that
+# breaks this serial order twice within this many runs is not interleaved with conflicting requests
+# for about as many further runs. A single violation may be chance: two of its keys may have hashed
+# to the same slot.
 CAUTIOUS_RUNS: Final = 2_000
 MAX_CAUTIOUS_SCRIPTS: Final = 10_000
 
@@ -63,12 +64,12 @@ class Coordination(BatchDriver):
         # The jobs for the next batches. None of them has to wait for an earlier request of its
         # client.
         self._queue: deque[Job] = deque()
-        # A countdown of runs for each script (`identify_script`) that has broken the serial order.
-        # While it is above CAUTIOUS_RUNS, the script waits for conflicting requests.
+        # A counter for each script (`identify_script`) that has broken the serial order. Each
+        # violation raises it, and each run lowers it. While the counter is above CAUTIOUS_RUNS, the
+        # script waits for conflicting requests.
         self._cautious: dict[int, int] = {}
-        self._current: TransactionBatch | None = (
-            None  # the running batch that delays the queued jobs
-        )
+        # The running batch that delays the queued jobs.
+        self._current: TransactionBatch | None = None
         self._linger = Linger(dispatcher.hub)
         dispatcher.distribute = self._distribute
 
@@ -175,9 +176,9 @@ class Coordination(BatchDriver):
     def _take_jobs(self) -> list[Job]:
         """Dequeue the jobs of the next batch, along with the requests pipelined behind them.
 
-        A read that may be slow shares a batch only with other reads, because a node can refuse it
-        only before the commit. Other reads share a batch with writes only if they are pipelined
-        behind a write.
+        A read that may be slow shares a batch only with other reads, because a node can keep such a
+        read off its event loop only in a batch without writes. Other reads share a batch with
+        writes only if they are pipelined behind a write.
         """
         queue = self._queue
         is_read = queue[0].is_read
@@ -251,7 +252,7 @@ class Coordination(BatchDriver):
             elif executed or job.regroupings >= MAX_REGROUPINGS or not self._try_to_hold_back(job):
                 self._enqueue(job)
             else:
-                # The job is held back behind a job of the dissolved batch that already waits for
-                # the same locks. It may join a batch again afterwards.
+                # `_try_to_hold_back` has held the job back, because another job of the dissolved
+                # batch already waits for the same locks. Let it join a batch again afterwards.
                 job.regroupings += 1
                 request.may_share = True

@@ -2,9 +2,10 @@
 
 A plan starts while earlier plans still wait for replies, unless their declared keys conflict.
 Scripts start even if their keys conflict: sixteen scripts that each pop from one list and then add
-to another take two round trips together. :class:`Turns` checks that the steps keep the serial
-order. A script that has broken that order waits for conflicting plans for a while, as other
-requests do. No plan waits for a script that only has its predictions left to verify.
+to another take two round trips together. :class:`Turns` checks that the result is the same as if
+the plans had run one after the other. If a script has broken this serial order, its next runs wait
+for conflicting plans, as other requests do. No plan waits for a script that only has its
+predictions left to verify.
 """
 
 # Compiled by mypyc with -O2.
@@ -105,7 +106,7 @@ class Interleaving:
         yield from self._resume(self.waiting)
 
     def drain(self) -> Rounds:
-        """Run the waiting plans to completion. Their exceptions and the attempt's propagate."""
+        """Run the waiting plans to completion. Raises the same exceptions as :meth:`advance`."""
         while self.waiting:
             yield from self.advance()
 

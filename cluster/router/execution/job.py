@@ -64,7 +64,8 @@ class Job:
     def cancel(self) -> bool:
         """Cancel the job unless it may have committed. Return True if it has had no effect.
 
-        After False, only the job's reply tells whether it took effect.
+        If this returns False, the caller must wait for the job's reply to learn whether the job
+        took effect.
         """
         self.is_cancelled = True
         return not self.commits
@@ -98,8 +99,8 @@ class Job:
     def finish(self, wire: bytes) -> None:
         """Answer the request."""
         if wire[0] == ERROR and wire.startswith(SCRIPT_ERROR):
-            # A script's own error text begins with the marker that `Request.answer` strips. Add a
-            # second marker, so that the text arrives unchanged.
+            # This error text happens to begin with the SCRIPT_ERROR marker, which `Request.answer`
+            # strips. Add a second marker, so that the client gets the text unchanged.
             wire = SCRIPT_ERROR + wire[1:]
         self.request.answer(wire if self.client.admit(len(wire)) else DISCARDED)
         self._invalidate()

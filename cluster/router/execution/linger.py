@@ -1,8 +1,8 @@
 """Delays a batch until the clients of the last one have sent their next requests.
 
-Busy clients otherwise fall into two groups, each of which waits while the other's batch runs. In
-one group they need half as many commits, and wait only for each other's requests to arrive.
-PostgreSQL's ``commit_delay`` and Kafka's ``linger.ms`` have the same purpose.
+Busy clients otherwise fall into two groups, each of which waits while the other's batch runs.
+Merged into one group, the clients need half as many commits, and wait only for each other's
+requests to arrive. PostgreSQL's ``commit_delay`` and Kafka's ``linger.ms`` have the same purpose.
 """
 
 # Compiled by mypyc with -O2.
@@ -45,7 +45,10 @@ class Linger:
             self._until_ns = now_ns + min(now_ns - began_ns, MAX_LINGER_NS)
 
     def must_wait(self, queued: int, now_ns: int) -> bool:
-        """Return whether to wait for more jobs. If so, the hub soon runs its barriers again."""
+        """Return whether to wait for more jobs.
+
+        If so, the event loop soon flushes the dispatcher again, and this check is repeated.
+        """
         if not self._clients:
             return False
         hub = self._hub

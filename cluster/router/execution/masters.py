@@ -39,7 +39,7 @@ class _LockWait:
 
 
 class Masters(CoordinatorDriver):
-    """The driver of one router's coordinators.
+    """Gives a router's transaction coordinators access to the masters.
 
     ``tokens`` has each node's last fencing token. ``round_trip_ns`` estimates the median time that
     the nodes take to answer a round of steps.
@@ -65,7 +65,7 @@ class Masters(CoordinatorDriver):
         return b"%b%x" % (self._secret, self._serial)
 
     def note_round_trip(self, duration_ns: int) -> None:
-        """Update the round-trip estimate, by at most 25% so that a stalled node hardly matters."""
+        """Update the round-trip estimate. A sample changes it by at most 25%, to damp outliers."""
         step = self.round_trip_ns // 4
         change = max(-step, min(step, duration_ns - self.round_trip_ns))
         self.round_trip_ns = max(self.round_trip_ns + change, MIN_ROUND_TRIP_NS)
@@ -119,8 +119,8 @@ class Masters(CoordinatorDriver):
         """Resend a request once its node has granted its locks. On a timeout, answer LOCKED."""
         deadline_ns = self.dispatcher.engine.ended_ns + timeout_ns
         self._waits[request.argv[2]] = _LockWait(node, request, receiver, deadline_ns)
-        # The push handler is set only while a request waits, because the watchdog probes every pool
-        # that has one.
+        # The push handler is set only while a request waits, because the watchdog keeps probing the
+        # nodes of every pool that has a push handler.
         self.pool.on_push = self._grant
 
     def _end_wait(self, txid: bytes) -> _LockWait | None:

@@ -4,7 +4,8 @@ Both follow from the command's tips, which COMMAND shows: ``request_policy`` and
 ``response_policy``.
 
 A change of settings, users or libraries goes to just one node if that node records the change in
-the shared catalog (`cluster/mode/sharing/`). A node that is down then misses nothing.
+the shared catalog (`cluster/mode/sharing/`). The other nodes take the change from the catalog, even
+if they are down at the time.
 """
 
 # Compiled by mypyc with -O2.
@@ -92,9 +93,9 @@ class Broadcasts:
     def fan_out(self, command: Command, argv: list[bytes], to_one: bool) -> tuple[Parts, Merge]:
         """Return a (first slot, request) pair for each master, and the replies' merge function.
 
-        Failed masters are left out if the request does not need their data. If the list is empty,
-        the caller must have one node report the error. With ``to_one``, only the first live master
-        is returned.
+        Failed masters are left out if the request does not need their data. If no master is known,
+        the list is empty, and the caller must forward the request to any node to get an error
+        reply. With ``to_one``, only the first live master is returned.
         """
         masters = self._dispatcher.masters()
         alive = [(slot, target) for slot, target in masters if not target.is_failed]

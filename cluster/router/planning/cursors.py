@@ -6,8 +6,8 @@ identifies the issuing process, and restarts the scan if another process answers
 be returned twice, which SCAN permits.
 
 SCAN visits the masters in turn. Its tag also encodes the current master and the slot layout,
-because keys may move to a master that has already been scanned. Masters that import their first
-slot come last.
+so that the scan restarts if slots move: their keys may have gone to a master that has already been
+scanned. Masters that import their first slot come last.
 
 Cursors are stateless, so they are valid at every router of the cluster.
 """
@@ -75,9 +75,9 @@ class ScanStep:
         return 0 if self._is_keyed else self._dispatcher.find_layout()
 
     def _make_tag(self, master_index: int, position: int) -> int:
-        """Return the cursor tag for a position in the process that has answered.
+        """Return the tag for the node cursor ``position``, issued by the node that has answered.
 
-        Position 0 is valid in every process, so its tag does not depend on the run ID.
+        Cursor 0 is valid at every node, so its tag does not depend on the run ID.
         """
         run_id = self._run_id if position else ""
         count = self._count

@@ -23,8 +23,8 @@ from sentrio.node.protocol.slots import key_slot
 from sentrio.node.types.list.commands import ListMoveOptions
 from sentrio.node.types.stream.read_commands import ReadOptions
 
-# The limit for the list moves that read ahead in one transaction. Each write of the transaction is
-# checked against all of them.
+# The maximum number of `Lookahead` entries (list elements prefetched for repeated moves) in one
+# transaction. Each write of the transaction has to be checked against all entries.
 MAX_LOOKAHEADS: Final = 16
 
 ElementPlan = Callable[[Execution, Command, list[bytes], list[int]], Plan]
@@ -44,10 +44,11 @@ def _write(execution: Execution, name: bytes, key: bytes, *words: bytes) -> Step
 def plan_pop(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Plan:
-    """Plan BLPOP, LMPOP or a relative as the same command on the first key that exists.
+    """Plan a multi-key pop such as BLPOP as the same command on the first key that exists.
 
-    The last key needs no EXISTS test. So when the workers of a job queue send identical pops in one
-    transaction, and only the last key exists, only the first pop costs a round trip.
+    All keys but the last are tested with EXISTS. If none of them exists, the request is noted in
+    ``passed_pops``, and identical pops in the same transaction skip the test. This saves round
+    trips when many workers of a job queue send the same pop.
     """
     head = argv[: positions[0]]
     if command.name.endswith(b"mpop"):

@@ -1,9 +1,9 @@
 """Plans for commands that need the values of all their keys at once, such as SINTER and RENAME.
 
-Such a command runs at one shard, and the others send it their keys. The work goes to the data:
+Such a command runs at one shard, and the other shards send it their values. To move little data,
 small values are fetched first, and the shard with the most bytes in large values runs the command.
 For an intersection or a difference, the other large values are filtered before they are sent.
-Whatever the command changes in other shards' keys is sent back to them. Large values
+If the command changes keys of other shards, the new values are sent to those shards. Large values
 travel in chunks (:mod:`.transfers`).
 """
 
@@ -93,8 +93,8 @@ def plan_at_one_shard(
     if any(execution.group(key_slot(key)) != execution.group(slot) for key in keys):
         execution.is_private = True
         # Check the command first, so that no values are moved for a command that will be denied.
-        # The check runs at the destination's shard, because a shard that is out of memory may still
-        # be the source of a write.
+        # The check runs at the shard of the key that is written. A shard that is only read from
+        # must not refuse the command for being out of memory.
         written_keys = [argv[at] for at, flags in named if "RO" not in flags]
         check = execution.make(CHECK, argv, key_slot(written_keys[0]) if written_keys else slot)
         targets = [argv[at] for at, _ in named if argv[at] not in read]
@@ -128,7 +128,8 @@ def plan_at_one_shard(
 def plan_undeclared(execution: Execution, command: Command, argv: list[bytes]) -> Plan:
     """Plan a module command that declares no keys.
 
-    The command is rerun with the keys that its previous run asked for, until it lacks none.
+    The command is rerun with the keys that its previous run asked for, until it asks for no further
+    keys.
     """
     execution.is_private = True
     slot = execution.find_any_slot()
@@ -264,8 +265,8 @@ def _filter(
     steps: list[Step] = []
     for key in keys:
         slot = key_slot(key)
-        # These names cannot clash with real keys, because a key from a GIVE step hides the shard's
-        # own.
+        # It does no harm if real keys have these temporary names, because a key from a GIVE step
+        # hides the shard's key of the same name.
         result, members = key + b":result", key + b":members"
         argv = [b"SINTERSTORE", result, key, members]
         if command.name.startswith(b"z"):

@@ -88,7 +88,7 @@ def lock_keys(execution: Execution, command: Command, argv: list[bytes]) -> list
 
 
 def _may_write(command: Command) -> bool:
-    """Return whether a command may be replicated. PFCOUNT is, when it caches its result."""
+    """Return whether a command may change data. This includes PFCOUNT, which caches its result."""
     return command.flags & (commands.WRITE | commands.MAY_REPLICATE) != 0
 
 
@@ -163,8 +163,8 @@ class Planner:
 
     def _scan(self, execution: Execution, command: Command, argv: list[bytes]) -> Finish:
         if execution.is_in_script and (command.name != b"scan" or self._dispatcher.has_one_shard):
-            # Use the node's cursor without the router's tag. The script's next run may be at the
-            # node itself, which knows only its own cursors.
+            # Use the node's cursor as it is, without the tag that `ScanStep` adds. The script's
+            # next run may be executed by the node itself, which cannot read tagged cursors.
             if command.name != b"scan":
                 return _defer(execution, command, argv, key_slot(argv[1]))
             execution.lock_shard(0, False)
@@ -193,17 +193,18 @@ class Planner:
             slots = [execution.find_any_slot()]
         merge: Merge = take_first
         if is_global or self._broadcasts.is_broadcast(command):
-            # Function libraries count as data, so a transaction changes them on all masters at
-            # once.
+            # A shared setting goes to one master. Function libraries are shared too, but they count
+            # as data, so a transaction changes them on all masters atomically.
             to_one = is_setting(command) and self._broadcasts.is_shared(command, argv)
             parts, merge = self._broadcasts.fan_out(command, argv, to_one)
             slots = [slot for slot, _ in parts] or slots
         is_write = _may_write(command)
         kind = READ
         if is_write:
-            # Writes without keys wait for the commit (DEFER), but a script needs the reply earlier.
-            # Two kinds may run at once: a publish, whose message the node holds back, and a command
-            # that should have keys, which is malformed.
+            # A write without keys cannot be undone, so it runs only at the commit (DEFER). Two
+            # kinds can safely run right away, which lets a script get their replies: a publish,
+            # because the node holds the message back until the commit, and a command whose keys are
+            # missing, because it only fails.
             kind = WRITE if command.flags & commands.PUBSUB or command.spec.keys else DEFER
         steps = [execution.make(kind, argv, slot) for slot in slots]
         for step in steps:

@@ -53,8 +53,9 @@ QUERY_RIGHTS).
 class ScriptRunner(Runner):
     """Runs one script at a time in a greenlet, which is suspended whenever it needs a reply.
 
-    Unless ``held_lines`` is None, it buffers the script's log lines, because the run may be
-    replayed. ``seed`` seeds ``math.random``. Without it, all runners would draw the same numbers.
+    If ``held_lines`` is a list, the script's log lines are buffered there, so that a replay of the
+    run does not log them twice. ``seed`` seeds ``math.random``. Without a seed, all runners would
+    draw the same numbers.
     """
 
     def __init__(self, engine: Engine) -> None:

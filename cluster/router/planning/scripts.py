@@ -70,9 +70,9 @@ SEED_STEP: Final = 0x1E37_79B9
 # script.
 MAX_CACHED_SCRIPTS: Final = 1_000
 MAX_CACHED_SCRIPT_BYTES: Final = 32 * 1024 * 1024
-# After a script has used a shard other than that of its declared keys, the router runs it. It is
-# sent to a node again once it has stayed on one shard for this many runs. A wrong choice costs
-# time, but changes no result.
+# Once a script has used a shard other than that of its declared keys, the router runs the script
+# itself. After this many runs in a row that stay on one shard ("local" runs), the script is sent to
+# a node again. A wrong choice costs time, but changes no result.
 LOCAL_RUNS: Final = 8
 MAX_REMEMBERED: Final = 10_000  # the limit for the scripts whose local runs are counted
 LUA: Final = b"lua"  # the context of a script's denials in ACL LOG
@@ -170,7 +170,8 @@ class ScriptPlans:
         """Return the plan of EVAL, FCALL or one of their relatives."""
         state = execution.script_state
         if state.stop:
-            # The script was killed during an earlier attempt, which it shared with other requests.
+            # The script was killed during an earlier attempt, in a batch with other requests. The
+            # batch is being retried, but this script must not run again.
             raise StepRefused(encode_error(state.stop))
         positions = lock_keys(execution, command, argv)
         slot = key_slot(argv[positions[0]]) if positions else execution.find_any_slot()
@@ -356,8 +357,9 @@ class ScriptPlans:
             speculation.end_call(recorded, reply, None)
             return reply
         if len(positions) != 1 and _is_first_write(execution, command):
-            # Ask explicitly whether the shards accept writes. The command's plan may find nothing
-            # to write, and would then miss the refusal.
+            # A script's first write must be refused if a shard accepts no writes (OOM, MISCONF).
+            # Ask the shards explicitly, since the command's plan may find nothing to write, and
+            # would then get no refusal.
             for step in _make_admissions(execution, command, argv):
                 execution.defer(step)
         try:
@@ -390,7 +392,8 @@ class ScriptPlans:
             yield from execution.run([permit])
             return permit.reply
         if execution.deferred and _is_first_write(execution, command) and not execution.is_shared:
-            yield from execution.run_deferred()  # so that a refusal can only be this call's
+            # Run earlier steps first, so that a later refusal can only concern this call.
+            yield from execution.run_deferred()
         is_alone = len(positions) == 1 and not execution.deferred
         try:
             reply = yield from self._execute(execution, command, argv, positions)
@@ -541,7 +544,8 @@ def _verify(
             raise Mispredicted
         call = runner.resume(recorded.reply)
     if had_ended and call is not None:
-        # The attempt remains valid, but penalize the call site to avoid such replays in future.
+        # The first run had ended here, but the replay makes further calls. The attempt remains
+        # valid, but penalize the mispredicted call site to avoid such replays.
         speculation.blame(len(speculation.calls))
     return call
 

@@ -28,8 +28,8 @@ MAX_RECORD_BYTES: Final = 256 * 1024 * 1024
 BYTES_PER_CALL_TIME: Final = 1_024  # replaying this many bytes costs about as much as one call
 CALL_BYTES: Final = 256  # the memory overhead of a recorded call, besides its arguments and reply
 # After a wrong prediction has misled a script, the call site is not predicted for PENALTY calls. A
-# reply that equals the previous one counts as REPEAT_CREDIT calls, so a site with stable replies is
-# soon predicted again.
+# call whose reply equals the previous reply counts as REPEAT_CREDIT calls, so a site with stable
+# replies is soon predicted again.
 PENALTY: Final = 8_192
 REPEAT_CREDIT: Final = 128
 
@@ -196,7 +196,7 @@ class Speculation:
         The most likely cause is the last wrong prediction before that position. If that guess is
         wrong, a later run blames the next candidate. If no earlier prediction was wrong, the script
         depends on something else, such as the clock. All mispredicted sites are then penalized, so
-        that it needs no replay at all.
+        that later runs of the script need no replay at all.
         """
         for call in reversed(self.calls[:position]):
             if call.was_wrong:

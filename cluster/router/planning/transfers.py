@@ -61,7 +61,8 @@ def _transfer(
     delivery: list[Step] = []
     count = 0
     while True:
-        # The source makes a chunk while the receiver executes the one before.
+        # In each round, the source shard produces a chunk while the receiving shard takes in the
+        # previous chunk.
         number = b"%d" % count
         send = execution.make(SEND, [number, source, name], source_slot, False)
         yield from execution.run([*delivery, send])

@@ -61,7 +61,8 @@ class AuthGate:
         the default user's password itself, and logs that user in at the nodes with `masterauth`.
 
         At a node that requires no password, AUTH succeeds with a user name and fails without one.
-        So the name is omitted if the password is not the router's `requirepass`.
+        So if the password is not the router's `requirepass`, the name is omitted to make such a
+        node reject the login.
         """
         config = self._config
         if not config.text("requirepass") or user not in (b"", DEFAULT):

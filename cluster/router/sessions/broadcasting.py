@@ -46,7 +46,7 @@ from sentrio.node.protocol.retries import NOT_EXECUTED
 
 NOT_SENTRIO: Final = b"-" + refusals.NOT_A_SENTRIO_NODE.partition(b"%")[0]
 # The minimum time for retrying a broadcast whose replies do not cover each slot exactly once. After
-# this time, INFO is answered anyway, since it is needed most during faults.
+# this time, INFO is answered with inexact counts, since INFO is needed most during faults.
 MIN_TIMEOUT_NS: Final = 1_000_000_000
 
 
@@ -154,7 +154,11 @@ class Broadcasting:
             pool.open(target).post(request)
 
     def _list_slotless_nodes(self, command: Command, argv: list[bytes]) -> list[UpstreamNode]:
-        """Return the nodes without slots that get a request. An importing node may have keys."""
+        """Return the nodes without slots that must also get this request.
+
+        A command that counts or lists keys goes to the masters that are importing their first slot,
+        because they may already have keys.
+        """
         if command.name in KEY_REPORTS:
             return self._dispatcher.list_importers()
         if concerns_all_nodes(command, argv):
@@ -170,8 +174,9 @@ class Broadcasting:
             self._reply(broadcast, wire)
 
     async def _reply_when_followed(self, broadcast: _Broadcast, wire: bytes) -> None:
-        # A timeout fails only changes of libraries. For other changes, the node itself has already
-        # waited for the sentinels.
+        # If some node is too slow to apply the change, report an error only for a change of
+        # function libraries. Any other change is already stored, because the node that executed it
+        # has waited for the sentinels before replying.
         if not await self._await_nodes() and broadcast.call.command.name in LIBRARY_CHANGES:
             wire = encode_error(refusals.CATALOG_UNCONFIRMED)
         self._reply(broadcast, wire)

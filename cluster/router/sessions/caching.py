@@ -180,14 +180,15 @@ class _UpstreamTracker(ClientTracker):
             return self._dispatcher.open_pool(identity, None, on_loss, on_move, prepare)
         pool = self._dispatcher.open_pool(identity, self._invalidate, on_loss, on_move)
         pool.setup_requests = [self.argv]
-        # Completion records, which count replies, work on this pool because invalidations are
-        # pushes and not replies.
+        # Enable completion records, although this pool gets push messages. The records rely on
+        # counting replies, and invalidation messages do not disturb that count.
         pool.is_recorded = True
         return pool
 
     def recover(self, is_loss: bool) -> None:
         now = self._dispatcher.engine.ended_ns
-        if is_loss or now != self._recovered_ns:  # once, if thousands of slots move together
+        # Invalidate only once if thousands of slots move together.
+        if is_loss or now != self._recovered_ns:
             self._recovered_ns = now
             self._invalidate(INVALIDATE_ALL)
             self.on_new_masters()
@@ -249,7 +250,8 @@ class _UpstreamTracker(ClientTracker):
     def _restart(self, node: UpstreamNode) -> None:
         """Reconnect the tracking connection to a node, because its redirect target was lost."""
         own_pool = self._client.own_pool
-        # The dispatcher closes connections to slotless nodes once they are idle.
+        # Leave the connection to a node without slots alone, because the dispatcher closes it
+        # anyway once it is idle.
         if own_pool is not None and node in own_pool.upstreams:
             if node.is_importing or node in self._dispatcher.owners:
                 own_pool.upstreams[node].fail()

@@ -105,8 +105,8 @@ class CrossSlotRequests:
                     return MULTI_SLOT
         return slot
 
-    # Reply filters for broadcasts. A successful reply from the nodes shows that the user is
-    # permitted to run the command.
+    # Reply filters for broadcasts. They update the router's own script state only after the nodes
+    # have replied, because that reply shows whether the user may run the command.
 
     def _note_load(self, argv: list[bytes], wire: bytes) -> bytes:
         if wire[0] != ERROR:

@@ -2,8 +2,9 @@
 
 A published message travels to the other nodes over the cluster bus. It may reach the new node after
 the router has subscribed there, although the former node has delivered it already. Messages have no
-IDs, so for a short time after a switch, a message that equals a recent message is dropped as a
-duplicate, once. At worst, this drops a message that the switch could have lost anyway.
+IDs, so for a short time after a switch, the first message that equals one of the former node's
+recent messages is dropped as a duplicate. At worst, this drops a message that the switch could have
+lost anyway.
 """
 
 from __future__ import annotations

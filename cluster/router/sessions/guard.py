@@ -33,7 +33,8 @@ from sentrio.node.protocol.slots import key_slot
 
 # A client's requests are postponed while it has this many bytes of unread replies.
 MAX_UNREAD_BYTES: Final = 1024 * 1024
-# The commands whose handlers keep the order of requests by themselves.
+# The commands whose handlers keep a client's requests in order, so that the guard need not wait for
+# the client's earlier replies first.
 ORDERED: Final = frozenset((*SCRIPTS, b"exec", b"sort", b"sort_ro"))
 
 # The commands that routers send to each other. Connections between routers are hidden from CLIENT
@@ -51,7 +52,7 @@ class _Route:
 
     - ``handler``: the routing function, or None if the router's engine executes the command.
     - ``is_simple``: the first argument is the only key, and requests go unchanged to its owner.
-    - ``is_checked``: requests may not reach a node unchanged, so the router checks the user's
+    - ``is_checked``: a node might never see the original request, so the router checks the user's
       rights.
     - ``keeps_order``: the handler keeps the client's requests in order by itself. Otherwise a
       request waits for all earlier replies, and later requests wait for its reply.

@@ -63,7 +63,7 @@ class Logins:
         """Return None if the client may proceed, an error, or NO_REPLY while a node is asked.
 
         Shared connections stay authenticated when the nodes later get a password. So before an
-        anonymous client uses them, a node must confirm that it still requires none.
+        anonymous client uses them, a node must confirm that it still requires no password.
         """
         if self._is_harmless(call.command):
             return None

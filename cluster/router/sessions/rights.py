@@ -12,9 +12,10 @@ The cached rules are refreshed:
 - otherwise when they are older than MAX_RULES_AGE_NS. A request waits for such a refresh only
   briefly, so that PING and the transactions of healthy shards do not depend on a node that hangs.
 
-Rules are fetched by name, and a name may pass to a new user. If the rules lack the client's
-password, then either the password was changed or the user was deleted and created again. Only the
-nodes know which, so a node must accept the client's login before the rules apply to the client.
+Rules are fetched by user name, but a deleted user's name can be reused. If the rules lack the
+client's password, then either the password was changed or the user was deleted and created again.
+Only the nodes know which, so a node must accept the client's login before the rules apply to the
+client.
 """
 
 from __future__ import annotations
@@ -110,8 +111,8 @@ class Rights:
         rules = self._find_rules(name)
         is_current, call.has_current_rules = call.has_current_rules, False
         if is_current and call.rules_error:
-            # Allow MULTI even without rules. If it were refused, the commands pipelined behind it
-            # would run outside a transaction.
+            # Allow MULTI even if the rules could not be fetched. If MULTI were refused, the
+            # commands pipelined behind it would run outside a transaction.
             if command.name == b"multi":
                 return None
             if session.transaction is None:  # otherwise the error makes the transaction fail
@@ -231,8 +232,8 @@ class Rights:
     def tick(self, now_ns: int) -> None:
         """Let requests go on with old rules if the node that was asked does not answer."""
         if DEFAULT not in self._rules and self._dispatcher.owners[0] is not None:
-            # Prefetch the default user's rules. In an outage, tools use INFO router to find the
-            # nodes, perhaps without a login.
+            # Prefetch the default user's rules, since they cannot be fetched during an outage. That
+            # is when tools send `INFO router` to find the nodes, perhaps without a login.
             self._refresh(DEFAULT, 0)
         for rules in self._rules.values():
             if rules.refresh_ns is not None and now_ns - rules.refresh_ns >= MAX_WAIT_NS:

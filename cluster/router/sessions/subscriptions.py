@@ -146,7 +146,8 @@ class Subscriptions:
     def _make(self, client: Client, slot: int, argv: list[bytes]) -> Request:
         """Return a request for a slot's owner, or with NO_SLOT for the client's pub/sub node."""
         if slot == NO_SLOT:
-            # The client stays with its pub/sub node when its slot moves.
+            # If the client's home slot has moved, stay with the same pub/sub node by choosing
+            # another of that node's slots.
             owners, pubsub_node = self._dispatcher.owners, client.pubsub_node
             if (
                 pubsub_node is not None
@@ -215,7 +216,8 @@ class Subscriptions:
         for slot in self._find_slots(word, name):
             if client.pubsub_pool is not None:
                 request = self._make(client, slot, [word, name])
-                # Without a pub/sub node yet, follow the pending request that will choose one.
+                # If the client has no pub/sub node yet, pick a live node in the same way as its
+                # pending subscription does.
                 request.any_node = slot == NO_SLOT and client.pubsub_node is None
                 self._dispatcher.send(client.pubsub_pool, request)
 
@@ -302,7 +304,8 @@ class Subscriptions:
     def _report_renewal(self, client: Client, name: bytes, errors: list[bytes]) -> None:
         """Tell the new owner of a shard channel that this client has resubscribed.
 
-        The new owner holds publishing back while it waits for the channel's subscribers.
+        After the channel's slot has moved, the new owner delays SPUBLISH until the subscribers have
+        followed.
         """
         if errors:
             self._retry_until_subscribed(client, b"ssubscribe", errors)

@@ -205,14 +205,14 @@ class TransactionRouter:
                 return MULTI_SLOT
             if client.watched and command.flags & (NO_MANDATORY_KEYS | TOUCHES_ARBITRARY_KEYS):
                 if not dispatcher.has_one_shard:
-                    # The command may need another shard, and the node's rollback would then end the
-                    # watches.
+                    # The command may turn out to need another shard. A single node would then roll
+                    # the transaction back and end the watches, so it could not be retried.
                     return MULTI_SLOT
             if slot != NO_SLOT:
                 slots.append(slot)
             elif client.watched and command.name == b"publish":
-                # PUBLISH must run at the client's home node. Another node would refuse it, which
-                # would end the watches.
+                # PUBLISH must run at the owner of the client's home slot. Another node would refuse
+                # the transaction, and that refusal would end the watches.
                 slots.append(client.home_slot)
         for slot in slots:
             if dispatcher.owners[slot] is not dispatcher.owners[slots[0]]:
@@ -253,7 +253,7 @@ class TransactionRouter:
         requests.append(EXEC)
         request.group = RequestGroup(requests, False)
         if slot != MULTI_SLOT:
-            request.pinned = bool(client.watched)  # valid only on the watching connection
+            request.pinned = bool(client.watched)  # a retry elsewhere would ignore the watches
             _reset_watch_state(client)
         client.send(request)
 
@@ -335,7 +335,7 @@ class _TransactionPlan:
             execution.may_speculate = False  # a second attempt could not check the watches
             null = reply_with(encode(NULL_ARRAY, execution.context.protocol))
             if self.has_checked_watches:
-                return null  # the keys may have changed between the attempts
+                return null  # an earlier attempt has ended the watches, so assume a change
             for slot in client.watched:
                 execution.lock(slot, False)
             yield from execution.run([])
@@ -376,7 +376,10 @@ class _TransactionPlan:
 
 
 def _calls_changed_function(queue: list[QueuedCommand]) -> bool:
-    """Return whether FCALL follows a change of libraries, which is deferred until the commit."""
+    """Return whether a queued FCALL follows a queued change of function libraries.
+
+    The FCALL would not see the change, because the change is deferred until the commit.
+    """
     is_changed = False
     for queued in queue:
         command = queued.command

@@ -1,7 +1,7 @@
 """A connection to a node, which carries the requests of many clients.
 
-Requests are queued, and sent together at the end of the hub's batch, or earlier if many are queued.
-Replies come in the order of the requests, and are passed on unchanged.
+Requests are queued, and sent together at the end of the event loop's iteration, or earlier if many
+are queued. Replies come in the order of the requests, and are passed on unchanged.
 
 After the node has refused a request, the connection is *stopped*: it sends nothing more until all
 requests in flight are answered. Then the dispatcher gets the refused and the queued requests
@@ -42,15 +42,16 @@ if TYPE_CHECKING:
     from sentrio.node.system.wire import Wire
 
 READ_BYTES: Final = 64 * 1024
-# Flush at this many queued requests, so that the node can start before the batch ends.
+# Flush at this many queued requests, so that the node can start on them while the router is still
+# reading from its clients.
 FLUSH_THRESHOLD: Final = 128
 # Answered requests are removed from the list of sent requests in bulk, at the latest when there are
 # more than this many.
 MAX_ANSWERED: Final = 1024
 NOT_REPLICATED: Final = b"-" + refusals.NOT_REPLICATED
 ROLE_CHANGED: Final = encode_error(STREAM_ENDED.text)
-# The router acknowledges replies, so that the node can free their completion records, after this
-# many replies, this many bytes, or this much idle time.
+# The router sends an acknowledgement after this many replies, this many bytes, or this much idle
+# time. The acknowledgement lets the node free the completion records of those replies.
 ACK_INTERVAL_REPLIES: Final = 512
 ACK_INTERVAL_BYTES: Final = 256 * 1024
 ACK_IDLE_NS: Final = 1_000_000_000
@@ -133,8 +134,10 @@ class PipelinedConnection:
         self._sent: list[Request] = []
         self._answered: i64 = 0
         self._removed = 0  # how many requests have left `_sent`
-        self.last_read_ns = 0  # when data last arrived, or an idle connection last sent
-        self.release: Callable[[], None] | None = None  # a callback that closes the socket's stream
+        # When data last arrived. Also set when requests are sent while no reply is outstanding.
+        self.last_read_ns = 0
+        # Closes the trio stream that opened the socket.
+        self.release: Callable[[], None] | None = None
         self.splitter = ReplySplitter()
         self._wire: Wire | None = None
         self._fd = -1
@@ -144,13 +147,13 @@ class PipelinedConnection:
         # Set when the node refuses all further data requests on this connection, so that a new
         # connection is needed.
         self.is_outdated = False
-        # The number of replies beyond one per request. They come from the handshake and from
-        # request groups.
+        # The number of replies in addition to one per request: the replies to the handshake, and
+        # those to the further commands of a `RequestGroup`.
         self._extra_replies = 0
         self._acknowledged = 0  # the number of replies that the node may forget
         self._unacknowledged_bytes = 0
-        # The request count up to the last request sent that may be a read. While fewer requests are
-        # answered, reads may be in flight.
+        # The position after the last sent request that may be a read, counted over all requests of
+        # this connection. Reads may be in flight until this many requests have been answered.
         self._reads_end = 0
 
     @property
@@ -193,7 +196,7 @@ class PipelinedConnection:
 
     @property
     def received(self) -> int:
-        """The index in the stream of the first reply to the first unanswered request."""
+        """The number of replies to answered requests, as counted for the completion records."""
         return self._removed + self._answered + self._extra_replies
 
     def acknowledge_if_idle(self, now_ns: int) -> None:
@@ -217,7 +220,7 @@ class PipelinedConnection:
         """Put an acknowledgement before the queued requests, if one is due."""
         has_reads = has_pipelined_writes = False
         for request in self.queue:
-            request.is_kept = False  # it may have been set on another connection
+            request.is_kept = False  # reset a flag left from an earlier connection
             if request.is_retryable:
                 has_reads = True
                 continue
@@ -242,7 +245,7 @@ class PipelinedConnection:
         self.queue.insert(0, request)
 
     def _find_exposed_reads(self) -> list[int]:
-        """Return the reply indices of in-flight reads that their client follows with a write.
+        """Return the reply indices of unanswered reads whose client has queued a later write.
 
         Such a read could not be repeated after the queued write, so the node must record its reply.
         The indices assume that one more request, the acknowledgement, is inserted before the queue.
@@ -273,7 +276,7 @@ class PipelinedConnection:
     # Sending and receiving.
 
     def post(self, request: Request) -> None:
-        """Queue a request. It is sent with others, at the end of the batch or before."""
+        """Queue a request. It is sent at the next flush, together with other queued requests."""
         self.queue.append(request)
         if len(self.queue) == FLUSH_THRESHOLD:
             self.flush()
@@ -395,8 +398,9 @@ class PipelinedConnection:
                     continue
             elif self.is_stopped:
                 self.executed_while_stopped.append(request)
-            # Remember the write for WAIT. That is unnecessary on a stream, because with synchronous
-            # replication an acknowledged write survives the loss of its node.
+            # Remember the write for WAIT. That is unnecessary if `stream` is set, because the node
+            # then replicates synchronously, and an acknowledged write survives the loss of its
+            # node.
             if not request.is_retryable and request.sender is not None and not self.stream:
                 request.sender.wrote[self.target] = self.last_read_ns
             if chunks is not None:
@@ -459,7 +463,7 @@ class PipelinedConnection:
         raise NotImplementedError
 
     def _take_ticket(self, request: Request, ticket: bytes, later: list[Request]) -> None:
-        """Fetch a slow read's reply with its ticket.
+        """Fetch the reply to a slow read, for which the node has sent only a ``ticket``.
 
         ``later`` are the requests behind the read on this connection.
         """

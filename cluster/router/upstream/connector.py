@@ -141,8 +141,8 @@ async def _handshake(dispatcher: Dispatcher, stream: trio.abc.Stream, upstream: 
     else:
         replies = await _exchange(stream, upstream, requests + setup)
     requests += setup
-    # With CLIENT TRACKING BCAST, push messages may follow the handshake at once. Pass the complete
-    # ones on. The splitter keeps a partly received one.
+    # With CLIENT TRACKING BCAST, push messages may follow the handshake at once. Pass on the
+    # complete messages. A partly received message stays in the splitter.
     for wire in replies[len(requests) :]:
         if pool.on_push is not None and not upstream.is_closed:
             pool.on_push(wire)

@@ -46,10 +46,8 @@ BURST_INTERVAL_SECONDS: Final = 0.01
 # Each refresh parses a line per node, so a large cluster is refreshed less often.
 REFRESH_SECONDS_PER_NODE: Final = 0.001
 QUIET_SECONDS: Final = 0.25
-AUTH_CHECK_INTERVAL_SECONDS: Final = (
-    1.0  # minimum interval between checks whether the nodes require a password
-)
-
+# The minimum interval between checks of whether the nodes' password has changed.
+AUTH_CHECK_INTERVAL_SECONDS: Final = 1.0
 LOGIN_REMEDY: Final = (
     "Restart the router with the nodes' password as requirepass, or with a user that has all "
     "rights as masteruser and masterauth. If the nodes have protected-control, give the router "
@@ -159,8 +157,8 @@ class Discovery:
                 self._refresh_requested = trio.Event()
                 waiting = len(dispatcher.refresh_waiters)
                 await self._refresh()
-                # Usually skip this during a burst of refreshes. After a failover, it would wait for
-                # the unreachable former master.
+                # During a burst of refreshes, look for importing masters only if necessary. After a
+                # failover, the search would wait for the unreachable former master.
                 if waiting or not burst or dispatcher.list_importers():
                     await self._find_importers()
                 dispatcher.finish_refresh(waiting)
@@ -183,7 +181,8 @@ class Discovery:
     def _ask_another_first(self) -> None:
         """Move the first node to the end of the order in which nodes are asked.
 
-        Its view has not ended a burst of refreshes, so it may be partitioned without knowing it.
+        Refreshes are still being requested although that node has answered many of them. So its
+        slot map may be stale, because the node is partitioned without knowing it.
         """
         for target in list(self._probes)[:1]:
             self._probes[target] = self._probes.pop(target)
@@ -313,8 +312,9 @@ class Discovery:
     ) -> None:
         """Apply a node's replies to CLUSTER NODES and CLUSTER SLOTS.
 
-        A minority of the masters cannot declare a node failed. In its view, a suspected node counts
-        as failed unless it is among ``answering``, the IDs of the nodes that the router reaches.
+        A minority of the masters cannot declare a node failed. So if the view comes from such a
+        minority, a suspected node counts as failed unless it is among ``answering``, the IDs of the
+        nodes that the router reaches.
         """
         dispatcher = self._dispatcher
         lines = self._lines = list(view.lines.values())
@@ -368,13 +368,15 @@ class Discovery:
     ) -> dict[UpstreamNode, NodeLine]:
         """Return the nodes that CLUSTER SLOTS omits. ``found`` maps IDs to the listed nodes.
 
-        It omits masters without slots, and replicas that have failed or have no data yet.
+        CLUSTER SLOTS omits masters without slots, and replicas that have failed or have no data
+        yet.
         """
         lines = view.lines.values()
         by_name = any(line.hostname == found[line.id].host for line in lines if line.id in found)
         listed = set(found.values())
         unlisted: dict[UpstreamNode, NodeLine] = {}
-        # Another node may have taken a failed node's address. The live node's state wins.
+        # Process failed nodes first. If a live node has taken a failed node's address, the live
+        # node's state then overwrites the failed node's.
         for line in sorted(lines, key=lambda line: line.id not in failed):
             if line.id in found or not line.is_usable:
                 continue

@@ -76,7 +76,7 @@ if TYPE_CHECKING:
 # How long a request waits before it is sent again to a cluster that could not execute it.
 RETRY_DELAY_NS: Final = 10_000_000
 # The retry delay for a slow read that is parked because its node has no free child process. It is
-# longer, since each refused attempt stops a shared connection for a round trip.
+# longer than RETRY_DELAY_NS, since each refused attempt stops a shared connection for a round trip.
 PARKING_DELAY_NS: Final = 50_000_000
 # A failure this long after the previous one restarts the retry deadline.
 RETRY_RESET_NS: Final = 5_000_000_000
@@ -88,8 +88,8 @@ MAX_TOPOLOGY_AGE_NS: Final = 100_000_000
 CONNECTION_STOPPED: Final = encode_error(STOPPED.text)
 NEEDS_TRANSACTION: Final = encode_error(DISTRIBUTED.text)
 NO_CHILD: Final = encode_error(CROWDED.text)
-# How many broken connections a request is retried after. Without a limit, a request that makes the
-# node close the connection would break one connection after another.
+# How often a request is retried after its connection has broken. Without a limit, a request that
+# makes the node close the connection would break one connection after another.
 MAX_CONNECTION_LOSSES: Final = 3
 ASKING: Final = [b"ASKING"]
 
@@ -104,7 +104,7 @@ class Dispatcher(PoolDriver):
         request = dispatcher.make([b"GET", key], key_slot(key), is_retryable=True)
         request.receiver = Callback(on_reply)  # called with the encoded reply
         dispatcher.send(dispatcher.find_pool(identity), request)
-        dispatcher.flush()  # only needed outside a batch of the hub
+        dispatcher.flush()  # only needed in a task or timer; the event loop flushes otherwise
     """
 
     __slots__ = (
@@ -325,7 +325,11 @@ class Dispatcher(PoolDriver):
         return request
 
     def _choose_node(self, pool: Pool, request: Request) -> None:
-        """Point a keyless request at a live node, unless it would overtake a recovery."""
+        """Direct a keyless request to a live node.
+
+        The request keeps its slot while replies for that slot are being recovered from a broken
+        connection, so that it does not overtake those earlier requests.
+        """
         hold = pool.holds.get(request.slot)
         if hold is None or not hold.recoveries:
             request.slot = self.find_live_slot(request.slot)
@@ -375,8 +379,8 @@ class Dispatcher(PoolDriver):
     def _drop(self, request: Request) -> bool:
         """Drop an unsent request that must not be sent. Return whether it was dropped.
 
-        That applies if its client disconnected during an outage, or if it is a script that has hung
-        a master.
+        A request is dropped if its client has disconnected during an outage, or if the request has
+        already hung a master.
         """
         if request.is_runaway:
             request.answer(RUNAWAY)
@@ -460,7 +464,9 @@ class Dispatcher(PoolDriver):
         if upstream.is_outdated:
             if pool.on_loss is not None:
                 pool.on_loss(upstream.target)
-            upstream.target.is_lost = not upstream.stream  # without a stream, it may not serve soon
+            # A node that has opened no stream of completion records may not serve again soon, so
+            # treat it as lost.
+            upstream.target.is_lost = not upstream.stream
             upstream.close()
         else:
             self._post_internal(upstream, pool.identity.make_hello(), 0)
@@ -593,17 +599,19 @@ class Dispatcher(PoolDriver):
         # A node that is merely slow to answer may be running a script, which is not an outage.
         is_outage = target.is_failed or (target.is_lost and not target.silent_since_ns)
         table = self.engine.table
-        # After a long silence, even a read may be what hung the master, and must then not be
-        # retried. Only the shard knows, so it has to be asked.
+        # If the node was silent for long, one of the requests may have hung it, even a read. Such a
+        # request must not be retried, so ask the shard whether there is one.
         was_silent = self.engine.ended_ns - upstream.last_read_ns > DRAIN_TIMEOUT_NS
         is_suspect = was_silent and len(upstream.stream) > 0
-        # Ask about the steps of transactions only if the node has been replaced. A transaction
-        # keeps its locks until its step is answered, and that answer needs the successor.
+        # Ask about the steps of transactions only if the node has already been replaced. Otherwise
+        # the answer would have to wait for a failover, and the transaction would keep its locks all
+        # that time.
         has_suspect_steps = is_suspect and target not in self.owners
         must_ask = False
         index = upstream.received - 1
         uncertain: list[Request] = []
-        # The requests that are not uncertain, each with the index of its last reply.
+        # The requests that can be resent or whose outcome can be recovered, each with the index of
+        # its last reply.
         sent: list[tuple[int, Request]] = []
         for request in upstream.take_sent():
             index += request.reply_count
@@ -701,7 +709,7 @@ class Dispatcher(PoolDriver):
         return self.engine.ended_ns - self._refreshed_ns < MAX_TOPOLOGY_AGE_NS
 
     def expire_topology(self) -> None:
-        """Make the next broadcast wait for a refresh, because ``sharing`` may have changed."""
+        """Make the next broadcast wait for a refresh, to pick up any change of ``sharing``."""
         self._refreshed_ns = 0
 
     def refresh(self, callback: Callable[[], None]) -> None:

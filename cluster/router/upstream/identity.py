@@ -22,7 +22,11 @@ class Identity:
         return self.user, self.password, self.protocol, self.db
 
     def make_hello(self) -> list[bytes]:
-        """Return the HELLO request, which also tells a node to resume after a refusal."""
+        """Return the HELLO request that marks a connection as a router's.
+
+        After a node has refused a request, it refuses the following ones too, until it gets this
+        request again.
+        """
         return [b"HELLO", b"%d" % self.protocol, b"SETNAME", ROUTER_NAME, b"PROXY"]
 
     def handshake_requests(self) -> list[list[bytes]]:

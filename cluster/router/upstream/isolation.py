@@ -1,4 +1,4 @@
-"""Detects that this router is cut off from the cluster, so that clients can be sent to another.
+"""Detects that this router is cut off from the cluster, so that clients can use another router.
 
 A router is cut off if it reaches fewer than half of the nodes that serve slots, replicas included.
 Two kinds of trouble would affect every router alike, and therefore do not count:
@@ -27,12 +27,13 @@ if TYPE_CHECKING:
     from sentrio.node.system.network import Connector
 
 CHECK_INTERVAL_NS: Final = 1_000_000_000
-# How long all checks must fail, from the end of the first. One may fail because the router stalls.
+# How long the checks must keep failing before the router counts as cut off, measured from the end
+# of the first failed check. A single check may fail merely because the router has stalled.
 MIN_ISOLATION_SECONDS: Final = 4.0
 
 
 class IsolationDetector:
-    """Checks all nodes every second while any of them misses probes, and sends nothing otherwise.
+    """Checks every second how many nodes are reachable, but only while some node misses probes.
 
     ``network`` connects without TLS, and ``start`` begins a task.
     """
@@ -98,7 +99,8 @@ class IsolationDetector:
         """Probe the nodes. If too few of them answer, try to connect to the others."""
 
         async def probe(node: UpstreamNode) -> None:
-            # A second probe of a silent node would delay the one that a failover waits for.
+            # Skip a node whose probe connection is in use. If that node is silent, another probe
+            # would delay the slot map refresh that detects a failover.
             if not self._discovery.find_probe(node).is_busy:
                 with contextlib.suppress(Unreachable):
                     await self._discovery.identify(node)

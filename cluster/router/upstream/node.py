@@ -10,7 +10,8 @@ class UpstreamNode:
     """A node's address and health. Times are monotonic nanoseconds.
 
     - ``is_lost``: the last connection attempt failed.
-    - ``is_failed``: the cluster has flagged it FAIL, or would have with a majority of masters.
+    - ``is_failed``: the cluster has flagged it FAIL, or it is suspected and too few masters are
+      left to set that flag.
     - ``is_importing``: an ASK redirect named it, and it has not gained or lost a slot since.
     - ``has_missed_probe``: the last probe got no answer, for whatever reason.
     - ``silent_since_ns``: since when it has not answered probes; 0 while it answers.

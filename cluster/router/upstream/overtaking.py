@@ -49,8 +49,8 @@ def find_overtaken(
 def may_write(table: CommandTable, request: Request) -> bool:
     """Return whether a request may change data or publish, so that a node would record it.
 
-    This includes blocking pops. They are marked as retryable only for nodes without completion
-    records.
+    This includes blocking pops. Their ``is_retryable`` flag is meant only for nodes that keep no
+    completion records, so it is ignored here.
     """
     for argv in [request.argv] if request.group is None else request.group.requests:
         command = table.find(argv)
@@ -71,7 +71,10 @@ def is_step(request: Request) -> bool:
 
 
 def is_administrative(table: CommandTable, request: Request) -> bool:
-    """Return whether a request may change a node without a completion record (CONFIG SET)."""
+    """Return whether a request is an admin command, such as CONFIG SET.
+
+    Such a command may change a node, but leaves no completion record.
+    """
     if request.is_retryable:
         return False
     for argv in [request.argv] if request.group is None else request.group.requests:

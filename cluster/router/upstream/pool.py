@@ -165,7 +165,8 @@ class Upstream(PipelinedConnection):
     def __init__(self, pool: Pool, target: UpstreamNode) -> None:
         super().__init__(pool.driver, target)
         self.pool = pool
-        # Holds, each with the count of answered requests at which it is released.
+        # The holds that wait for this connection. Each is paired with the total number of requests
+        # that must have been answered before the hold is released.
         self._holds: list[tuple[int, Hold]] = []
 
     def begin(self, sock: socket.socket, wire: Wire) -> None:
@@ -187,7 +188,7 @@ class Upstream(PipelinedConnection):
             self.pool.driver.reroute(self)
 
     def hold_slot(self, slot: int) -> None:
-        """Hold the slot's new requests until this connection's current ones are answered."""
+        """Hold back new requests for a slot until this connection's pending ones are answered."""
         hold = self.pool.hold(slot)
         hold.reasons += 1
         self._holds.append((self._removed + len(self._sent) + len(self.queue), hold))

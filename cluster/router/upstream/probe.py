@@ -39,7 +39,7 @@ class NotSentrio(Unreachable):
 
 
 class UpstreamProbe:
-    """Asks the node at one address, and records in ``target`` whether it answers.
+    """Queries one node over the router's own connection, and records its health in ``target``.
 
     ``is_ours`` returns whether a node's view describes the router's cluster.
     """
@@ -130,8 +130,8 @@ class UpstreamProbe:
     async def identify(self) -> ServerInstance:
         """Return the server that is at the address now, or UNKNOWN if a script keeps it busy.
 
-        A connection that was opened before this call, and is still open, leads to that server.
-        Concurrent callers share one query.
+        Any connection to the address that was opened before this call, and is still open, leads to
+        the returned server. Concurrent callers share one query.
 
         Raises Unreachable, or its subclasses LoginDenied, ForeignNode and NotSentrio.
         """

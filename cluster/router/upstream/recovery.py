@@ -37,8 +37,8 @@ if TYPE_CHECKING:
 
 # Errors from CLUSTER COMPLETIONS FETCH that a retry would not change.
 FINAL_ERRORS: Final = (b"-ERR ", b"-REFUSED", b"-NOREPLY", *DENIALS)
-# How often the waiting requests record a failed attempt. It must be less than the dispatcher's
-# RETRY_RESET_NS, or their deadlines would restart.
+# How often the waiting requests record a failed attempt. The interval must be shorter than the
+# dispatcher's RETRY_RESET_NS, or the requests' deadlines would restart.
 FAILURE_INTERVAL_NS: Final = 1_000_000_000
 
 
@@ -145,8 +145,8 @@ class Recovery:
     def _find_nodes(self) -> list[UpstreamNode]:
         """Return the nodes to ask for the completion records.
 
-        That is the owner of the first request's slot. If the slot has no owner or has moved to
-        another shard, it is every node that has not been ruled out.
+        Normally, only the owner of the first request's slot is asked. If the slot has no owner or
+        has moved to another shard, the result has every node that has not been ruled out.
         """
         dispatcher = self._dispatcher
         owner = dispatcher.owners[self._sent[0][1].slot]
@@ -231,8 +231,9 @@ class Recovery:
         first = last - request.reply_count + 1
         wire = records.get(last)
         if is_step(request):
-            # The step's transaction attempt has ended with the master. The reply only has to tell
-            # whether the transaction may be retried.
+            # This is a step of a distributed transaction, whose attempt failed when the master was
+            # lost. Its real reply no longer matters, unless it says that the step hung the master
+            # and must not be retried.
             return wire if wire == RUNAWAY_REQUEST else UNCERTAIN
         if wire and request.group is not None:
             request.group.replies = []
@@ -242,11 +243,13 @@ class Recovery:
             is_refusal = wire.startswith(NOT_EXECUTED) and (
                 request.pinned or request.is_repeatable(wire)
             )
-            # Resend a slow read that only got a ticket. Its child process has ended with the
-            # connection, and has changed nothing.
+            # Resend a request that the node refused, or a slow read that only got a ticket. The
+            # child process that ran the read has ended with the connection, and has changed
+            # nothing.
             return None if is_refusal or request.is_ticket(wire) else wire
         if not may_write(self._dispatcher.engine.table, request):
             return None
-        # The commands of a transaction run one by one if the node refuses MULTI.
+        # Even without a record for EXEC, some commands may have run, because a node that refuses
+        # MULTI executes the following commands one by one.
         has_run = any(not records.get(index, b"-").startswith(b"-") for index in range(first, last))
         return UNCERTAIN if floor is None or first < floor or wire is not None or has_run else None

@@ -19,7 +19,7 @@ from sentrio.node.server.connection import Connection
 
 SCRIPT_ERROR: Final = b"-" + EXECUTED
 DEFERRED: Final = b"-" + TICKET  # prefix of a ticket for a slow read's reply (:mod:`.slow_reads`)
-# The prefix of a node's error when it has refused EXEC itself, and none of the queued commands.
+# The prefix of a node's error when it has accepted all queued commands, but refuses EXEC.
 ABORTED: Final = b"-EXECABORT Transaction discarded because of: "
 REDIRECTION: Final = re.compile(rb"-(MOVED|ASK) (\d{1,5}) (\S*):(\d{1,5})\r\n")
 SCRIPTS: Final = (b"eval", b"eval_ro", b"evalsha", b"evalsha_ro", b"fcall", b"fcall_ro")
@@ -256,9 +256,8 @@ class Request:
         self.is_answered = False
         # The reply goes to `receiver`, or to the client's reserved place (`batch`, `index`).
         self.receiver: Receiver | None = None
-        self.on_success: Callable[[], None] | None = (
-            None  # called before a successful reply is passed on, unless that arrives in chunks
-        )
+        # Called before a successful reply is passed on, unless the reply arrives in chunks.
+        self.on_success: Callable[[], None] | None = None
         self.batch: ReplyBatch | None = None
         self.index = 0
 
@@ -300,11 +299,11 @@ class Request:
         return not is_script or (not self.any_node and int(found[2]) == self.slot)
 
     def is_ticket(self, wire: bytes) -> bool:
-        """Return whether a reply is a ticket for a slow read that runs in the node's child."""
+        """Return whether a reply is a ticket for a slow read that runs in a child process."""
         return wire.startswith(DEFERRED) and self.name not in CUSTOM_ERROR_COMMANDS
 
     def find_earlier(self) -> Request | None:
-        """Return the last request before this one that has no reply yet."""
+        """Return the client's latest unanswered request before this one, or None."""
         earlier = self.earlier
         while earlier is not None and earlier.is_answered:
             earlier = earlier.earlier

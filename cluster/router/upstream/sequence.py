@@ -6,8 +6,8 @@ a refusal executes no more until the router has acknowledged the refusal. In eve
 waits for the previous request's reply. The dispatcher applies this rule whenever it sends a
 request, so the rule also holds for retries.
 
-A pipeline that keeps changing shards would then take a round trip per request. Instead, its waiting
-requests are executed as one transaction, which takes three round trips.
+Under this rule, a pipeline that keeps changing shards would take a round trip per request. To avoid
+that, its waiting requests are executed as one transaction, which takes three round trips.
 """
 
 # Compiled by mypyc with -O2.

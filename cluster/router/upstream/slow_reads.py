@@ -1,8 +1,9 @@
 """Fetches the replies to slow reads, each over a connection of its own.
 
-A node starts a slow read in its normal order, but runs it in a forked child, and replies with a
-*ticket* (`node/engine/proxies.py`). So the shared connection is free again at once, and requests
-keep their order. The router then uses the ticket to *claim* the real reply.
+A node starts a slow read in order with the connection's other requests, but runs it in a forked
+child, and replies with a *ticket* (`node/engine/proxies.py`). So the shared connection is free
+again at once, and requests keep their order. The router then uses the ticket to *claim* the real
+reply.
 
 The router collects the whole reply before it passes any of it on. If the node fails meanwhile, the
 read is retried, unless its client has pipelined a write to the same key behind it.

@@ -1,7 +1,7 @@
 """Finds the replica that has replaced an unreachable master, by asking that replica itself.
 
-In a cluster without a full mesh, the other nodes learn of a promotion only from the catalog, which
-takes several times as long as the promotion.
+In a cluster without a full mesh, the other nodes learn of a promotion only from the sentinels'
+catalog. That takes several times as long as the promotion.
 """
 
 from __future__ import annotations

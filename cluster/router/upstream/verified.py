@@ -15,7 +15,8 @@ if TYPE_CHECKING:
 class VerifiedLogins:
     """Makes tokens (:mod:`sentrio.node.acl.tokens`) for the logins of the router's clients.
 
-    A token only opens connections. A client's AUTH is always checked with the password itself.
+    A token is used only to log in a new connection for a client that has already authenticated. A
+    client's AUTH is always checked with the password itself.
     """
 
     def __init__(self, engine: Engine) -> None:

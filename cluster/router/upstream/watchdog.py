@@ -60,7 +60,7 @@ class Watchdog:
             self._start(partial(self._probe, target))
 
     def _disconnect_former(self, target: UpstreamNode, process: ServerInstance) -> None:
-        """Close the connections to a node's previous process, which a power cut leaves open."""
+        """Close the connections to a node's previous process. After a power cut, they seem open."""
         for pool in list(self._dispatcher.pools):
             upstream = pool.upstreams.get(target)
             if upstream is not None and upstream.sock is not None:

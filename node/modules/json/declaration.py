@@ -1,7 +1,7 @@
 """The data type and the commands of the JSON module.
 
-Each function imports its implementation itself, which saves a server without JSON documents 2 MB of
-memory and 30 ms at startup.
+Each function imports its implementation only when it is called. A server that never uses JSON thus
+saves 2 MB of memory and 30 ms at startup.
 """
 
 from __future__ import annotations

@@ -138,7 +138,7 @@ class Editor:
     def _count_children(self, children: Json, siblings: Json, sign: int) -> None:
         """Account for children that are added to (``sign`` 1) or removed from (-1) a container.
 
-        ``children`` is a list or dict. ``siblings`` is the container without these children.
+        ``children`` is a list or dict. ``siblings`` is the container with only its other children.
         """
         if self._is_hot and children:
             comma = 1 if siblings else 0

@@ -65,7 +65,7 @@ class Reversal:
             document.tree = self._old_root
             self._cache.resize(document, -self._tree_growth)
         else:
-            # The cache has dropped the tree meanwhile, or has parsed a new one.
+            # The document had no cached tree, or the cache has since dropped or replaced that tree.
             self._cache.discard(document)
             if self._was_hot:
                 self._cache.add(document, self._old_root)

@@ -7,8 +7,8 @@ may occur twice.
 
 Each ``_skip`` function takes the position at which a token or value starts, and returns the
 position after it, or UNSURE. The text is padded with NUL bytes, which are never valid in JSON.
-UNSURE (-1) is the index of the last NUL, so neither the end of the text nor a failure needs a
-separate check.
+UNSURE (-1), used as an index, refers to the last NUL. So neither the end of the text nor a failure
+needs a separate check.
 """
 
 # Compiled by mypyc with -O3.
@@ -25,10 +25,10 @@ WORD_BYTES: Final = 8
 ONES: Final[i64] = 0x0101_0101_0101_0101
 PADDING: Final = bytes(WORD_BYTES)
 MAX_SCANNED_DEPTH: Final = 16
-MAX_MEMBERS: Final = 64  # beyond this, the search for a repeated name would take quadratic time
+MAX_MEMBERS: Final = 64  # per object; limits the quadratic search for repeated names
 MAX_INTEGER_DIGITS: Final = 18  # integers with this many digits always fit in 64 bits
 MAX_FLOAT_DIGITS: Final = 15  # this many digits always survive a round trip through a double
-# The limit for zeros after the decimal point. The canonical form of a smaller number has an
+# The maximum number of zeros directly after "0.". The canonical form of a smaller number has an
 # exponent.
 MAX_LEADING_ZEROS: Final = 4
 GOLDEN_RATIO: Final = 0x9E3779B1  # the factor of Fibonacci hashing
@@ -127,8 +127,9 @@ def _skip_unescaped(text: bytes, at: i64) -> i64:
     """Return the position of the next quote, backslash or control character.
 
     Eight bytes are tested at a time. Subtracting N from an ASCII byte sets its top bit if the byte
-    was below N. The borrow can corrupt only later bytes. Flipping bit 1 turns the quote into 0x20,
-    next to the control characters.
+    was below N. The borrow can corrupt only later bytes, so the first hit is exact. XOR with 0x02
+    turns the quote (0x22) into 0x20 and keeps control characters below it, so one test for "below
+    0x21" finds both.
     """
     while True:
         word = read_i64_le(text, at)
@@ -240,7 +241,7 @@ def _skip_object(text: bytes, start: i64, depth: i64, out: _Output) -> i64:
 
 
 def _hash_name(text: bytes, start: i64, end: i64) -> i64:
-    """Return three bits, chosen by the length and the first and last letters of a quoted name."""
+    """Return a quoted name's three Bloom filter bits, hashed from its length and outer letters."""
     first: i64 = i64(read_i16_le(text, start + 1))
     last: i64 = text[end - 2]
     mixed = ((first << 16) + last + end - start) * GOLDEN_RATIO

@@ -79,7 +79,8 @@ def count_values(value: Json, limit: int) -> int:
 def measure_memory(value: Json) -> int:
     """Estimate the bytes that a value takes.
 
-    A container's estimate is the sum of a constant and of an independent amount for each child.
+    A container's estimate is a constant plus an amount for each child, so callers can update it by
+    measuring only the children that change.
     """
     if isinstance(value, str):
         return STRING_BYTES + len(value) * (1 if value.isascii() else 2)

@@ -129,7 +129,7 @@ def get_options(ctx: Context, option: bytes) -> Reply:
 
 
 def refuse_option(option: bytes, value: bytes) -> ReplyError:
-    """Return the error for FT.CONFIG SET, which would bypass the ACL rules for CONFIG."""
+    """Return the error for FT.CONFIG SET. Supporting it would bypass the ACL rules for CONFIG."""
     setting = _OPTIONS.get(option.upper())
     if setting is None:
         return refuse(option)

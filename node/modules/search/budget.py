@@ -9,13 +9,16 @@ from typing import Final
 from sentrio.node.module_api import Context, ReplyError
 
 TIMED_OUT: Final = b"Timeout limit was reached"
-# Not Final, so that tests can lower them in compiled code.
+# These are not Final, because mypyc would inline them, and tests could then not lower them.
 CHECK_INTERVAL_NS = 1_000_000
 MAX_INLINE_NS = 5_000_000
 
 
 class TooSlow(Exception):
-    """A query that began inline must start again in a shard function, which can be offloaded."""
+    """Aborts a slow query that is running directly in its command's handler (``is_inline``).
+
+    The query must start again in a shard function, which can be offloaded to a forked child.
+    """
 
 
 class Budget:

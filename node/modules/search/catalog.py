@@ -171,8 +171,8 @@ async def open_index(
 ) -> Index:
     """Return an index that is up to date until the caller's next ``await``.
 
-    During the backfill after FT.ALTER, only the fields that ``list_fields`` names are sure to be up
-    to date. Raises ReplyError if the scan of the existing keys takes too long.
+    While existing keys are being reindexed after FT.ALTER, only the fields that ``list_fields``
+    names are sure to be up to date. Raises ReplyError if the scan of those keys takes too long.
     """
     indexer = find_indexer(ctx, name)
     indexer.uses += 1

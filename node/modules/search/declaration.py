@@ -1,7 +1,7 @@
 """The commands and directives of search.
 
-Each function imports its implementation itself. A server without indexes therefore does not load
-numpy and faiss, and runs even if those packages are not installed.
+Each function imports its implementation only when it is called. A server without indexes therefore
+does not load numpy and faiss, and runs even if those packages are not installed.
 """
 
 from __future__ import annotations

@@ -30,8 +30,8 @@ class Indexer:
     """An index and its pending background work.
 
     definition   the metadata entry from which the index was built
-    added        the fields that FT.ALTER has added and that are still being backfilled. It is
-                 empty unless all other fields can already be queried
+    added        the fields that FT.ALTER has added, while they are being backfilled and all other
+                 fields can already be queried. Otherwise empty
     pending      the keys to reindex, in the order of their first change
     failures     the number of times that a document could not be indexed
     last_error   the reason and the key of the last failure

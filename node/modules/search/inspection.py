@@ -25,7 +25,7 @@ MEGABYTE: Final = 1 << 20
 
 
 class _Report(Struct):
-    """The state of an index on one shard. ``counts`` and ``sizes`` (bytes) are summed later."""
+    """One shard's index statistics. ``counts`` and ``sizes`` (bytes) are summed over all shards."""
 
     counts: dict[str, int]
     sizes: dict[str, int]

@@ -35,7 +35,7 @@ class HashSource:
         return self._values.get(name if field is None else field.identifier)
 
     def load_all(self) -> dict[bytes, bytes]:
-        """Return the content, without the fields that only control indexing."""
+        """Return the hash, without language, score and payload fields that are not indexed."""
         schema = self._schema
         if not (schema.language_field or schema.score_field or schema.payload_field):
             return self._values

@@ -22,7 +22,7 @@ MIN_STEMMED_BYTES: Final = 4  # Redis's MINSTEMLEN
 MAX_STEMMED_BYTES: Final = 128  # longer words are not stemmed, to bound the cache's memory
 
 _SEPARATORS: Final = b" \t!\"#$%&'()*+,-./:;<=>?@[]^`{|}~"
-# Redis drops control characters, so that a line break alone does not separate words.
+# Redis drops control characters. As a result, a line break alone does not separate words.
 _CONTROLS: Final = bytes([*range(9), *range(10, 32), 127])
 _TO_SPACES: Final = bytes.maketrans(_SEPARATORS, b" " * len(_SEPARATORS))
 _WORD: Final = re.compile(rb"(?:[^%b\\]|\\.)++" % re.escape(_SEPARATORS))
@@ -75,7 +75,7 @@ def _find_stem(word: bytes, language: bytes) -> bytes:
         text = word.decode()
     except UnicodeDecodeError:
         return word
-    # Create a stemmer for each call. That is cheap, and the threads of embedded servers could not
-    # share a stemmer.
+    # Create a stemmer for each call, which is cheap. A shared stemmer would not be thread-safe, and
+    # embedded servers run in separate threads.
     stem = Stemmer.Stemmer(language.decode(), 0).stemWord(text)
     return stem.encode() or word

@@ -1,8 +1,8 @@
-"""Decides which requests for data may run while a node cannot confirm them.
+"""Decides which requests for data may run while a node cannot commit writes or confirm reads.
 
-A node that has the role of a master, but is not its shard's recorded master, postpones such
-requests at first. Within moments, the node is usually promoted or learns where to send the client.
-After ``MAX_POSTPONEMENT_MS``, it refuses the requests.
+A node may have the role of a master although the sentinels have not recorded it as its shard's
+master. Such a node postpones requests for data at first. Within moments, the node is usually
+promoted or learns where to send the client. After ``MAX_POSTPONEMENT_MS``, it refuses the requests.
 
 A former master must not look like a master to its old clients. Outside a cluster, it closes their
 connections, and refuses requests for data until it has the new master's data. On connections that
@@ -43,11 +43,11 @@ class SyncState(Enum):
     # has restarted uncleanly.
     DEPOSED = "deposed"
     SERVING = "serving"
-    # A planned failover or a faulty disk is moving the role to a replica. The lease will end.
+    # The master is handing its role to a replica, because of a planned failover or a faulty disk.
     HANDING_OVER = "handing-over"
     READ_ONLY = "read-only"  # a write would not have enough copies
-    # A silent replica cannot be removed from the in-sync set, or the disk of the only member is
-    # failing.
+    # A silent replica cannot be removed from the in-sync set, or the master has no in-sync replica
+    # and its disk is failing.
     STALLED = "stalled"
     REPLICA = "replica"
 
@@ -55,7 +55,7 @@ class SyncState(Enum):
 class Availability:
     """Postpones or refuses requests according to a node's state in synchronous replication.
 
-    :meth:`guard` is installed in the engine except in states in which all requests may run.
+    :meth:`guard` is installed in the engine in all states except OFF, LOADING and SERVING.
     """
 
     def __init__(self, engine: Engine, role: Role) -> None:
@@ -83,8 +83,9 @@ class Availability:
         engine.guards.remove(self.guard)
         if state not in (SyncState.OFF, SyncState.LOADING, SyncState.SERVING):
             engine.guards.add(STAGE_SYNC, self.guard)
-        # An unconfirmed master must not expire keys. Its append-only file must stay unchanged,
-        # because it may be compared with the files of the other members of the in-sync set.
+        # A master that the sentinels have not recorded as such must not expire keys. Its
+        # append-only file must stay unchanged, because it may be compared with the files of the
+        # other members of the in-sync set.
         is_unconfirmed = state in (SyncState.STARTING, SyncState.DEPOSED)
         engine.keyspace.inhibit_expiry(UNCONFIRMED_MASTER, is_unconfirmed)
         engine.blocking.resume_postponed()
@@ -110,8 +111,8 @@ class Availability:
     def note_resynced(self) -> None:
         """Serve reads on new connections, because the node now has its master's data.
 
-        Existing connections stay refused. Their clients may expect a master, even if they have not
-        sent anything yet.
+        Requests on existing connections are still refused. Those clients may expect a master, even
+        if they have not sent anything yet.
         """
         if self.is_outdated:
             self.is_outdated = False
@@ -171,15 +172,15 @@ class Availability:
             if client.modes.read_only or client.running is not None:
                 return None  # the client accepts stale reads, or its script is already running
             if self.is_postponing:
-                # During a planned failover, redirect no request until the new master has replied
-                # and is serving.
+                # During a planned failover, hold the request instead of redirecting it, because the
+                # new master is not serving yet.
                 return self._postpone(session, command, argv)
             if writes or any(each.flags & READONLY for each in commands):
-                return None  # ReplicaRestrictions redirects such commands, but not most scripts
+                return None  # leave the redirect to ReplicaRestrictions
         elif writes and self._engine.config.boolean("replica-read-only"):
             client.closing = True
             if not self._engine.guards.has_stage(STAGE_DISK):
-                return None  # ReplicaRestrictions replies READONLY if MISCONF does not come first
+                return None  # ReplicaRestrictions will reply READONLY
         return refuse(client, False, DEMOTED) if is_former else None
 
 

@@ -50,7 +50,10 @@ if TYPE_CHECKING:
     from sentrio.node.services.clients.pause import Pause
 
 REMOVAL_TIMEOUT_MS: Final = 2_000
-"""How long replies wait beyond ``sync-replica-timeout``, for the sentinels to record a removal."""
+"""How long held replies wait beyond ``sync-replica-timeout``.
+
+This gives the sentinels time to record the removal of a silent replica from the in-sync set.
+"""
 MAX_REVIEW_INTERVAL_SECONDS: Final = 0.2
 """The maximum interval between ticks of the state machine while replies are held, regardless of
 ``hz``. The state machine would interpret a long gap as a stall of the process.
@@ -78,8 +81,8 @@ class SyncReplication(Component):
     """Connects the :class:`~.machine.machine.SyncMachine` with the server.
 
     ``machine`` is None until the data have been loaded, and on a node that has never used
-    synchronous replication. Other code must call the machine inside :meth:`event`, which then
-    applies the machine's new state to the server.
+    synchronous replication. Other code must call the state machine inside :meth:`event`, which then
+    applies the new state to the server.
 
     Cluster mode calls :meth:`join_shard`, and listens to ``on_promotion``.
     """
@@ -98,7 +101,7 @@ class SyncReplication(Component):
         super().__init__(server.engine)
         self.machine: SyncMachine | None = None
         self.is_enabled = server.config.boolean("sync-replication")
-        # The machine's in-sync set, once this node has taken over as the master.
+        # The shard's in-sync set, once this node has taken over as the master.
         self.in_sync: InSyncSet | None = None
         self.replies = ReplyQueue(self.engine, role, feed, aof.writer)
         self.availability = Availability(self.engine, role)
@@ -108,10 +111,10 @@ class SyncReplication(Component):
         # makes the node a master.
         self.on_promotion: list[Callable[[], None]] = []
         self.on_take_over: list[Callable[[], None]] = []  # called before a new master serves
-        # Callbacks of cluster mode. If any returns True, the shard needs this member, which then
-        # must not follow a master of another shard.
+        # Callbacks of cluster mode. If any returns True, the shard still needs this node's data, so
+        # the node must not follow a master of another shard.
         self.bindings: list[Callable[[], bool]] = []
-        self.on_event: list[Callable[[], None]] = []  # called after each event of the machine
+        self.on_event: list[Callable[[], None]] = []  # called after each state machine event
         self._server = server
         self._config = server.config
         self._role = role
@@ -123,7 +126,7 @@ class SyncReplication(Component):
         self._control = control
         self.file = StateFile(server)
         self._sentinels = SentinelConnections(server, "SYNC-VOTE", VoteResponse, self._receive)
-        self._timer = trio.CancelScope()  # expires at the machine's next deadline
+        self._timer = trio.CancelScope()  # expires at the state machine's next deadline
         self._depth = 0  # how deeply calls of `event` are nested
         self._is_unsettled = False  # whether an event has occurred since `_settle` last ran
         self._is_loaded = False
@@ -132,7 +135,8 @@ class SyncReplication(Component):
         # When held replies timed out; 0 if none did, or if the commit point has caught up since.
         self._stalled_at = 0
         # The offset of the last write at `_stalled_at`. The stall ends when this offset is
-        # committed, because published messages and expiry keep advancing the current offset.
+        # committed. Waiting for the current offset instead might never end, because published
+        # messages and expiry keep advancing it.
         self._stalled_offset = 0
         self._state_since = 0
         self._logged_reason = ""  # why this master refuses requests, as last logged
@@ -188,8 +192,8 @@ class SyncReplication(Component):
     def _start_machine(self) -> None:
         """Create the state machine if the node needs one. Raises ConfigError.
 
-        A node with synchronous replication turned off still needs the machine if it has a state
-        file, because the shard's record may have to be emptied.
+        A node with synchronous replication turned off still needs the state machine if it has a
+        state file, because the node may have to empty the in-sync set that the sentinels store.
         """
         if self.machine is not None or not self._config.values("sync-sentinels"):
             return
@@ -289,7 +293,7 @@ class SyncReplication(Component):
             self.poke()
 
     def set_importing(self, is_importing: bool) -> None:
-        """Note whether any slot is being imported key by key. Replies then wait for the disk."""
+        """Note whether any slot is being imported key by key. Replies then wait for fsync too."""
         if is_importing != self._is_importing:
             self._is_importing = is_importing
             self.poke()
@@ -431,7 +435,7 @@ class SyncReplication(Component):
             self._depth -= 1
 
     def poke(self) -> None:
-        """Let the machine react to a change of the role, the settings, or a replica."""
+        """Let the state machine react to a change of the role, the settings, or a replica."""
         machine = self.machine
         if machine is None or not self._is_loaded or self._has_stopped:
             return
@@ -441,7 +445,7 @@ class SyncReplication(Component):
             machine.tick(self.now())
 
     def _note_long_write(self, machine: SyncMachine) -> None:
-        """Tell the in-sync set if the writes since the last event will keep the replicas busy."""
+        """Report slow writes to the in-sync set, so that replicas get time to replay them."""
         if self.engine.suspension.is_active:
             return  # a script's writes are logged at its end
         spent_ns, written = self.engine.statistics.spent_ns, self._feed.written
@@ -451,13 +455,16 @@ class SyncReplication(Component):
         self._spent_ns, self._written = spent_ns, written
 
     def poll_soon(self) -> None:
-        """Poll the sentinels for the shard's record, since another node may have been promoted."""
+        """Ask the sentinels soon who the shard's master is, since that may have changed."""
         if self.machine is not None:
             self.machine.request_poll()
             self._timer.cancel()
 
     def _note_guard(self, stage: int) -> None:
-        """Begin a handover as soon as the disk fails, before any write is refused with MISCONF."""
+        """Start handing the master role to a replica when the engine's disk guard is added.
+
+        Starting at once, instead of in the next tick, keeps writes from being refused with MISCONF.
+        """
         if stage == STAGE_DISK and self.machine is not None and self.in_sync is not None:
             self.handover.begin_if_needed(self.in_sync, self.now())
             self._update_availability(self.machine, self.now())
@@ -523,8 +530,8 @@ class SyncReplication(Component):
         self.in_sync = self.replies.commit = None
         self.handover.reset()
         self.stalls.stop()
-        # Keep marking replies until the running transaction or script ends, because it may still
-        # write or publish.
+        # The engine marks the replies that must wait for the replicas. Keep that on until the
+        # running transaction or script ends, because it may still write or publish.
         self.engine.propagation.call_after_unit(self._end_marking)
         self._aof.set_group_commit(False)
 

@@ -11,8 +11,8 @@ frames::
 Any Sentrio replica also gets ``SYNCFRAME SCRUB`` (:mod:`sentrio.node.scrub.comparison`).
 
 An in-sync replica acknowledges each chunk of the stream, and names the last lease that it has
-granted, or 0. It leaves LEASE out while it is not fit to be a member, and adds DISK-FAULT while it
-should not take over (:mod:`.handover`)::
+granted, or 0. It leaves LEASE out while it is not fit to be in the in-sync set, and adds DISK-FAULT
+while it should not take over (:mod:`.handover`)::
 
     REPLCONF ACK <offset> [DISK-FAULT 1] LEASE <number>
 """

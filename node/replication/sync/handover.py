@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 
 # An fsync that takes this long is a stall. Soon after, the next write may block the server.
 MIN_STALL_MS: Final = 1_500
-# For this long after a slow fsync, a replica reports a fault. Nodes that share one slow disk would
-# otherwise pass the role back and forth.
+# A replica keeps reporting a disk fault for this long after a slow fsync. Nodes that share one slow
+# disk would otherwise pass the master role back and forth.
 STALL_MEMORY_MS: Final = 10_000
 DRAIN_TIMEOUT_MS: Final = 500  # how long the master waits for its pending replies
 HANDOVER_TIMEOUT_MS: Final = 2_500  # shorter than the time for which requests can be postponed

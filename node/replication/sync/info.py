@@ -39,7 +39,7 @@ def describe(machine: SyncMachine, state: SyncState, now: int) -> Fields:
 
 
 def _name_guarantee(machine: SyncMachine, state: SyncState) -> str:
-    """Return where the shard's acknowledged writes are, as far as this node knows."""
+    """Return INFO's ``sync_guarantee``, which says what protects acknowledged writes."""
     record = machine.record
     if record is None or not record.members or machine.follows_async:
         return "none"

@@ -3,7 +3,8 @@
 Before PSYNC it sends ``REPLCONF in-sync <introduction>``. The reply is one of these:
 
 - the shard's record: the server is its master, and will count this replica's acknowledgements;
-- ``ASYNC``, or the error for an unknown option: the server takes no part, or is a replica itself;
+- ``ASYNC``, or the error for an unknown option: the server replicates asynchronously, or is a
+  replica;
 - a LOADING error: the server belongs to the shard, but is not its master now. Try again.
 """
 

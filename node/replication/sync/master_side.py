@@ -28,8 +28,8 @@ class SyncMasterSide:
         self._in_sync: InSyncSet | None = None  # the set that the replicas in `_epochs` belong to
         # The replicas whose progress is tracked, each with the epoch of the last record sent to it.
         self._epochs: dict[Replica, int] = {}
-        # Replicas that wanted to take part, but were told ASYNC because this node was not yet the
-        # shard's master.
+        # Replicas that asked for synchronous replication, but were told ASYNC because this node was
+        # not yet the shard's master.
         self._early: set[Replica] = set()
         self._reviewed_at = 0
         sync.on_event.append(self._update)
@@ -106,7 +106,9 @@ class SyncMasterSide:
         """Process REPLCONF ACK from a replica whose progress is tracked."""
         sync = self._sync
         if replica is sync.handover.successor and argv[-2] != LEASE:
-            return  # the replica is being promoted, and removing it would make the promotion fail
+            # Ignore the ACK: it would remove the replica from the in-sync set while the replica is
+            # being promoted, and the promotion would fail.
+            return
         if not sync.replies.acknowledge(replica, argv):
             now = sync.now()
             if now - self._reviewed_at >= MIN_REVIEW_INTERVAL_MS:

@@ -26,8 +26,8 @@ NO_SECOND_COPY: Final = Error(
 def refuse(session: Session, is_clustered: bool, reason: str) -> Error:
     """Return an error that makes the client look for another master.
 
-    It is for requests that have had no effect. Outside a cluster, the connection is closed after
-    the error, because most clients ignore the error itself.
+    Use it only for requests that have had no effect. Outside a cluster, the connection is closed
+    after the error, because most clients ignore the error itself.
     """
     if is_clustered:
         return Error(b"CLUSTERDOWN This master cannot serve its slots: %b" % reason.encode())

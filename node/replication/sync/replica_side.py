@@ -53,7 +53,7 @@ class SyncReplicaSide:
         return self.sync.machine is not None and self.sync.machine.is_linked
 
     def introduce(self, is_handover: bool) -> bytes:
-        """Return the value of ``REPLCONF in-sync``, or b"" if the node takes no part."""
+        """Return the value of ``REPLCONF in-sync``, or b"" without synchronous replication."""
         machine = self.sync.active_machine
         if machine is None:
             return b""
@@ -74,7 +74,9 @@ class SyncReplicaSide:
             return record is None
         is_foreign = record is None or record.shard != machine.shard
         if is_foreign and any(is_bound() for is_bound in sync.bindings):
-            return False  # this node's master has moved to another shard, or gossip is wrong
+            # The current shard still needs this node, so do not follow a master that has moved to
+            # another shard, or that gossip has named wrongly.
+            return False
         with sync.event():
             if record is not None and record.shard != machine.shard:
                 if self._role.clustered:
@@ -146,7 +148,8 @@ class SyncReplicaSide:
         config = self._config
         if machine is None or not machine.is_linked or self._history.failures:
             return False
-        # After a full resync, the append-only file still has the old data until it is rewritten.
+        # After a full resync, do not join the in-sync set until the append-only file has been
+        # rewritten, because the file still has the old data.
         if config.boolean("appendonly") and self._aof.state != ON and not machine.is_member:
             return False
         return self.sync.is_eligible

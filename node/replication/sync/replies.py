@@ -1,12 +1,13 @@
 """Holds replies until the commit point covers the data that they depend on.
 
 Requests are executed at once, and only their replies wait. A client's replies of one batch wait
-together: for the offset at the end of the batch, and for a lease. So no client reads a value that
-may still be rolled back, whichever keys and commands are involved.
+together, until the offset at the end of the batch is committed and the replicas have granted the
+master a lease. So no client reads a value that may still be rolled back, whichever keys and
+commands are involved.
 
 Replies that cannot be confirmed are replaced by errors. If the client may have written, they become
-UNCONFIRMED, which no client library takes as a reason to send a request again. Otherwise they get
-the error that makes clients look for another master (:mod:`.refusals`).
+UNCONFIRMED, which no client library takes as a reason to send a request again. Otherwise they
+become the error that makes clients look for another master (:mod:`.refusals`).
 """
 
 # Compiled by mypyc.
@@ -107,7 +108,7 @@ class ReplyQueue(Confirmer):
         return int(seconds * 1000) + 1
 
     def confirm(self, session: Session) -> None:
-        """Let the client's marked replies pass if they are committed, and hold them otherwise."""
+        """Hold a client's data-dependent replies, unless they are already committed."""
         marks = session.marks
         commit = self.commit
         if not self.is_enabled:
@@ -180,7 +181,7 @@ class ReplyQueue(Confirmer):
             replica.push(encode_frame(LEASE, b"%d" % commit.asked))
 
     def acknowledge(self, replica: Replica, argv: list[bytes]) -> bool:
-        """Process REPLCONF ACK. Return whether the replica is a member, and will stay one."""
+        """Process REPLCONF ACK. Return False if the in-sync set may have to change."""
         commit = self.commit
         progress = replica.progress
         if commit is None or progress is None:
@@ -204,7 +205,7 @@ class ReplyQueue(Confirmer):
         if commit is None or not self.held:
             return
         for replica in self._feed.online:
-            self._request_lease(commit, replica)  # the replica may have joined after the request
+            self._request_lease(commit, replica)  # it may have joined since the lease was requested
         while self.held:
             first = self.held[0]
             if not commit.covers(
@@ -257,7 +258,8 @@ class ReplyQueue(Confirmer):
 
     def _fail_all(self, failing: list[HeldReplies]) -> None:
         if failing:
-            # A client's pipeline may span several batches.
+            # Look for each client's writes in all of its held batches, because a pipeline may span
+            # several batches.
             waiting = [*failing, *self.held]
             writers = {each.batch.promises for each in waiting if each.access & ACCESS_WRITE}
             for held in failing:

@@ -117,8 +117,8 @@ class SentinelConnections(Generic[R]):
                         self._server.log.notice(f"Sentinel {sentinel} answers again.")
                     mailbox.error = ""
                     self._on_response(sentinel, response)
-                # Extend the next timeout after a slow answer, because reconnecting would add to the
-                # load of a sentinel that is merely slow.
+                # Extend the next timeout after a slow answer. A timeout causes a reconnect, which
+                # would add to the load of a sentinel that is merely slow.
                 slack = min(2 * (trio.current_time() - began), MAX_EXTRA_TIMEOUT_SECONDS)
 
     def _note_failure(self, sentinel: str, mailbox: _Mailbox, error: Exception) -> None:

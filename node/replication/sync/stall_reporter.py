@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
 # A master counts as working if it has used MIN_WORK_MS of processor time within the last
-# WORK_VALIDITY_MS. Polling uses less than that.
+# WORK_VALIDITY_MS. A thread that merely polls while it waits uses less than that.
 MIN_WORK_MS: Final = 10
 WORK_VALIDITY_MS: Final = 1_000
 TIMEOUT_SECONDS: Final = 5.0
@@ -33,7 +33,10 @@ ThreadState = Literal["runnable", "sleeping", "blocked"]
 
 
 class StallJudge:
-    """Turns the samples of a master with this ``run_id`` into requests for its sentinels.
+    """Decides from a stalled master's samples what to report to the sentinels.
+
+    A sample holds the stall's duration and the processor time used, both in milliseconds, and the
+    stream and index of the router's request that is running, if any.
 
     >>> judge = StallJudge("r", limit_ms=1000)
     >>> judge.judge(b"200 190 7 3", "runnable")

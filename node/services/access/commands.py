@@ -155,9 +155,9 @@ class AccessControl(Component):
     def _apply_password(self, user: User, is_override: bool) -> None:
         """Apply `requirepass`, if set, to a default user that was defined in a file.
 
-        The user's own passwords are kept unless ``is_override`` is set. The reason is that after
-        ACL SETUSER has revoked the old password, rewritten files still have that password as
-        `requirepass`.
+        The user's own passwords are kept unless ``is_override`` is set. Replacing them would be
+        unsafe: after ACL SETUSER has revoked the old password, a rewritten config file still has
+        that password as `requirepass`.
         """
         password = self._config.raw_bytes("requirepass")
         if not password or (user.accepts(password) and not user.needs_no_password):
@@ -198,7 +198,7 @@ class AccessControl(Component):
         self.log.reset_counts()
 
     def idle_time(self) -> float:
-        """Return the maximum, because there is no periodic work."""
+        """Return the maximum idle time, because this component has no periodic work."""
         return MAX_IDLE_SECONDS
 
     def _trust_certificate(self, session: Session, name: bytes) -> None:

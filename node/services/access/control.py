@@ -1,7 +1,7 @@
 """Refuses the commands that `protected-control` reserves (:mod:`sentrio.node.acl.control`).
 
-The check is made in front of each handler. So it also covers scripts, transactions and modules, and
-the default user's other requests still need no check at all.
+The check wraps the handler of each reserved command. It therefore also covers calls from scripts,
+transactions and modules, and adds no cost to other commands.
 """
 
 from __future__ import annotations

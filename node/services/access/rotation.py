@@ -106,8 +106,8 @@ class CredentialRotation(Component):
         for kind, configured in self._configured.items():
             change = self._changes.get(kind)
             # A value that this server has never had is an edit by the operator, and takes priority.
-            # The recorded change is kept, because the edit may be a mistake, and the retired value
-            # may come back.
+            # The recorded change is kept, because the edit may be a mistake, and undoing the edit
+            # would put the retired value back into the configuration.
             if change is None or not configured & change.known:
                 self._overridden.add(kind)
             else:
@@ -126,11 +126,14 @@ class CredentialRotation(Component):
         """
 
     def shows_values(self) -> bool:
-        """Return whether the command tells values and hashes, as CONFIG GET and ACL do here."""
+        """Return whether CREDENTIALS may reveal credentials and their hashes.
+
+        A data node does, because CONFIG GET and ACL reveal them there anyway.
+        """
         return True
 
     def has_own_password(self) -> bool:
-        """Return whether `requirepass` is unrelated to the password of the nodes."""
+        """Return whether `requirepass` is a router's own password, not that of the data nodes."""
         return False
 
     def list_logins(self) -> list[str]:
@@ -192,8 +195,8 @@ class CredentialRotation(Component):
         config, default = self._config, self.engine.users.default
         names = self._list_login_directives()
         if kind == SECRET:
-            # If the password has also served as the secret, logins that use the password change
-            # with the password rather than with the secret.
+            # The password and the secret may have had the same value. A login that equals
+            # `requirepass` then follows changes of the password, not of the secret.
             names = [name for name in names if config.text(name) != config.text("requirepass")]
             names.append("cluster-secret")
         passwords = self._hash_passwords() if kind == PASSWORD else set()
@@ -223,10 +226,11 @@ class CredentialRotation(Component):
         syntax="<PASSWORD | SECRET> [<ADD | USE | RETIRE | CHECK> value]",
     )
     def credentials(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Enter a stage, or else return the last change and the hashes of all known values.
+        """Advance a change of credentials to the given stage, or report the last change.
 
-        Sentinels and routers tell only the `stage`, since a weak password can be recovered from
-        its hash. CHECK returns whether a value is the new one of the last change.
+        The report has the stage, the new value and the hashes of all known values. Sentinels and
+        routers report only the stage, since a weak password can be recovered from its hash. CHECK
+        returns whether its argument is the new value of the last change.
         """
         words = [decode(word) for word in argv]
         argv[2:] = [REDACTED] * len(argv[2:])
@@ -258,7 +262,8 @@ class CredentialRotation(Component):
         change = replace(change, stage=max(stage, change.stage, key=STAGES.index))
         if stage == RETIRE:  # ACL SETUSER may have added passwords since the change began
             change.replaced = sorted({*change.replaced, *self._hash_values(kind)})
-            change.old = ""  # A retired value may still be in use elsewhere, so it leaves the disk.
+            # Keep the retired value off the disk, because other systems may still accept it.
+            change.old = ""
         try:
             write_changes(self.path, self._changes | {kind: change}, self._server.files)
         except OSError as error:

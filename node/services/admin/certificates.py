@@ -61,8 +61,8 @@ class CertificateRenewal(Component):
     def _reload_if_changed(self) -> None:
         """Reload the TLS files if they have changed. After a failure, every check retries.
 
-        A retry may succeed because the key file has not been written yet, or because the
-        certificate is about to become valid.
+        A retry may succeed later, for example if the key file had not been written yet, or if the
+        certificate was not valid yet.
         """
         versions = self._tls.read_versions()
         if versions == self._tls.loaded_versions:

@@ -30,10 +30,10 @@ GROUP.container("config", since="2.0.0", summary="A container for server configu
 MAX_CACHED_REPLIES: Final = 64
 MAX_CACHED_REPLY_BYTES: Final = 32 * 1024
 
-# The only directives that an application may set under `protected-control`. The two exceptions
-# decide whether a busy server answers sentinels, and whether it disconnects them. `masterauth` is
-# ignored under `protected-control`, but is allowed because procedures for changing a Redis password
-# set it.
+# The only directives that an application may set under `protected-control`. `busy-reply-threshold`
+# and `maxmemory-clients` are excluded, because they decide whether a busy server answers sentinels,
+# and whether it disconnects them. `masterauth` is ignored under `protected-control`, but is allowed
+# because the usual procedures for changing a Redis password set it.
 APPLICATION_DIRECTIVES: Final = frozenset(
     ("requirepass", "masterauth", *(each.name for each in (*MEMORY, *ENCODINGS, *MONITORING)))
 ) - {"busy-reply-threshold", "maxmemory-clients"}
@@ -101,7 +101,7 @@ class Configuration(Component):
         return reply
 
     def _is_secret(self, name: bytes) -> bool:
-        """Return whether a directive is hidden from applications."""
+        """Return whether `protected-control` hides a directive from non-operator clients."""
         directive = self.engine.config.find(decode(name))
         return directive is not None and directive.sensitive and directive.name != "requirepass"
 

@@ -317,7 +317,7 @@ class Clients(Component):
         syntax="capability [capability ...]",
     )
     def announce_capabilities(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Record the client's capabilities. Unknown ones are ignored, for newer clients' sake."""
+        """Record the client's capabilities, and ignore unknown ones that newer clients send."""
         if any(word.lower() == b"redirect" for word in argv[2:]):
             ctx.modes.follows_redirects = True
         return OK
@@ -342,9 +342,10 @@ class Clients(Component):
         ],
     )
     def kill(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Disconnect clients and return OK (by address) or their number (by options).
+        """Disconnect the client with an address, or the clients that match filter options.
 
-        Raises an error if no client has the address.
+        The address form returns OK, or an error if no client has that address. The filter form
+        returns the number of clients.
         """
         sessions = [each for each in self.engine.sessions.values() if ctx.may_disturb(each)]
         if len(argv) == 3:

@@ -161,7 +161,7 @@ class Connections(Component):
             raise ConfigError("protected-control needs a cluster-secret. Set one.")
         secrets = [secret, config.raw_bytes("cluster-previous-secret")] if secret else []
         # If `requirepass` is also the secret of the cluster bus, clients that log in with it remain
-        # the default user, and do not become the operator.
+        # the default user, and do not become the operator user.
         ordinary = b"" if is_protected else config.raw_bytes("requirepass")
         self._users.set_secrets([each for each in secrets if each and each != ordinary])
         self._users.requirepass = config.raw_bytes("requirepass")
@@ -181,8 +181,9 @@ class Connections(Component):
         """Check a new client before its first request. Return False to reject it."""
         session = connection.session
         is_kept_out = self._is_kept_out(session)
-        # Under `protected-control`, accept the connection, so that it can log in with the secret.
-        # Otherwise an application could lock out the sentinels by removing its password.
+        # Under `protected-control`, accept the connection, so that the client can log in with the
+        # cluster secret. Otherwise an application could lock out the sentinels by removing the
+        # default user's password.
         if is_kept_out and not self._users.is_control_protected:
             session.out.append(encode_error(DENIED))
             return False
@@ -292,7 +293,7 @@ class Connections(Component):
         ],
     )
     def hello(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Apply HELLO's options, or none if one is rejected, and describe the server.
+        """Apply all of HELLO's options, or none if one is rejected, and describe the server.
 
         For the option PROXY, see `engine/proxies.py`.
         """
@@ -373,7 +374,7 @@ class Connections(Component):
         """Return the message.
 
         In the AOF and the replication stream, ECHO may also carry a change to one of
-        ``Keyspace.logged_states``, which is then replayed.
+        ``Keyspace.logged_states``. That change is then replayed.
         """
         if ctx.is_replaying and ctx.caller is None:
             name, _, entry = argv[1].partition(b":")

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 CHUNK_OVERHEAD_BYTES: Final = 48
-"""The overhead in bytes of an unsent chunk of output, or of an argument."""
+"""The memory overhead in bytes of each unsent chunk of output, and of each parsed argument."""
 
 
 def client_class_of(session: Session) -> int:
@@ -55,11 +55,11 @@ def describe_all(sessions: list[Session], hub: Hub, caller: Session, argv: list[
 def _write(out: BytesWriter, session: Session, hub: Hub, argv: list[bytes] | None) -> None:
     """Write one client's line of CLIENT LIST to ``out``.
 
-    No buffer is larger than its content, and there are no fixed-size buffers, so ``rbs``, ``rbp``
-    and ``qbuf-free`` are always 0. ``argv-mem`` includes the complete arguments of an incomplete
-    request, and ``qbuf`` the rest of that request. ``obl`` counts the bytes of replies not yet
-    passed to the socket. ``oll`` and ``omem`` count what the socket did not accept, in chunks that
-    stay in memory until they are sent completely.
+    Buffers here have no fixed size and no spare capacity, so ``rbs``, ``rbp`` and ``qbuf-free`` are
+    always 0. ``argv-mem`` includes the complete arguments of an incomplete request, and ``qbuf``
+    the rest of that request. ``obl`` counts the bytes of replies not yet passed to the socket.
+    ``oll`` and ``omem`` count what the socket did not accept, in chunks that stay in memory until
+    they are sent completely.
     """
     now: i64 = session.engine.keyspace.now // 1000
     connection = hub.connections.get(session.socket.fd)

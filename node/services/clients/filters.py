@@ -1,8 +1,9 @@
 """The options of CLIENT LIST and CLIENT KILL that filter clients.
 
-Redis 8 has a few of them, and Valkey 9 has all, also in negated forms such as NOT-NAME. A client
-must pass all filters. An option that is repeated replaces the earlier one, but lists of IDs add up,
-except after CLIENT KILL ID, where Redis uses the last ID.
+Redis 8 has a few of these options. Valkey 9 has all, including negated forms such as NOT-NAME. A
+client must pass all filters. An option that is repeated replaces the earlier one, but repeated
+lists of IDs are combined. The exception is the ID option of CLIENT KILL, where the last list wins,
+as in Redis.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from sentrio.node.services.clients.description import client_class_of, describe_
 Predicate = Callable[[Session], bool]
 
 FLAGS: Final = b"ABEIMNOPRSTUbcdeirtux"
-"""The flags that Valkey's CLIENT LIST may show. Other ones are refused."""
+"""The flags that Valkey's CLIENT LIST may show. The FLAGS filter rejects any others."""
 
 CAPABILITIES: Final = b"r"
 """What clients can announce with Valkey's CLIENT CAPA: `redirect`."""

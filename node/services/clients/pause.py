@@ -1,7 +1,8 @@
 """Pauses: postpone the commands of clients, or only write commands, for some time.
 
 A command that arrives during a pause is postponed after the checks that may reject it. When the
-pause ends, it passes all checks again, unless its client has closed the connection meanwhile.
+pause ends, the command goes through all checks again, unless its client has closed the connection
+meanwhile.
 During a pause the data does not change: no key expires or is evicted.
 
 CLIENT PAUSE starts a pause. The server itself pauses writes during a failover, and at shutdown
@@ -137,8 +138,9 @@ class Pause(Component):
     def _may_write(self, session: Session, command: Command, argv: list[bytes]) -> bool:
         if command.name == b"publish" and argv[1] == HELLO_CHANNEL:
             # CLIENT PAUSE lets a sentinel's hello through. Otherwise the sentinel's PING would wait
-            # behind the hello, and the resulting failover would end the pause. The server's own
-            # pauses do hold the hello, because they need a constant replication offset.
+            # behind the hello, and the resulting failover would end the pause. The pauses for a
+            # failover or a shutdown do hold the hello, because they need a constant replication
+            # offset.
             return self.holds(BY_FAILOVER) or self.holds(BY_SHUTDOWN)
         flags = self.engine.table.find_flags(command, argv)
         if command.name == b"exec" and session.transaction is not None:

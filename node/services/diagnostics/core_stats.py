@@ -1,6 +1,6 @@
 """The values that INFO reports about the core: server, clients, statistics, processor and memory.
 
-Every client library sends INFO when it connects, so this module is compiled and caches whatever
+Many client libraries send INFO when they connect, so this module is compiled and caches whatever
 seldom changes. If a (field, value) tuple is the same object as last time, its formatted line is
 reused (:class:`sentrio.node.engine.information.MergedSection`).
 """
@@ -157,7 +157,7 @@ class CoreStats:
 
     def sample(self, now_ns: int) -> None:
         """Sample the counters, at most ten times a second. The periodic work calls this."""
-        # Ticks may be slightly early.
+        # Ticks may be slightly early, so accept one after 90% of the period.
         if now_ns - self._sampled_ns < PERIOD_NS * 9 // 10:
             return
         self._sampled_ns = now_ns
@@ -260,7 +260,7 @@ class CoreStats:
         return len(engine.sessions), waits, self._config.snapshot
 
     def collect_counts(self) -> Fields:
-        """Return the counters that a client may read right after the command that changed them."""
+        """Return the counters that must be current, because a client may check them at once."""
         engine = self._engine
         traffic = self._hub.statistics
         keys = engine.keyspace.statistics
@@ -495,12 +495,13 @@ class MemoryStats:
     def measure_allocator(self) -> tuple[int, int, int]:
         """Return the size of the allocator's blocks in use, its slabs, and its resident pages."""
         heap = measure_heap()
-        if not heap.active:  # Redis reports the same if its allocator has no statistics.
+        # Without heap statistics, fall back to the process's figures, as Redis does.
+        if not heap.active:
             return self.used, self.resident, self.resident
         return heap.allocated, heap.active, heap.active + heap.dirty
 
     def watch(self) -> object:
-        """Return a value that changes whenever the section has to be collected again."""
+        """Return a value that changes whenever INFO's Memory section must be collected again."""
         keyspace = self._engine.keyspace
         trash = keyspace.trash
         scripts = self.measure_scripts().stamp

@@ -459,7 +459,8 @@ class Debugging(Component):
             slot, names = table.keys(len(lengths), 1)  # the next non-empty slot
             lengths += [0] * (slot - len(lengths) - 1) + [len(names)]
         text = "[Dictionary HT]\n" + describe_table(lengths)
-        # Entries with an expiry time are in a list, which has no empty slots.
+        # Keys with an expiry time are kept in a dense list rather than a hash table, so report one
+        # entry per bucket.
         text += "[Expires HT]\n" + describe_table([1] * table.volatile)
         return Verbatim(text.encode())
 

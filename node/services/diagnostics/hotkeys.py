@@ -1,8 +1,8 @@
 """HOTKEYS: the keys that cost the most processor time or network traffic.
 
 Between HOTKEYS START and HOTKEYS STOP, all commands are measured. At other times the feature costs
-nothing. Behaviour follows Redis's hotkeys.c, except that a script counts for its slot even if it
-has called commands.
+nothing. Behaviour follows Redis's hotkeys.c, except that a script's cost is attributed to its slot
+even if the script has called commands.
 """
 
 from __future__ import annotations

@@ -141,7 +141,10 @@ class Information(Component):
         return Verbatim(text) if self.offered is None else text
 
     def _state(self) -> object:
-        """Return a value that changes with every event visible to clients, except command calls."""
+        """Return a value that changes when something other than a command call affects INFO.
+
+        Examples are a client that connects, blocks or is refused.
+        """
         engine = self.engine
         blocking = engine.blocking
         return (

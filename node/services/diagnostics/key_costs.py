@@ -32,9 +32,9 @@ class TopKeys:
 
     Weights are exact until there are more keys than the capacity. Then the lighter half is pruned.
     A new key may have been pruned before, so it is ranked as if it already had the weight of the
-    heaviest pruned key. This keeps a key that becomes hot late from being pruned repeatedly. It is
-    a variant of the Space-Saving algorithm: a key with more than 2/capacity of the total weight is
-    always found.
+    heaviest pruned key. This keeps a key that becomes hot late from being pruned repeatedly. The
+    method is a variant of the Space-Saving algorithm: a key with more than 2/capacity of the total
+    weight is always found.
 
     >>> top = TopKeys(2)
     >>> for key, weight in [(b"a", 1), (b"b", 5), (b"c", 2), (b"a", 3)]:

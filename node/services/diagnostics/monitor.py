@@ -1,7 +1,8 @@
 """MONITOR: streams every command that the server executes to the clients that ask for it.
 
-A line is formatted once for all monitors. It is sent after the command has run, because handlers
-redact their secret arguments, and before clients that the command unblocks are served.
+A line is formatted once for all monitors. The line is sent after the command has run, because
+handlers redact their secret arguments. It is sent before any clients that the command unblocks are
+served.
 Administrative commands are not shown, nor is a blocked command that is retried. Behaviour follows
 ``replicationFeedMonitors`` in Redis's replication.c.
 """
@@ -59,8 +60,9 @@ class Monitor(Component):
             return
         line = format_line(session, session.db.index, argv)
         for monitor in self.sessions:
-            # Routers report their clients' requests themselves, so they are sent only the commands
-            # that they cannot see.
+            # Routers report their clients' requests themselves, so a router that monitors this node
+            # is sent only the commands that did not come through a router or another internal
+            # connection.
             if monitor.is_proxy and _is_hidden_from_routers(session):
                 continue
             if not (monitor.gate & GATE_REPLY and monitor.reply_mode == REPLY_OFF):

@@ -163,7 +163,8 @@ class SlowLog(Component):
         engine.observers.observe_slow(
             self._add_slow, None if self.slow.threshold < 0 else self.slow.threshold * 1000
         )
-        # Only low thresholds require measuring every command.
+        # A low threshold requires measuring every command. For a higher one, the meter reports only
+        # the requests or replies that exceed `large_request` or `large_reply`.
         measures_requests = 0 <= self.requests.threshold < MIN_LARGE_REQUEST_BYTES
         measures_replies = 0 <= self.replies.threshold < MIN_LARGE_REPLY_BYTES
         meter.observe(self._add_request, measures_requests)

@@ -47,8 +47,8 @@ class Rate:
 def percentile(histogram: Sequence[int], share: float, total_ns: int) -> float:
     """Return the duration in nanoseconds that ``share`` percent of the calls did not exceed.
 
-    ``total_ns`` is the duration of all calls together. It is the exact result if there was only one
-    call, and an upper bound otherwise.
+    ``total_ns`` is the duration of all calls together. With a single call, ``total_ns`` is
+    returned. Otherwise it caps the estimate from the histogram.
     """
     calls = sum(histogram)
     if calls == 0:

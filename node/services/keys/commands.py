@@ -618,7 +618,8 @@ def object_refcount(ctx: Session, argv: list[bytes]) -> Reply:
 def _shares_integers(ctx: Session) -> bool:
     """Return whether Redis would share small integers.
 
-    It does not if each key needs its own access clock.
+    Redis does not share them under an LRU or LFU policy, where each value needs its own access
+    clock.
     """
     config = ctx.engine.config
     if config.integer("maxmemory") == 0:

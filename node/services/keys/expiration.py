@@ -28,13 +28,14 @@ SLICE_NS: Final = 700_000
 # The pause between two fast cycles, which is twice the length of a time slice. Compare Redis's
 # ACTIVE_EXPIRE_CYCLE_FAST_DURATION.
 FAST_INTERVAL_SECONDS: Final = 0.0014
-# The share of expired keys that INFO rounds to 0.
+# Up to this share of expired keys, `expired_stale_perc` in INFO rounds to 0.
 NEGLIGIBLE_STALE_RATIO: Final = 0.00005
 # Keys examined between two readings of the clock.
 KEYS_PER_CLOCK_READ: Final = 8
-# The number of sampled keys whose average TTL fully replaces the old average (Redis: 50 times 20).
+# `average_ttl` is a moving average, in which a slice that samples n keys has the weight n /
+# TTL_AVERAGE_SAMPLES. Redis similarly gives 20 samples the weight 1/50.
 TTL_AVERAGE_SAMPLES: Final = 1000
-# Keys to examine before the share of expired keys is considered known.
+# A slice examines at least this many keys before it stops because few of them are expired.
 MIN_SAMPLES: Final = 400
 
 
@@ -85,13 +86,13 @@ class Expiration(Component):
             self._due.set()
 
     def idle_time(self) -> float:
-        # The node is not idle while any key has an expiry time, even on a writable replica.
+        # The node is not idle while any key has an expiry time, whatever its role.
         databases = self.engine.keyspace.databases
         busy = any(map(_may_expire, databases))
         return 0.0 if busy else MAX_IDLE_SECONDS
 
     def _is_wanted(self) -> bool:
-        """Return whether anything can expire, or a statistic has yet to decay to 0."""
+        """Return whether any data can expire, or an expiry statistic has yet to decay to 0."""
         return self.stale > NEGLIGIBLE_STALE_RATIO or any(
             map(_may_expire, self.engine.keyspace.databases)
         )
@@ -109,7 +110,7 @@ class Expiration(Component):
         return keyspace.active_expiry and keyspace.expiring and not self.engine.cron_paused
 
     async def _run_cycle(self) -> Database | None:
-        """Work until few expired keys are left, or until time is up.
+        """Delete expired keys until few are left, or the cycle's time budget is used up.
 
         Returns the current database if there is more to do, otherwise None.
         """
@@ -155,7 +156,8 @@ class Expiration(Component):
         Returns whether there is more to do.
         """
         if not self._may_work():
-            return False  # a pause may begin, or the role change, between any two slices
+            # Between two slices, clients may be paused or the server may become a replica.
+            return False
         engine = self.engine
         engine.refresh()
         start = engine.ended_ns

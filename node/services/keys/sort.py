@@ -41,9 +41,9 @@ _STORE_NOTE: Final = "The key of STORE, which may be anywhere among the options"
 class SortPattern:
     """A pattern of BY or GET, which refers to a value for each element.
 
-    ``#`` refers to the element itself. Otherwise the element replaces the first ``*``, which gives
-    the key of a string. With ``->field`` after the ``*``, it is the key of a hash, and the pattern
-    refers to that field.
+    ``#`` refers to the element itself. In any other pattern, the element replaces the first ``*``
+    to form a key name, and the pattern refers to the string at that key. If ``->field`` follows the
+    ``*``, the pattern refers to that field of the hash at the key.
     """
 
     __slots__ = ("itself", "constant", "prefix", "suffix", "field")
@@ -181,7 +181,7 @@ def _parse_weight(text: bytes) -> float:
 
 
 def _in_order(db: Database, elements: list[bytes], options: SortOptions) -> list[bytes]:
-    """Return the elements, sorted according to the options. The list may be reused."""
+    """Return the elements, sorted according to the options. ``elements`` may be sorted in place."""
     by = options.by
     descending = options.descending
     if options.alpha:
@@ -190,7 +190,7 @@ def _in_order(db: Database, elements: list[bytes], options: SortOptions) -> list
         texts: dict[bytes, tuple[bool, bytes]] = {}
         for element in elements:
             text = by.follow(db, element)
-            # Elements whose BY key is missing are first.
+            # Elements whose BY key is missing sort first.
             texts[element] = (text is not None, text or b"")
         return sorted(elements, key=texts.__getitem__, reverse=descending)
     weights = BytesWriter()
@@ -244,8 +244,8 @@ def _select(ctx: Session, name: bytes, options: SortOptions) -> list[bytes]:
         # Redis's SORT permanently converts a sorted set to the skiplist encoding.
         value.compact = False
     _offload_if_slow(ctx, value, stop - start, options)
-    # The order of a set differs from server to server. Replicas must store the same list, and as in
-    # Redis, a script gets the same reply everywhere.
+    # A set's iteration order differs from server to server. So with STORE the members are sorted,
+    # to make replicas store the same list. As in Redis, they are also sorted for a script.
     is_reproducible = options.store is not None or ctx.caller is not None
     if options.unsorted:
         if type(value) is Set:
@@ -265,7 +265,7 @@ def _select(ctx: Session, name: bytes, options: SortOptions) -> list[bytes]:
     if type(value) is List:
         elements = value.range(0, size)
     elif type(value) is Set:
-        # With BY and ALPHA, elements of equal weight stay in this order.
+        # With BY and ALPHA, elements of equal weight keep the order of this list.
         elements = sorted(value.members()) if is_reproducible else list(value.members())
     else:
         assert type(value) is SortedSet

@@ -22,7 +22,8 @@ from sentrio.node.keyspace.listing import random_key
 from sentrio.node.protocol.number import MIN_INTEGER
 
 EVICTIONS_PER_SAMPLE: Final = 16
-# An older sample is discarded, because keys added in the meantime may be better candidates.
+# A sample older than this is discarded, because keys added in the meantime may be better
+# candidates.
 MAX_SAMPLE_AGE_MS: Final = 100
 # The upper limit for `maxmemory-samples` and for the number of keys in a sample. A larger sample
 # would take longer without improving the choice.
@@ -65,7 +66,7 @@ class EvictionSample:
         return score > self._scores[0]
 
     def add(self, score: i64, index: i64, position: i64) -> None:
-        """Replace the key with the lowest score. :meth:`accepts` must allow the new score."""
+        """Add a key in place of the lowest-scoring one. :meth:`accepts` must allow ``score``."""
         scores, indexes, positions = self._scores, self.indexes, self.positions
         at: i64 = 0
         while at + 1 < len(scores) and scores[at + 1] < score:
@@ -188,7 +189,8 @@ class CandidatePool:
     def _sample_volatile(self, db: Database, count: int, sample: EvictionSample) -> None:
         """Add ``count`` random keys that have an expiry time to the sample.
 
-        These keys are stored in order of age, so a contiguous range would be biased.
+        Keys with an expiry time are stored roughly in order of age, so sampling a contiguous range,
+        as :meth:`_sample_all` does, would be biased.
         """
         volatile = db.volatile
         for at in range(count):

@@ -1,8 +1,8 @@
 """The MEMORY command: the memory usage of keys and of the server, and the allocator's statistics.
 
-Sizes come from the accounting in :mod:`sentrio.node.keyspace.database`. They are bytes in this
-process, so small keys are larger than in Redis. The reply formats follow ``memoryCommand`` in
-Redis's object.c.
+Sizes come from the accounting in :mod:`sentrio.node.keyspace.database`. They are the bytes that the
+data takes in this process, so they differ from Redis's sizes. The reply formats follow
+``memoryCommand`` in Redis's object.c.
 """
 
 from __future__ import annotations

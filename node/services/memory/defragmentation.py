@@ -29,8 +29,8 @@ MAX_SLICE_FACTOR: Final = 3
 # A pass that reduces the wasted memory by less than this share is futile: the remaining allocations
 # cannot be moved.
 MIN_GAIN: Final = 1 / 8
-# The backoff after a futile pass is MIN_RETRY_NS plus RETRY_FACTOR times the time spent in that
-# pass. Afterwards, a change in the data may start another pass.
+# After a futile pass, a change in the data starts another pass only after a backoff. The backoff is
+# MIN_RETRY_NS plus RETRY_FACTOR times the time spent in the futile pass.
 MIN_RETRY_NS: Final = 5_000_000_000
 RETRY_FACTOR: Final = 100
 
@@ -105,7 +105,9 @@ class Defragmentation(Component):
         is_complete = False
         while self._effort and not is_complete:
             await wait_for_script(self.engine)
-            if keyspace.is_shared:  # with copy-on-write, each move would copy two pages
+            # Pause while a forked child shares the memory, since each move would then cause
+            # copy-on-write of two pages.
+            if keyspace.is_shared:
                 keyspace.statistics.defrag_effort = 0
                 await trio.sleep(1 / self._config.integer("hz"))
                 continue

@@ -5,8 +5,8 @@ keys chosen by the policy (:mod:`.candidates`) are evicted. If nothing can be ev
 that may use more memory are rejected with OOM. If eviction takes longer than
 ``maxmemory-eviction-tenacity`` allows, the command is executed and a task continues the eviction.
 
-Usage counts what grows: the data, as accounted by the keyspace, and clients' buffers. It excludes
-the interpreter and values that are already being freed.
+Usage consists of the data, as accounted by the keyspace, and clients' buffers. It excludes the
+interpreter and values that are already being freed.
 """
 
 # Compiled by mypyc.
@@ -34,7 +34,8 @@ if TYPE_CHECKING:
 # Eviction gives up after this many consecutive samples without a candidate. That happens if all
 # evictable keys are in slots that are being imported.
 MAX_MISSES: Final = 1000
-# An eviction run below both of these sizes is too short to be worth timing.
+# Eviction reads the clock once per KEYS_PER_CLOCK_READ keys. A run that evicts fewer keys, and
+# frees less than MIN_TIMED_BYTES, is not reported to the latency monitor.
 KEYS_PER_CLOCK_READ: Final = 16
 MIN_TIMED_BYTES: Final = 1024 * 1024
 # How many clients' buffers are measured in each tick, and when maxmemory is changed.
@@ -58,8 +59,8 @@ class Eviction(Component):
     """Evicts keys to keep usage within maxmemory.
 
     ``limit`` is in bytes, 0 for none. ``exceeded_since`` is when usage last began to exceed the
-    limit, in monotonic nanoseconds, or 0 if it does not. ``exceeded_ns`` is the total duration of
-    earlier periods above the limit.
+    limit, in monotonic nanoseconds, or 0 while usage is within the limit. ``exceeded_ns`` is the
+    total duration of earlier periods above the limit.
     """
 
     def __init__(self, server: Server) -> None:
@@ -150,7 +151,10 @@ class Eviction(Component):
         return keyspace.used_memory - keyspace.trash.memory + self._buffers_memory
 
     def tick(self, now_ns: int) -> None:
-        """Measure the clients' buffers, which is not done for every command."""
+        """Measure the clients' buffers, and wake the eviction task if usage exceeds the limit.
+
+        The check before each command reuses this measurement.
+        """
         if not self.limit:
             return
         self._buffers_memory = buffers_memory(self._engine)

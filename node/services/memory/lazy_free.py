@@ -2,7 +2,8 @@
 
 The keyspace moves large values and flushed databases to its trash. A task empties the trash in
 slices of under a millisecond, and clients are served between slices. Redis does this in a thread
-(``lazyfree.c``); in CPython a thread would hold the interpreter lock just as long.
+(``lazyfree.c``); in CPython a thread would not help, because it would hold the interpreter lock
+while freeing.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Returns free pages to the system in the background.
 
-Freed pages stay resident at first, since the next request often needs them again, and the kernel
-would have to zero them. Pages that stay unused for two consecutive ticks are released.
+Freed pages stay resident at first, since the next request often needs them again. If they had been
+released, the kernel would have to zero them. Pages that stay unused for two consecutive ticks are
+released.
 """
 
 from __future__ import annotations
@@ -20,12 +21,12 @@ if TYPE_CHECKING:
 SLICE_NS: Final = 500_000
 # The heap counts as growing if it gains more than this many bytes between two ticks.
 MIN_GROWTH_BYTES: Final = 1 << 16
-# How many bytes of free pages stay resident: the first amount while requests are allocating and
-# freeing pages, as large requests do, and the second amount otherwise.
+# How many bytes of free pages stay resident. BUSY_RETAINED_BYTES applies while requests are
+# allocating and freeing pages, as large requests do. MIN_RETAINED_BYTES applies otherwise.
 BUSY_RETAINED_BYTES: Final = 8 << 20
 MIN_RETAINED_BYTES: Final = 1 << 19
 # Free pages up to this share of the heap also stay resident. Releasing a part of a huge page splits
-# the huge page, which is not worthwhile for a few pages.
+# the huge page, and a few free pages are not worth that cost.
 RETAINED_SHARE: Final = 1 / 64
 
 
@@ -50,7 +51,7 @@ class PageRelease(Component):
         floor = BUSY_RETAINED_BYTES if is_busy else MIN_RETAINED_BYTES
         excess = usage.dirty - max(floor, int(usage.active * RETAINED_SHARE))
         if self.engine.keyspace.is_shared:
-            excess = 0  # Releasing a page that a child shares would free nothing.
+            excess = 0  # Releasing a page that a forked child shares would free nothing.
         self._due_bytes = excess if has_moved else min(excess, self._last_excess)
         self._last = usage
         self._last_excess = excess
@@ -71,5 +72,5 @@ class PageRelease(Component):
                     self._due_bytes -= release_pages() or self._due_bytes
                 await trio.lowlevel.checkpoint()
             if is_large:
-                release_memory()  # The arrays of key tables are in the C library's heap.
+                release_memory()  # Also trim malloc's heap, which holds the arrays of key tables.
             self._due = trio.Event()

@@ -53,10 +53,10 @@ class ReadChild(Protocol):
         """Kill the child without waiting for it. Only :meth:`reap` may be called afterwards."""
 
     def reap(self, *, wait: bool = False) -> bool:
-        """Return whether the closed child has exited, and no longer shares the memory."""
+        """Return whether the child has exited after :meth:`close`, and so shares no memory."""
 
     async def measure_memory(self) -> int:
-        """Return the child's private bytes, including pages that the parent has changed."""
+        """Return the child's private bytes, including its copies of pages the parent changed."""
 
 
 class ForkedReadChild:
@@ -125,7 +125,8 @@ def _run(work: Work, parent: int, reply: int, report: int) -> NoReturn:
     """Do the child's work, and exit without cleaning up."""
     try:
         gc.disable()
-        # The descriptor is shared: a signal to the child would wake the parent's event loop.
+        # The signal wake-up descriptor is shared with the parent. Unset it, or a signal to the
+        # child would wake the parent's event loop.
         signal.set_wakeup_fd(-1)
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, signal.SIG_IGN)

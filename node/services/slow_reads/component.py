@@ -44,8 +44,8 @@ StartChild = Callable[["Hub", Work], ReadChild]
 INTERPRETED_SLOWDOWN: Final = 4
 FORKED_BYTES_PER_NS: Final = 200  # a fork takes about 5 ms for each GB
 # The total time that a child may wait for a slow client before the rest of the reply goes to the
-# output buffer. The first limit applies while other reads are waiting for a child, and the second
-# limit otherwise.
+# output buffer. MAX_CROWDED_PAUSE_NS applies while other reads are waiting for a child, and
+# MAX_PAUSE_NS otherwise.
 MAX_CROWDED_PAUSE_NS: Final = 1_000_000_000
 MAX_PAUSE_NS: Final = 60_000_000_000
 CLAIM_TIMEOUT_NS: Final = 10_000_000_000
@@ -80,7 +80,7 @@ class SlowReads(Component):
         self._buffering: dict[Connection, None] = {}
         self._has_room = trio.Event()
         self._has_children = trio.Event()
-        self._crowded_ns = -MAX_CROWDED_PAUSE_NS  # when a proxy was last refused
+        self._crowded_ns = -MAX_CROWDED_PAUSE_NS  # when a read was last refused for lack of a child
         self._ticked_ns = 0
         self._next_warning_ns = 0
         self._total = 0
@@ -116,7 +116,7 @@ class SlowReads(Component):
         return self.is_worthwhile(cost_ns)
 
     def has_room(self) -> bool:
-        """Return whether a child is available now, for a read that cannot wait in the queue."""
+        """Return whether a child can be forked now, for a read that cannot wait in the queue."""
         if len(self._running) < self._max_children and not self._waiting:
             return True
         self._crowded_ns = self.engine.ended_ns
@@ -352,7 +352,8 @@ class SlowReads(Component):
             if now_ns - relay.started_ns > CLAIM_TIMEOUT_NS:
                 relay.fail(CANCELLED)
             return
-        # Once the reply is being sent, the next chunk will detect a disconnected client.
+        # Check for a disconnected client only before the reply has begun. After that, sending the
+        # next chunk detects the disconnection.
         if not relay.size and connection.is_abandoned:
             relay.fail(CANCELLED)
         elif relay.is_paused and not relay.is_buffering:

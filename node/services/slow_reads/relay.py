@@ -1,13 +1,13 @@
 """Forwards the output of a slow read's child to a client, as fast as the client reads it.
 
 Meanwhile the client is blocked and its push messages are deferred, so that nothing is interleaved
-with the reply. An invalidation follows the reply, as it must: the reply shows the data from before
-the change.
+with the reply. A tracking invalidation must follow the reply in any case, because the reply shows
+the data from before the change.
 
 **Synchronous replication.** At the fork, an empty placeholder is added to ``Session.out`` and is
 marked like any reply that has read data. The hub holds the placeholder until the data as of the
-fork is committed, or replaces it with an error. The first chunk is sent only after the placeholder
-has been released unchanged.
+fork is committed, or replaces it with an error. The first chunk is sent only after the hub has let
+the placeholder through unchanged.
 """
 
 from __future__ import annotations
@@ -87,7 +87,8 @@ class Relay:
         self._on_end = on_end
         self._wait: Wait | None = None
         self._has_ended = False
-        # The output list and the index of the reply's empty placeholder, until it is released.
+        # The output list that holds the reply's empty placeholder, and the placeholder's index.
+        # None once the hub has let the placeholder through (see the module's docstring).
         self._place: tuple[list[bytes], int] | None = None
         # The latest chunk is held until the next chunk arrives, so that the client cannot have the
         # complete reply before the read has ended.
@@ -186,8 +187,8 @@ class Relay:
         self._has_ended = True
         engine = self._engine
         self._on_end(self)
-        # Do not count a failed call for an oversized reply, or for an error that replaced the
-        # placeholder, which has already been counted.
+        # An oversized reply does not count as a failed call. An error that has replaced the
+        # placeholder has already been counted.
         outcome = STREAMED if reply is OVERSIZED or self._is_replaced() else reply
         engine.count_failure(self.command, outcome)
         engine.count_call(self.session, self.command, self.argv, duration_ns, outcome)
@@ -204,8 +205,8 @@ class Relay:
         if self._is_replaced():
             reply = NO_REPLY
         elif self._place is not None and (session.out or not session.no_pending_replies):
-            # Put the reply in the placeholder. The hub may still replace that with an error, and
-            # the request must not get two errors.
+            # Put the reply in the placeholder instead of appending it. The hub may still replace
+            # the placeholder with an error, and the request would then get two replies.
             self._place[0][self._place[1]] = encode(reply, session.protocol)
             reply = NO_REPLY
         engine.blocking.end(wait, reply)

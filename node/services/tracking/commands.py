@@ -1,7 +1,7 @@
 """CLIENT TRACKING and related commands: client-side caching.
 
-:mod:`.invalidations` tracks reads and sends the invalidations. It observes the keyspace only while
-a client that has used tracking is connected. Behaviour follows Redis's tracking.c.
+:mod:`.invalidations` tracks reads and sends the invalidations. That module observes the keyspace
+only while a client that has used tracking is connected. Behaviour follows Redis's tracking.c.
 """
 
 from __future__ import annotations

@@ -99,7 +99,8 @@ class Invalidations(KeyspaceObserver):
         self.invalidate_all()
 
     def swapped(self, first: Database, second: Database) -> None:
-        self.invalidate_all()  # Redis does not do this, so its clients keep stale values
+        # Redis does not invalidate on SWAPDB, so its clients keep stale values.
+        self.invalidate_all()
 
     def invalidate_all(self) -> None:
         """Send every tracking client a null invalidation, which flushes its cache."""
@@ -121,7 +122,7 @@ class Invalidations(KeyspaceObserver):
         """Schedule :meth:`review` for keys in slots that have moved to another shard.
 
         Existing keys are invalidated when they are deleted here. But a client may also have cached
-        that a key does not exist, and only the other shard will see it being created.
+        that a key does not exist, and this node will never see the other shard create that key.
         """
         if len(self.keys):
             self.rounds = 2 if self.rounds and self._cursor else 1

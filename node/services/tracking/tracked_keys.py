@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from sentrio.node.engine.session import Session
 
-# A key with more readers uses a bitmap.
+# A key with more readers than this stores them in a bitmap instead of a tuple.
 MAX_TUPLE_READERS: Final = 8
 # The bytes accounted for each key (besides its name) and for each reader of a key.
 KEY_MEMORY: Final = 40
@@ -71,7 +71,7 @@ class TrackedKeys:
         return tracker
 
     def leave(self, tracker: TrackingClient) -> None:
-        """Mark a client as disconnected. Its number is reused once a sweep has removed it."""
+        """Mark a client as disconnected. Its number is reused after the next full sweep."""
         tracker.session = None
         self._disconnected.append(tracker)
 

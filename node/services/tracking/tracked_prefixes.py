@@ -32,8 +32,8 @@ class TrackedPrefixes:
 
     def __init__(self) -> None:
         self._prefixes: dict[bytes, Prefix] = {}
-        # The different lengths of prefixes, in ascending order. Every write iterates over them,
-        # which takes five times as long with a SortedDict.
+        # The different lengths of prefixes, in ascending order. Every write iterates over them, so
+        # they are kept in a plain list. Iterating over a SortedDict would take five times as long.
         self._lengths: list[int] = []
         self._counts: dict[int, int] = {}  # the number of prefixes of each length
         self._changed: list[Prefix] = []  # prefixes with changed keys

@@ -60,7 +60,8 @@ def load(source: RdbInput, rdb_type: int, limits: Limits) -> Hash | ValueReader:
         if rdb_type == HASH_LISTPACK_EX:
             source.read_time()  # skip the earliest deadline
         return _from_triples(limits, decode_listpack(source.read_string()))
-    # Deadlines are stored relative to the earliest one, plus 1, because 0 means no TTL.
+    # HASH_METADATA stores each deadline as its offset from the earliest deadline. It adds 1 to the
+    # offset, because 0 means no TTL.
     base_time = source.read_time() - 1 if rdb_type == HASH_METADATA else 0
     return _PairReader(limits, rdb_type, source.read_length(), base_time)
 

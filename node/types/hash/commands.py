@@ -55,8 +55,8 @@ def expire_fields_if_needed(
     """Lazily expire ``fields`` and return the hash to read them from, which may now be empty.
 
     If expired data must not be deleted (on a replica, for example) and the command is not
-    ``writing``, the stored hash is left untouched. The result is then a temporary hash that holds
-    only the requested fields that are still live.
+    ``writing``, the stored hash is left untouched. The function then returns a temporary hash that
+    holds only the requested fields that are still live.
     """
     keyspace = db.keyspace
     now = keyspace.now
@@ -380,7 +380,9 @@ def hgetall(ctx: Session, argv: list[bytes]) -> Reply:
 def _read_batches(value: Hash) -> Iterator[Reply]:
     fields = value.fields
     step = BATCH_BYTES * fields.size // value.memory
-    if not step:  # The values are long, and encoding many at once would take much memory.
+    # If an average bucket exceeds BATCH_BYTES, encoding whole buckets at once would take too much
+    # memory.
+    if not step:
         yield from join_buckets(fields.entries, fields.size)
         return
     for start in range(0, fields.size, step):

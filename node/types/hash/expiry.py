@@ -19,7 +19,7 @@ FIELDS_PER_STEP: Final = 64
 
 def delete_expired(db: Database, key: bytes, value: Hash, fields: list[bytes]) -> None:
     """Delete expired fields of the hash at ``key``, and the key if no field is left."""
-    db.keep(key)  # a read command may get here, and has not saved the key in the undo log
+    db.keep(key)  # save the key in the undo log, since a read command has not done so
     db.keyspace.statistics.expired_fields += len(fields)
     for field in fields:
         value.delete(field)
@@ -53,7 +53,7 @@ class ExpiringHashes(ValueIndex):
     def expire(self, db: Database, is_time_up: Callable[[], bool]) -> bool:
         """Delete expired fields, earliest first. Return True if the time budget ran out."""
         now = db.keyspace.now
-        skipped = 0  # hashes that are hidden from clients or pinned, and so must not be changed
+        skipped = 0  # hashes that must not be changed now (`Database.is_protected`)
         while skipped < len(self.keys):
             ((min_deadline, key),) = self.keys.range(skipped, skipped + 1)
             if min_deadline > now:

@@ -135,7 +135,8 @@ class _FieldOptions:
                     raise ReplyError(DUPLICATE_FIELDS)
                 self.words = _take_fields(ctx, args, syntax)
             elif option in syntax.conditions:
-                # HEXPIRE allows a repeated condition, and reports conflicts after other errors.
+                # Only the HEXPIRE family allows a repeated condition. It reports conflicting
+                # conditions last, after any other error in the arguments.
                 if self.condition and syntax is not _HEXPIRE:
                     raise ReplyError(syntax.conflict_error)
                 has_conflict |= self.condition not in (b"", option)
@@ -190,7 +191,7 @@ def _parse_deadline(ctx: Session, text: bytes, unit: int) -> int:
     deadline = to_deadline(amount, unit, ctx.now)
     if deadline > MAX_DEADLINE_MS:
         if not ctx.db.keyspace.expiring:
-            return MAX_DEADLINE_MS  # the command was propagated by Valkey, which has no such limit
+            return MAX_DEADLINE_MS  # clamp a replayed command, since Valkey allows later deadlines
         raise expiry_error(ctx)
     return deadline
 
@@ -344,7 +345,8 @@ def hpersist(ctx: Session, argv: list[bytes]) -> Reply:
     fields = _parse_fields(argv)
     if value is None:
         return [MISSING] * len(fields)
-    # A replayed command originally ran in the past, before its fields had expired.
+    # Do not treat fields as expired during a replay. They were still live when the command
+    # originally ran.
     is_replayed = db.keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE
     replies: list[Reply] = []
     current: list[bytes] = []
@@ -361,7 +363,7 @@ def hpersist(ctx: Session, argv: list[bytes]) -> Reply:
     if count:
         _record_change(db, argv[1], value, b"hpersist", count)
         if len(current) < len(fields):
-            # Omit the expired fields, which a replay would otherwise revive.
+            # Propagate without the expired fields. A replay would otherwise revive them.
             ctx.propagate([b"HPERSIST", argv[1], b"FIELDS", b"%d" % len(current), *current])
     return replies
 
@@ -519,8 +521,8 @@ def hsetex(ctx: Session, argv: list[bytes]) -> Reply:
     words = options.words
     fields = words[::2]
     if value is not None and (options.condition or options.has_ttl_keyword):
-        # Expire the fields first. With KEEPTTL, Redis would keep an elapsed TTL and so lose the new
-        # value.
+        # Delete expired fields first, so that FNX and FXX see them as missing. It also matters for
+        # KEEPTTL, with which Redis would keep an elapsed TTL and so lose the new value.
         value = expire_fields_if_needed(db, name, value, fields, writing=True)
         if not len(value):
             value = None
@@ -535,7 +537,8 @@ def hsetex(ctx: Session, argv: list[bytes]) -> Reply:
         value = Hash(db.keyspace.limits)
     value.prepare_for_insert(len(fields))
     deadline = options.deadline
-    # Keep a deadline that is about to be replaced, instead of removing and re-adding it.
+    # Also keep the old deadline if a new one is set below. Moving a field in the deadline index is
+    # cheaper than removing and re-adding it.
     keep = options.has_ttl_keyword or deadline is not None
     for at in range(0, len(words), 2):
         value.set(words[at], words[at + 1], keep_deadline=keep)

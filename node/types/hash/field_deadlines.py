@@ -42,8 +42,8 @@ def deadline_score(field: bytes, time: int) -> float:
 class FieldDeadlines:
     """The fields of one hash that have a TTL, ordered by deadline in Unix milliseconds.
 
-    ``min_deadline`` caches the earliest deadline. There is no lookup by name, so callers pass a
-    field's current deadline to move or remove it.
+    ``min_deadline`` caches the earliest deadline. There is no lookup by name, so to move or remove
+    a field, callers must pass its current deadline.
     """
 
     __slots__ = ("ranking", "min_deadline")

@@ -22,8 +22,8 @@ class HashJournal(Journal):
         self.is_discarded = False
         self._compact = value.compact
         self._values: dict[bytes, bytes | None] = {}  # None: the field did not exist
-        # The old deadlines of the changed fields. None if the hash has never had a field TTL, a
-        # state that OBJECT ENCODING reveals.
+        # The old deadlines of the changed fields. None if the hash has never had a field TTL. A
+        # rollback must restore that state too, because it affects OBJECT ENCODING.
         self._deadlines: dict[bytes, int] | None = None if value.deadlines is None else {}
 
     def keep(self, value: Hash, field: bytes) -> None:

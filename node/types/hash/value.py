@@ -127,9 +127,9 @@ class Hash(Packable):
         return old < 0
 
     def prepare_for_insert(self, count: int) -> None:
-        """Convert to the hashtable encoding if a command sets more fields than the limit.
+        """Convert to the hashtable encoding if ``count`` exceeds hash-max-listpack-entries.
 
-        ``count`` includes fields that already exist.
+        ``count`` is the number of fields in the command, including any that already exist.
         """
         if count > self.limits.hash_max_listpack_entries:
             self.compact = False

@@ -87,7 +87,7 @@ class _NodeReader(ValueReader):
             if not element:
                 raise ValueError("Empty quicklist node")
             self._list.push_right(element)
-            self._nodes += 2  # more than one node prevents the listpack encoding
+            self._nodes += 2  # count it twice, so that the list never gets the listpack encoding
         else:
             raise ValueError(f"Unknown quicklist node type {container}")
 

@@ -36,7 +36,8 @@ from sentrio.node.types.list.value import List
 
 GROUP: Final = Group("list")
 
-# LPOS searches this many elements itself before it considers offloading the read to a child.
+# LPOS searches this many elements in the server process before it considers offloading the search
+# to a forked child.
 NEAR_ELEMENTS: Final = 50_000
 
 # Maps each keyword to whether it means the left end.
@@ -611,7 +612,8 @@ def move_many(db: Database, options: ListMoveOptions) -> list[bytes] | None:
     if target is None:
         target = List(db.keyspace.limits)
     elif target is value:
-        # Redis re-evaluates the encoding only when it pushes the elements back.
+        # Undo any change of encoding that the pop has caused. Redis re-evaluates the encoding only
+        # when it pushes the elements back.
         value.compact = compact
     if options.to_left:
         target.extend_left(elements[::-1])

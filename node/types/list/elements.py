@@ -105,7 +105,7 @@ class PlainElements:
         return self._pop(0, fill)
 
     def pop_right(self, fill: int, /) -> bytes | tuple[bytes, int]:
-        """Remove and return the last element. The result is as for :meth:`pop_left`."""
+        """Remove and return the last element. The result has the same form as in `pop_left`."""
         return self._pop(-1, fill)
 
     def _pop(self, index: int, fill: int) -> tuple[bytes, int]:
@@ -155,7 +155,7 @@ class PlainElements:
 
     @property
     def size(self) -> int:
-        """The number of nodes, each of which `node_values` reads."""
+        """The number of nodes that `node_values` can read. This fallback has only one."""
         return 1
 
     def node_values(self, number: int, /) -> list[bytes]:

@@ -206,7 +206,7 @@ class List(Packable):
         """
         if self.journal is not None:
             limit = min(abs(count), len(self.elements))
-            # From right to left, so that no removal shifts the index of the next one.
+            # Record the removals from right to left, so that none shifts the index of the next.
             for index in sorted(self.find(value, -1 if count < 0 else 1, limit), reverse=True):
                 self._keep(index, 0, [value])
         removed = self.elements.remove(value, count, self.limits.list_max_listpack_size)

@@ -50,7 +50,7 @@ SREM_BATCH_SIZE: Final = 1024
 """SPOP with a count is propagated as SREM commands with up to this many members each."""
 
 SPOP_REBUILD_RATIO: Final = 5
-"""SPOP rebuilds the set from the survivors if it pops at least this many members per survivor."""
+"""SPOP builds a new set if it pops at least this many times as many members as remain."""
 
 MIN_ESTIMATE_INTERVAL: Final = 1024
 """The minimum number of members between two checks of SUNIONCARD's estimate against LIMIT."""
@@ -367,7 +367,9 @@ def _find_all(ctx: Session, names: Sequence[bytes]) -> list[Set | None]:
     db = ctx.db
     found: list[Set | None] = []
     for name in names:
-        value = db.find(name)  # not `db.view`, since the result may be a copy of this set
+        # The faster `db.view` is unsafe here, because the operation's result may be a copy of this
+        # set.
+        value = db.find(name)
         if value is not None and type(value) is not Set:
             raise ReplyError(WRONG_TYPE)
         found.append(value)
@@ -389,7 +391,7 @@ def _offload_if_slow(ctx: Session, walked: Sequence[Set | None], lookups: int) -
 def _store(ctx: Session, name: bytes, members: Members | None, form: int, event: bytes) -> int:
     """Store ``members`` as the set at ``name``, or delete the key if there are none.
 
-    Returns their number. ``form`` is the initial encoding, as in :meth:`Set.from_members`.
+    Returns the number of members. ``form`` is the initial encoding, as in :meth:`Set.from_members`.
     """
     db = ctx.db
     if members is None or not len(members):
@@ -626,7 +628,7 @@ def sdiffstore(ctx: Session, argv: list[bytes]) -> Reply:
     form = INTSET
     size = len(first.elements)
     if size * (len(others) + 1) // 2 > size + sum(map(len, others)):
-        # Here Redis copies the first set and removes the other sets' members from the copy, so the
-        # result has the encoding of that copy.
+        # At these sizes, Redis copies the first set and removes the other sets' members from the
+        # copy, so the result has the encoding of that copy.
         form = choose_encoding(first.limits, first.elements, INTSET)
     return _store(ctx, argv[1], first.elements.merge(DIFFERENCE, others), form, b"sdiffstore")

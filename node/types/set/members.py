@@ -95,7 +95,7 @@ class PlainMembers(PlainFields):
         return merged
 
     def count(self, operation: int, others: list[PlainMembers], most: int, /) -> int:
-        """Return the size of the result of ``combine``, capped at the given limit."""
+        """Return the size of the result of ``combine``, capped at ``most``."""
         return min(most, len(self.combine(operation, others)))
 
     def summarize(self) -> tuple[int, int]:

@@ -32,7 +32,7 @@ class SetJournal(Journal):
 
     def roll_back(self, value: Collection) -> None:
         target = cast("Set", value)
-        target.form = HASHTABLE  # the only encoding that suits every intermediate state
+        target.form = HASHTABLE  # avoids conversions while the members are restored
         for member, existed in self._existed.items():
             if existed:
                 target.add(member)

@@ -27,7 +27,7 @@ BASE_BYTES: Final = 64 + EMPTY_BYTES
 MAX_INTSET_ENTRIES: Final = 1 << 30
 """The hard limit on the size of an intset, regardless of set-max-intset-entries."""
 MAX_BUCKETS_PER_READ: Final = 512
-"""Sets with up to this many buckets are iterated in a single read."""
+"""To iterate over a set with up to this many buckets, all members are listed at once."""
 ENCODINGS: Final = ("intset", "listpack", "hashtable")
 
 
@@ -37,7 +37,7 @@ class Set(Packable):
 
     `elements` may be read directly (see :mod:`.members`), but must be changed only through this
     class, which keeps `memory` up to date. `form` is the encoding that Redis would report, as an
-    index into ENCODINGS. Removing members never changes it.
+    index into ENCODINGS. Removing members never changes the encoding.
 
     >>> value = Set.from_members(Limits(), [b"2", b"1"])
     >>> value.encoding(), value.members()
@@ -90,9 +90,9 @@ class Set(Packable):
         return ENCODINGS[self.form]
 
     def prepare_for_insert(self, count: int) -> None:
-        """Convert to the hashtable encoding if a command adds more members than the limit.
+        """Convert to the hashtable encoding if ``count`` exceeds the current encoding's limit.
 
-        ``count`` includes members that already exist.
+        ``count`` is the number of members in the command, including any that already exist.
         """
         limits = self.limits
         form = self.form
@@ -125,7 +125,8 @@ class Set(Packable):
                     self.form = HASHTABLE
                 return
             elements.encoding = LISTPACK
-            # A listpack would hold the integers as strings of up to 20 characters.
+            # The existing integers, of up to 20 characters, must also fit within
+            # set-max-listpack-value.
             max_length = limits.set_max_listpack_value
             if max_length < 20 and any(
                 len(other) > max_length for other in elements.names(ALL_BUCKETS)

@@ -30,7 +30,7 @@ from sentrio.node.types.stream.value import Stream
 OBJECT_TYPE: Final = 6
 """Redis's object type number, which is mixed into the digest."""
 MAX_COMPARED_GROUPS: Final = 16
-"""If a stream has more consumer groups than this, the scrub compares only the number of groups."""
+"""With more consumer groups than this, master and replica compare only the number of groups."""
 
 
 def load(source: RdbInput, rdb_type: int, limits: Limits) -> ValueReader:
@@ -135,9 +135,10 @@ def read_part(value: Stream, part: Part) -> list[bytes]:
         for name in sorted(value.groups):
             group = value.groups[name]
             words += [name, format_id(group.last_id)]
-            # Compare only the owners of pending entries that still exist. Master and replica may
-            # differ in delivery times and counts, and in pending entries that were deleted from the
-            # stream, which a log of plain commands cannot restore.
+            # Compare only the owners, and only of pending entries that are still in the stream.
+            # Master and replica may differ in delivery times and counts. They may also differ in
+            # pending entries whose stream entry was deleted, because a log of plain commands cannot
+            # recreate those.
             for index, entry in enumerate(entries):
                 pending = group.pending.get(entry.id)
                 if pending is not None:

@@ -386,7 +386,8 @@ def xadd(ctx: Session, argv: list[bytes]) -> Reply:
             ctx.propagate(logged)
         if options is not None and options.producer and not had_producers and not ctx.is_replaying:
             propagate_producer_limits(ctx, name, stream)
-            # Record the IID again, because XCFGSET clears it on a replica that had other limits.
+            # Propagate the idempotent ID again. On a replica that had other limits, XCFGSET clears
+            # the recorded idempotent IDs.
             if identifier in stream:
                 ctx.propagate([b"XIDMPRECORD", name, options.producer, options.iid, text])
     return text
@@ -420,11 +421,12 @@ def _find_duplicate(
     if not ctx.is_replaying:
         known = producers.find(options.producer, options.iid, ctx.now)
         return -1 if known is None else known
-    # The propagated ID shows whether the master saw a duplicate. Follow that decision, regardless
-    # of which IIDs this server still tracks.
+    # In a replay, the propagated entry ID shows whether the master saw a duplicate. Follow the
+    # master's decision, regardless of which idempotent IDs this server still tracks.
     known = producers.find(options.producer, options.iid, 0)
     if options.id == AUTO_ID:
-        return stream.last_id if known is None else known  # Redis 8.8.0 propagates "*" here
+        # Redis 8.8.0 propagates a duplicate with the ID "*".
+        return stream.last_id if known is None else known
     return options.id if options.id <= stream.last_id or options.id == known else -1
 
 
@@ -457,7 +459,8 @@ def _choose_id(last: int, given: int, auto_sequence: bool, now: int) -> int:
     identifier = given
     if auto_sequence:
         if last >> 64 == given >> 64:
-            # If this millisecond's sequence numbers are exhausted, the check below fails.
+            # If this millisecond's sequence numbers are exhausted, use `last`, so that the check
+            # below raises the error.
             identifier = last + 1 if last & MAX_UINT64 != MAX_UINT64 else last
         elif identifier == 0:
             identifier = 1
@@ -658,7 +661,7 @@ def _read_range(ctx: Session, argv: list[bytes], start: int, end: int, reverse: 
 
 
 def offload_range(ctx: Session, value: Stream, low: int, high: int, limit: int) -> bool:
-    """Offload a read of up to ``limit`` entries from ``low`` to ``high``, if it is slow."""
+    """Offload a slow read of up to ``limit`` entries in an ID range to a forked child."""
     if not value.length:
         return False
     count = min(limit, value.length)

@@ -20,7 +20,10 @@ TIME_BUDGET_NS: Final = 500_000
 
 
 class ProducerCleanup(Component):
-    """Frees expired idempotent IDs (IIDs), also on replicas: the removal is not propagated."""
+    """Frees expired idempotent IDs (IIDs).
+
+    The removal is not propagated, so replicas run this component too.
+    """
 
     def tick(self, now_ns: int) -> None:
         engine = self.engine

@@ -27,7 +27,7 @@ MAX_CHUNK_ENTRIES: Final = 256
 """The maximum number of entries in one chunk of a `PendingList`."""
 
 UNKNOWN: Final = -1
-"""Marks an unknown `entries_read` counter, or the `active_time` of a consumer never active."""
+"""Marks an unknown `entries_read` counter, or a consumer without an `active_time` yet."""
 
 PENDING_BYTES: Final = 64 + 48 + 2 * 18
 """The memory of a pending entry: the object, its ID, and its slots in two pending lists."""
@@ -103,7 +103,7 @@ class PendingEntry:
 class PendingList:
     """A pending entries list (PEL), ordered by ID.
 
-    The entries are stored in chunks, so that an insertion in the middle shifts only a few.
+    The entries are stored in chunks, so that an insertion in the middle shifts only one chunk.
     """
 
     __slots__ = ("_ids", "_entries", "_starts", "count")
@@ -247,8 +247,8 @@ class ClaimQueue:
     entry is pushed again, and stale items are dropped when they reach the top.
 
     `awaited_time` is the delivery time of the entry that a blocked reader is waiting to claim.
-    Adding an entry with an earlier time sets `needs_wakeup`, because that reader's timer is then
-    too late.
+    Adding an entry with an earlier time sets `needs_wakeup`, because the reader's timer would then
+    fire too late.
     """
 
     __slots__ = ("_pending", "_heap", "accounted", "needs_wakeup", "awaited_time")
@@ -464,7 +464,7 @@ class ConsumerGroup:
         """Reallocate a chunk of pending entries. Return the next cursor, which is 0 at the end.
 
         An entry, its ID and its owner's name are each referenced from several lists. The
-        defragmenter cannot move such objects, so they are recreated here.
+        defragmenter cannot move objects with several references, so they are recreated here.
         """
         chunks = self.pending.chunks
         if cursor >= len(chunks):

@@ -42,7 +42,7 @@ BLOCK_BYTES: Final = 112 + 8
 LAZY_APPEND_BYTES: Final = 16384
 """Above this size, appended entries are buffered and joined on the next read.
 
-Otherwise every append would copy the whole block. Blocks of the default size stay below it.
+Otherwise every append would copy the whole block. Blocks of the default size stay below this limit.
 """
 
 UNKNOWN_COUNT: Final = 65535
@@ -78,7 +78,8 @@ def _to_signed(difference: int) -> i64:
 
 def _add(base: int, difference: i64) -> int:
     """Add a stored signed difference to `base`, wrapping to an unsigned 64-bit number."""
-    # The sum of an `int` and an `i64` would be an `i64`, which may be too small.
+    # Convert to `int` first. In compiled code, the sum of an `int` and an `i64` is an `i64`, which
+    # could overflow.
     unbounded: int = difference
     number = base + unbounded
     return number if 0 <= number <= _MAX_SMALL_INT else number & MAX_UINT64
@@ -455,7 +456,7 @@ class EntryBlock:
         return deleted
 
     def truncate_after(self, last: int) -> None:
-        """Drop the entries after an ID. They must all be tombstones, and one entry must remain."""
+        """Drop the entries after an ID. They must be tombstones, and an entry must remain."""
         data = self.data
         end: i64 = len(data)
         while self.last_id > last:
@@ -567,7 +568,8 @@ def _check(block: EntryBlock, fields: i64) -> None:
         count: i64 = fields
         if not flags & SAME_FIELDS:
             count = read_integer(data, at)
-            # Doubling a huge count could overflow.
+            # Doubling a huge count could overflow. Replace an invalid count with `left`, so that
+            # the next check rejects it.
             count = count * 2 + 1 if 0 < count < left else left
         if count + 4 > left:
             raise ValueError("Stream entry with a wrong number of fields")

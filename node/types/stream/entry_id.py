@@ -56,7 +56,8 @@ def parse_id_part(text: bytes) -> int | None:
 def parse_id(text: bytes, default_sequence: int) -> int | None:
     """Parse an ID, or return None if it is invalid (``streamGenericParseIDOrReply``).
 
-    `default_sequence` completes a bare timestamp. The caller handles "-", "+" and "5-*".
+    `default_sequence` is used if the text has only a timestamp. The caller must handle the special
+    forms "-", "+" and "<ms>-*".
     """
     if len(text) > MAX_ID_BYTES:
         return None

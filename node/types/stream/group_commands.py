@@ -211,7 +211,7 @@ def xgroup_destroy(ctx: Session, argv: list[bytes]) -> Reply:
         return 0
     ctx.db.changed_quietly(argv[2], value)
     ctx.db.notify(EVENT_STREAM, b"xgroup-destroy", argv[2])
-    # Clients that are blocked on the group get an error.
+    # Wake the clients that are blocked on the group, so that they get a NOGROUP error.
     ctx.db.signal_ready(argv[2])
     return 1
 
@@ -316,7 +316,7 @@ def xack(ctx: Session, argv: list[bytes]) -> Reply:
 class _NackOptions:
     """The options of XNACK.
 
-    ids    the entries to release
+    ids    the entries to take away from their consumers
     mode   how the delivery count changes: SILENT, FAIL or FATAL, in lower case
     count  the new delivery count (RETRYCOUNT), or -1 to derive it from the mode
     force  whether to add entries that are not pending
@@ -514,7 +514,7 @@ class _ClaimOptions:
                     b"ERR Unrecognized XCLAIM option '%b'" % cut_at_nul(args.previous())
                 )
         if self.time < 0 or (self.time > now and not ctx.is_replaying):
-            # Tolerate clock skew between the client and this server.
+            # An impossible time is not an error, because the client's clock may be skewed.
             self.time = now
 
     @staticmethod
@@ -556,7 +556,8 @@ def xclaim(ctx: Session, argv: list[bytes]) -> Reply:
         pel_entry = group.pending.get(identifier)
         if pel_entry is None and not claim.force:
             continue
-        # With JUSTID, the entry need not be decoded. Replicas receive such XCLAIMs in bulk.
+        # With JUSTID, skip decoding the entry. This matters on replicas, which receive one such
+        # XCLAIM for every delivered entry.
         entry = None if claim.just_id else value.get(identifier)
         if entry is None and not (claim.just_id and identifier in value):
             if pel_entry is not None:

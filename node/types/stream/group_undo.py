@@ -15,9 +15,9 @@ if TYPE_CHECKING:
 class GroupJournal:
     """Records a group's old position, consumers and pending entries for a rollback.
 
-    Only the consumers and entries that are touched are recorded. The journal sets
-    ``ConsumerGroup.journal`` until :meth:`close`, and adds the size of its records to
-    ``parent.size``.
+    Only the consumers and entries that are touched are recorded. The journal installs itself as
+    ``group.journal`` until :meth:`close` is called. It adds the size of its records to the size of
+    ``parent``, the stream's journal.
     """
 
     __slots__ = (
@@ -35,7 +35,7 @@ class GroupJournal:
         queue = group.claim_queue
         self._queue_bytes = -1 if queue is None else queue.accounted  # -1: there was no queue
         self._needs_wakeup = queue is not None and queue.needs_wakeup
-        # The seen time and the active time of consumers. None: the consumer did not exist.
+        # Each consumer's old (seen time, active time), or None if the consumer did not exist.
         self._consumers: dict[bytes, tuple[int, int] | None] = {}
         self._entries: dict[int, PendingEntry | None] = {}  # None: the ID was not pending
 

@@ -26,7 +26,7 @@ from sentrio.node.types.stream.value import UNLIMITED, Stream
 GROUP: Final = Group("stream")
 
 DEFAULT_FULL_COUNT: Final = 10
-"""How many entries XINFO STREAM FULL lists of each kind, unless COUNT is given."""
+"""The default COUNT of XINFO STREAM FULL, which limits each list of entries or pending entries."""
 
 GROUP.container("xinfo", since="5.0.0", summary="Contains the commands that describe streams.")
 

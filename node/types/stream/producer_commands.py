@@ -95,7 +95,8 @@ def xidmprecord(ctx: Session, argv: list[bytes]) -> Reply:
     if identifier not in value:
         raise ReplyError(b"ERR No such message in stream")
     known = value.get_producers().find(producer, iid, 0)
-    # In a replay, a known IID with a different entry ID must have expired on the master.
+    # If a replayed command maps a known IID to a different entry, the old mapping must have expired
+    # on the master, so overwrite it.
     if known is None or (known != identifier and ctx.is_replaying):
         if value.producers is None and not ctx.is_replaying:
             propagate_producer_limits(ctx, name, value)

@@ -32,7 +32,7 @@ class ProducerIndex(ValueIndex):
         self.keys.pop(key, None)
 
     def clean_up(self, db: Database, key: bytes) -> None:
-        """Free a stream's expired IIDs, and move its key to the end. Clients see no change."""
+        """Free a stream's expired idempotent IDs, and move its key to the end of `keys`."""
         value = db.stored(key)
         assert isinstance(value, Stream)
         value.expire_iids(db.keyspace.now)

@@ -143,10 +143,10 @@ def _rotate(number: int) -> int:
 
 
 def derive_iid(words: list[bytes]) -> bytes:
-    """Return the IID that IDMPAUTO derives from an entry's fields and values, in any order.
+    """Return the IID that IDMPAUTO derives from an entry's field-value pairs.
 
-    The hash matches Redis's, so duplicates are still recognized after a failover between Sentrio
-    and Redis.
+    The order of the pairs does not matter. The hash matches Redis's, so duplicates are still
+    recognized after a failover between Sentrio and Redis.
     """
     import xxhash  # imported lazily, since few servers need it
 

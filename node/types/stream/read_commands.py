@@ -2,8 +2,8 @@
 
 Both may block until new entries arrive, and are then re-executed from the start. With CLAIM,
 XREADGROUP also returns pending entries that have been idle long enough, and a blocked call is also
-re-executed when the first entry reaches that idle time. XREADGROUP is propagated as its effects:
-the new owners of the entries and the group's position.
+re-executed as soon as a pending entry reaches that idle time. XREADGROUP is propagated as its
+effects: the new owners of the entries and the group's position.
 """
 
 # Compiled by mypyc.
@@ -54,7 +54,7 @@ class ReadOptions:
     max_count  the maximum number of entries in total; 0 for no limit
     max_size   the reply size in bytes at which no more entries are added; 0 for no limit
     timeout    in milliseconds; 0 to block forever, -1 not to block
-    ack        whether new entries become pending (no NOACK)
+    ack        whether delivered entries become pending; False with NOACK
     min_idle   CLAIM's minimum idle time in milliseconds; -1 without CLAIM
     keys       the stream keys
     ids_index  the index of the first ID argument
@@ -326,8 +326,8 @@ def xreadgroup(ctx: Session, argv: list[bytes]) -> Reply:
     starts: list[int] = []
     for name in options.keys:
         value = find_typed(db, name, Stream)
-        # Save the key in the undo log explicitly: as in Redis, the command declares its keys as
-        # read-only.
+        # Save the key in the undo log explicitly. XREADGROUP changes the stream but, as in Redis,
+        # declares its keys as read-only, so they are not saved automatically.
         db.keep(name)
         if value is None or value.edit_group(options.group) is None:
             raise ReplyError(
@@ -368,7 +368,7 @@ def xreadgroup(ctx: Session, argv: list[bytes]) -> Reply:
                 db.changed_quietly(name, value)
                 owned = len(entries) if options.ack else 0
         if not owned and len(group.consumers) > known:
-            # If the consumer got any entries, the propagated XCLAIM already creates it.
+            # The consumer is new, and no XCLAIM was propagated that would create it implicitly.
             ctx.propagate([b"XGROUP", b"CREATECONSUMER", name, options.group, options.consumer])
     reply = response.finish()
     if reply is not None:
@@ -457,7 +457,7 @@ def _deliver(
     consumer: Consumer,
     entries: list[StreamEntry],
 ) -> None:
-    """Advance a group over new entries, and make them pending for a consumer."""
+    """Move a group past new entries and, without NOACK, make them pending for a consumer."""
     now = ctx.now
     should_propagate = bool(ctx.engine.command_log.readers)
     newly_pending = 0
@@ -559,8 +559,8 @@ def _claim(
                 out, entry, max(now - pel_entry.delivery_time, 0), pel_entry.delivery_count
             )
             pel_entries.append(pel_entry)
-    # Reassign only after the loop, which would otherwise find the same entries again if the minimum
-    # idle time is 0.
+    # Reassigning puts an entry back in the queue. If that were done inside the loop above, a
+    # minimum idle time of 0 would make the loop claim the same entries again.
     for pel_entry in pel_entries:
         group.reassign(pel_entry, consumer, now)
         pel_entry.count_delivery()
@@ -616,8 +616,8 @@ def propagate_claim(
 ) -> None:
     """Propagate the state of a pending entry as XCLAIM. ``text`` is its formatted ID.
 
-    An entry without an owner is passed only if it was deleted from the stream. It is propagated as
-    XACK.
+    An entry without an owner is propagated as XACK instead. Callers pass such an entry only if it
+    has been deleted from the stream.
     """
     if pel_entry.owner is None:
         ctx.propagate([b"XACK", name, group_name, text])

@@ -2,7 +2,7 @@
 
 Each group lists its pending entries, and each consumer the IDs of the entries that it owns. Newer
 RDB types add fields: type 2 the counters behind XINFO's `lag`, type 3 the consumers' active times,
-type 4 the idempotent IDs, and type 5 the entries released by XNACK.
+type 4 the idempotent IDs, and type 5 the pending entries that XNACK has left without an owner.
 """
 
 # Compiled by mypyc.
@@ -196,7 +196,7 @@ class StreamReader(ValueReader):
         self._remaining -= 1
 
     def _begin_nacked(self, source: RdbInput) -> None:
-        """Start reading the entries released by XNACK, which are stored in claim order."""
+        """Start reading the ownerless (XNACK) entries, stored in the order CLAIM takes them."""
         self._remaining = source.read_length()
         if self._remaining != self._group.nacked_count:
             raise ValueError("Pending entry without a consumer")
@@ -213,7 +213,8 @@ class StreamReader(ValueReader):
         duration = source.read_length()
         max_size = source.read_length()
         self._remaining = source.read_length()
-        # Redis saves limits for every stream, but they usually equal the configured defaults.
+        # Redis saves limits for every stream. They usually equal the configured defaults, in which
+        # case this call does nothing.
         self._stream.set_producer_limits(duration, max_size)
         self._phase = PRODUCERS
 

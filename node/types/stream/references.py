@@ -24,8 +24,8 @@ class ReferencePolicy:
     """Applies one policy to a series of entries, and records the effects for propagation.
 
     acknowledged  the IDs removed from pending lists, by group name
-    last_id       the ID of the last entry released for deletion
-    has_skipped   whether a referenced entry was kept although a later one was released
+    last_id       the ID of the last entry that `release` allowed to be deleted
+    has_skipped   whether an entry before `last_id` was kept because it is still referenced
     """
 
     __slots__ = ("_groups", "_seen_referenced", "acknowledged", "last_id", "policy", "has_skipped")
@@ -41,7 +41,7 @@ class ReferencePolicy:
     def acknowledge(self, group: bytes, identifier: int) -> bool:
         """Acknowledge an entry for a group. Return whether it was pending.
 
-        The caller must eventually account for the memory of all entries in `acknowledged`.
+        The caller must later subtract the entries in `acknowledged` from the stream's memory.
         """
         if not self._groups[group].acknowledge(identifier):
             return False

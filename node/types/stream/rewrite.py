@@ -37,7 +37,8 @@ def rewrite(key: bytes, value: Stream) -> Iterator[list[bytes]]:
         yield from _rewrite_producers(key, value, value.producers)
     yield from _rewrite_groups(key, value)
     if deleted:
-        # Unlike XDEL, trimming does not raise the maximum deleted ID.
+        # Remove the placeholders before the first live entry with XTRIM, because XDEL would raise
+        # the stream's maximum deleted ID. Only the remaining placeholders need XDEL.
         trimmed = bisect_left(deleted, value.first_id) if value.length else len(deleted)
         kept = value.length + len(deleted) - trimmed
         yield ([b"XTRIM", key, b"MAXLEN", b"%d" % kept])
@@ -86,7 +87,8 @@ def _rewrite_groups(key: bytes, value: Stream) -> Iterator[list[bytes]]:
                     *(b"JUSTID", b"FORCE"),
                 ]
             )
-        # Preserve the order of the XNACKs, which is the claim order.
+        # Recreate the entries without an owner in the order in which XNACK was applied to them,
+        # because XREADGROUP CLAIM hands them out in that order.
         for count, pel_entries in groupby(group.list_nacked(), _get_count):
             free = iter(pel_entries)
             while batch := [

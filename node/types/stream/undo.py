@@ -82,7 +82,7 @@ class StreamJournal(Journal):
             self.size += RECORD_BYTES
 
     def keep_producer(self, producers: Producers, name: bytes) -> None:
-        """Record a producer's IIDs before they change. There are at most ``Producers.max_size``."""
+        """Copy a producer's idempotent IDs (at most ``Producers.max_size``) before they change."""
         if name not in self._iids:
             iids = producers.iids.get(name)
             self._iids[name] = None if iids is None else iids.copy()

@@ -50,7 +50,7 @@ class Stream(Collection):
     entries_added   the number of entries ever added
     groups          the consumer groups by name; see `edit_group`
     blocks          the entries; read-only for callers
-    producers       the IIDs and IDMP limits; None until first needed, and until then the
+    producers       the idempotent IDs (IIDs) and IDMP limits, or None, in which case the
                     configured limits apply
 
     Unlike other collections, a stream keeps its key when it becomes empty.
@@ -92,7 +92,10 @@ class Stream(Collection):
         self.producers: Producers | None = None
 
     def __len__(self) -> int:
-        """Return the number of items to free. It is at least 1, so an empty stream is kept."""
+        """Return the cost of freeing the stream: 1 plus its entries, pending entries and IIDs.
+
+        The result is never 0, so the key of an empty stream is not deleted.
+        """
         size = 1 + self.length
         for group in self.groups.values():
             size += len(group.pending)
@@ -282,8 +285,8 @@ class Stream(Collection):
     ) -> int:
         """Like `trim`, but delete only the entries that the policy in `references` allows.
 
-        Entries are deleted individually. Block boundaries only determine where `limit` takes effect
-        and where the scan ends: at the first block that is not entirely past the threshold.
+        Entries are deleted individually, but `limit` is checked once per block. The scan ends with
+        the first block that contains an entry that `max_length` or `min_id` retains.
         """
         blocks = self.blocks
         deleted = 0
@@ -320,8 +323,8 @@ class Stream(Collection):
     def set_last_id(self, identifier: int) -> None:
         """Set `last_id`, which must not be lower than the ID of any live entry."""
         blocks = self.blocks
-        # Drop tombstones above the new last ID: their IDs may be reused, which would break the
-        # order.
+        # Drop tombstones above the new last ID: new entries could otherwise be appended after
+        # tombstones with higher IDs, and the IDs would no longer be sorted.
         while blocks and blocks[-1].last_id > identifier:
             block = blocks[-1]
             if block.live:
@@ -546,7 +549,7 @@ class Stream(Collection):
             else:
                 self.memory -= CONSUMER_BYTES + measure_name(name)
         if removed < budget:
-            # This drops the last references to the pending entries, and so frees them.
+            # The consumers are gone, so draining the group's list actually frees the entries.
             count = group.pending.drain(budget)
             self.account_pending(-count)
             removed += count

@@ -28,7 +28,7 @@ NEAR_BITS: Final = 1 << 24
 BAD_OFFSET: Final = b"ERR bit offset is not an integer or out of range"
 BAD_BIT: Final = b"ERR bit is not an integer or out of range"
 
-# The number of bytes compared at once when skipping uniform regions.
+# The number of bytes compared at once when skipping regions of all zeros or all ones.
 _CHUNK_BYTES: Final = 8192
 
 _UNIFORM_CHUNKS: Final = (bytes(_CHUNK_BYTES), b"\xff" * _CHUNK_BYTES)

@@ -23,7 +23,8 @@ DIFF1: Final = 5  # bits set in at least one other source, but not in the first
 ANDOR: Final = 6  # bits set in the first source and in at least one other source
 ONE: Final = 7  # bits set in exactly one source
 
-# The number of bytes converted to one integer at a time: fast, without making a large copy.
+# The number of bytes converted to one integer at a time. Chunks of this size are large enough to be
+# fast, and avoid copying the whole string.
 _CHUNK_BYTES: Final = 8192
 _ZERO_CHUNK: Final = bytes(_CHUNK_BYTES)
 
@@ -97,7 +98,7 @@ def _add_dense(value: bytearray, element: bytes) -> bool:
     bit = (found >> 6) * 6
     at = 16 + bit // 8
     shift = bit & 7
-    # A register spills into the next byte only if it starts after bit 2.
+    # A 6-bit register extends into the next byte only if it starts after bit 2.
     word = value[at] | (value[at + 1] << 8 if shift > 2 else 0)
     if word >> shift & 63 >= count:
         return False

@@ -178,7 +178,11 @@ def _set(
     refused: Reply,
     operand: bytes | None = None,
 ) -> Reply:
-    """Execute SET or one of its older variants, and reply ``done`` or ``refused``."""
+    """Execute SET, SETEX or PSETEX.
+
+    Return ``done`` if the key was set, or ``refused`` if a condition such as NX failed. With the
+    GET option, return the old value in both cases.
+    """
     db = ctx.db
     deadline = None if time is None else parse_deadline(ctx, time, flags)
     if flags & GET:
@@ -186,7 +190,8 @@ def _set(
         if type(done) is bytearray:
             done = bytes(done)
         refused = done
-    # XX only peeks, since overwriting the key updates its access time anyway.
+    # XX uses `peek`, which does not update the key's access time, because overwriting the key
+    # updates that time anyway.
     if (flags & NX and db.find_for_write(name) is not None) or (
         flags & XX and db.peek(name) is None
     ):
@@ -588,7 +593,7 @@ def incrbyfloat(ctx: Session, argv: list[bytes]) -> Reply:
     else:
         db.replace(name, text)
     db.changed(name, None, EVENT_STRING, b"incrbyfloat")
-    # Propagate the result, not the increment: another machine may round differently.
+    # Propagate the result, not the increment, because a replica may round differently.
     ctx.propagate([b"SET", name, text, b"KEEPTTL"])
     return text
 
@@ -796,8 +801,8 @@ def lcs_command(ctx: Session, argv: list[bytes]) -> Reply:
         raise ReplyError(
             b"ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"
         )
-    # The cost is estimated at 1 ns per four table cells. A machine step covers 30 cells, but the
-    # algorithm also allocates integers.
+    # Estimate 1 ns per four table cells. The bit-parallel algorithm handles 30 cells per word
+    # operation, but it also spends time allocating large integers.
     offload(ctx, len(a) * len(b) // 4)
     if only_length:
         return lcs.measure(a, b)

@@ -10,7 +10,7 @@ XZERO ``01nnnnnn nnnnnnnn`` n + 1 registers that are 0
 VAL   ``1vvvvvnn``          n + 1 registers that are v + 1
 ===== ===================== ==============================
 
-The header caches the last estimate. Its highest bit is set when the cache is stale.
+The header caches the last estimate. The highest bit of that field is set when the cache is stale.
 
 The estimator is algorithm 6 of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog
 sketches" (2017).
@@ -244,7 +244,8 @@ class HllEditor:
 def _raise_dense(value: bytearray, index: int, count: int) -> bool:
     at = HEADER_BYTES + index * 6 // 8
     shift = index * 6 & 7
-    # Read the next byte only if needed: the last register ends with the string.
+    # Read the next byte only if the register extends into it. For the last register, there is no
+    # next byte.
     word = value[at] | (value[at + 1] << 8 if shift > 2 else 0)
     if word >> shift & 63 >= count:
         return False

@@ -154,7 +154,7 @@ def pfcount(ctx: Session, argv: list[bytes]) -> Reply:
         except CorruptHllError:
             raise ReplyError(CORRUPT) from None
         if ctx.engine.keyspace.expiry_inhibitors & REPLICA_ROLE and not ctx.is_replaying:
-            return found  # skip the cache: a replica's bytes must match its master's
+            return found  # do not cache it: a replica's bytes must match its master's
         target = bytearray(value)
         target[8:HEADER_BYTES] = found.to_bytes(8, "little")
         db.replace(name, target)

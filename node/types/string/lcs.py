@@ -3,12 +3,13 @@
 Redis fills a table of (n + 1)(m + 1) lengths, one cell at a time. This module uses Hyyrö's
 bit-parallel algorithm instead. Each row is one integer, in which bit j is set if the length grows
 from column j to j + 1, and is derived from the previous row by an addition and a few logical
-operations. That takes about n * m / 30 machine steps, and 1/32 of the memory of Redis's table.
+operations. That takes about n * m / 30 word operations, and 1/32 of the memory of Redis's table.
 
 The longest subsequence and its alignment are not unique, so the backtracking follows Redis's
 exactly. It starts at the far corner and takes the diagonal on equal bytes. Otherwise it moves in
-the direction that preserves the length, preferring ``b``. Rows run along the longer string, and
-consecutive steps in one direction are taken at once, so backtracking costs no more than the table.
+the direction that preserves the length, and back along ``b`` if both directions do. Rows run along
+the longer string, and consecutive steps in one direction are taken at once, so backtracking costs
+no more than the table.
 
 >>> find(b"ohmytext", b"mynewtext")
 (b'mytext', [(4, 5, 4), (2, 0, 2)])

@@ -122,7 +122,7 @@ def save(out: BytesWriter, value: SortedSet, rdb_type: int, compress: bool) -> I
         write_string(out, encode_listpack(_list_scores(value)), compress)
         return
     write_length(out, len(value))
-    # Save in descending order, as Redis does, because its skiplist loads fastest that way.
+    # Save in descending order, as Redis does, because Redis rebuilds a skiplist fastest that way.
     for stop in range(len(value), 0, -CHUNK_ELEMENTS):
         for score, member in value.range(stop - CHUNK_ELEMENTS, stop, True):
             write_string(out, member, compress)

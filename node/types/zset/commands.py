@@ -239,8 +239,8 @@ def _apply(
 def zincrby(ctx: Session, argv: list[bytes]) -> Reply:
     increment = parse_float(argv[2])
     if increment is None:
-        # Redis also parses ZADD's options here, and then reports the missing pair as a syntax
-        # error.
+        # Redis parses ZINCRBY like ZADD. If the increment is the name of a ZADD option, it
+        # therefore finds no score-member pair and reports a syntax error.
         option = argv[2].lower() in _ADD_OPTIONS
         raise ReplyError(SYNTAX_ERROR if option else NOT_A_FLOAT)
     db = ctx.db
@@ -498,7 +498,7 @@ class RangeSpec:
         self.lex_max: LexBound = None
 
     def parse_bounds(self, first: bytes, last: bytes) -> bool:
-        """Parse both bounds, in argument order: with ``reverse``, the upper bound comes first.
+        """Parse both bounds. In a reversed score or lex range, the upper bound comes first.
 
         Returns False if no member can match, because the range starts at ``+`` or ends at ``-``.
         """
@@ -671,7 +671,7 @@ def zrange(ctx: Session, argv: list[bytes]) -> Reply:
     with_scores = argc == 5 and argv[4].lower() == b"withscores"
     if argc > 4 and not with_scores:
         return _range(ctx, argv, None, None)
-    # A fast path for the most common form.
+    # Fast path for the most common form: a range of ranks, optionally WITHSCORES.
     first = integer(argv[2])
     last = integer(argv[3])
     value = ctx.db.view(argv[1])

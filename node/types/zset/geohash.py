@@ -31,7 +31,8 @@ ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 INT64_LIMIT: Final = 9223372036854775808.0  # 2**63, the smallest number that overflows an int64
 
 _RADIAN: Final = 0.017453292519943295  # pi / 180
-# Compiled code would look up `math.asin` on every call. It does not do so for `math.sin`.
+# This alias saves compiled code a lookup of `math.asin` on every call. Functions such as `math.sin`
+# need no alias, because mypyc calls them directly.
 _asin: Final = math.asin
 
 
@@ -183,7 +184,7 @@ def haversine_distance(
 class Shape:
     """A search area around a center: a circle, or a rectangle if ``radius`` is negative.
 
-    For a polygon, ``polygon`` holds the vertices, and the rectangle is its bounding box.
+    For a polygon, ``polygon`` holds the vertices, and the rectangle is a square that encloses them.
     """
 
     __slots__ = (

@@ -98,7 +98,10 @@ class LargeScores:
         return entries
 
     def drop_last(self, count: int) -> None:
-        """Free about `count` members. Only this method may be called afterwards."""
+        """Free about `count` members, as one step of freeing the whole container.
+
+        The map and the ranking drop different members, so lookups are invalid afterwards.
+        """
         self.ranking.drop_last(self.map.drain(count))
 
     # Lookups by rank or score.

@@ -5,9 +5,9 @@ the result unspecified. For clients that rely on it anyway, this module reproduc
 (`t_zset.c`, ``zzlFirstInLexRange``, ``zslFirstInLexRange`` and their reverse counterparts): it
 starts at the first member that satisfies one bound, and stops at the first that violates the other.
 
-In a listpack, Redis finds the start by linear search. In a skiplist, the start depends on the
-random node levels unless all out-of-range members are at one end, so binary search is just as
-faithful.
+In a listpack, Redis finds the start by linear search. In a skiplist, this module uses binary
+search, which matches Redis if all out-of-range members are at one end. In all other cases, Redis's
+own result depends on the random levels of the skiplist nodes and cannot be reproduced.
 """
 
 # Compiled by mypyc.

@@ -1,7 +1,7 @@
 """Unions, intersections and differences of sorted sets (Redis's ``t_zset.c``).
 
-Inputs may also be sets, whose members have the score 1. Unions and intersections begin with the
-smallest input, which also determines the order in which scores are added.
+Inputs may also be sets, whose members have the score 1. Unions and intersections process their
+inputs from the smallest to the largest, so scores are also summed in that order.
 """
 
 # Compiled by mypyc.

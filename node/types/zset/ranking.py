@@ -33,7 +33,7 @@ UNCHANGED: Final = 0
 UPDATED: Final = 1
 """FULL, UNCHANGED and UPDATED are the results of ``put`` when it adds no member.
 
-For a new member it returns the container's memory in bytes, which is larger than all three.
+For a new member, ``put`` returns the container's size in bytes, which exceeds all three constants.
 """
 
 CHUNK_SIZE: Final = 512

@@ -22,7 +22,7 @@ SCORE: Final = Struct("d")
 
 
 class PlainScoreMap:
-    """The pure-Python score map, which stores scores as the values of hash fields."""
+    """The pure-Python score map, which stores packed scores in the hash type's container."""
 
     __slots__ = ("_fields",)
 

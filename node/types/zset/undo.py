@@ -32,7 +32,8 @@ class SortedSetJournal(Journal):
     def roll_back(self, value: Collection) -> None:
         target = cast("SortedSet", value)
         target.compact = False
-        # Remove all changed members first, because an update would treat 0 and -0 as equal.
+        # Remove the changed members and add them back. Updating them in place would not restore the
+        # sign of a zero score, because `add` treats 0 and -0 as equal.
         for member in self._scores:
             target.remove(member)
         for member, score in self._scores.items():

@@ -62,8 +62,8 @@ class SortedSet(Packable):
     def __init__(self, limits: Limits, first: bytes = b"", expected: int = 0) -> None:
         """Make an empty sorted set for a command that is about to add `expected` members.
 
-        Redis chooses the encoding by this number, which includes duplicates, and by the first
-        member.
+        As in Redis, the initial encoding depends on `expected`, which counts duplicates too, and on
+        the length of `first`, the first member to be added.
         """
         self.limits = limits
         self.accounted = 0
@@ -94,7 +94,7 @@ class SortedSet(Packable):
 
     @property
     def packable_elements(self) -> Scores | None:
-        """The container if the sorted set can be packed (it is small and compact), or None."""
+        """The container for the key table to pack, or None unless it is small and `compact`."""
         scores = self.scores
         return None if not self.compact or isinstance(scores, LargeScores) else scores
 
@@ -248,7 +248,7 @@ class SortedSet(Packable):
         return start, max(start, stop)
 
     def mixed_score_lex_range(self, low: LexBound, high: LexBound) -> LexRange | None:
-        """Return a `LexRange` if the scores differ, or None if `span_members` applies."""
+        """Return a `LexRange`, or None if all scores are equal (use `span_members` then)."""
         scores = self.scores
         if not len(scores) or scores.first_score() == scores.last_score():
             return None

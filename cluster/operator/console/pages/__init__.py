@@ -1,4 +1,4 @@
-"""The console's URLs. The submodules have the handlers, and :mod:`.handling` their shared code."""
+"""The console's URLs. The handlers are in the submodules, and share :mod:`.handling`."""
 
 from __future__ import annotations
 

@@ -49,13 +49,13 @@ PROCESS_ACTIONS: Final = {
 
 @page
 async def show_actions(visit: Visit) -> Response:
-    """Show the actions, and the progress of the last one."""
+    """Show the available actions, and the progress of the most recently started one."""
     return visit.render("actions.html", shards=group_shards(visit.console.survey))
 
 
 @page
 async def show_playground(visit: Visit) -> Response:
-    """Show the shop's counts, and all processes with their faults."""
+    """Show the sample shop's order counts, and all processes with their injected faults."""
     playground = _get_playground(visit)
     shards = group_shards(visit.console.survey)
     return visit.render("playground.html", playground=playground, shards=shards)
@@ -81,7 +81,7 @@ async def confirm(visit: Visit) -> Response:
 
 @page
 async def perform(visit: Visit) -> Response:
-    """Carry out a harmless action of the playground."""
+    """Carry out a playground action that needs no confirmation."""
     name = visit.request.path_params["action"]
     visit.require_changes_allowed()
     playground = await within_timeout(_enter_playground(visit))

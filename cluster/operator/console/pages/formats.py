@@ -17,7 +17,7 @@ from sentrio.node.protocol.slots import find_ranges
 from sentrio.node.protocol.words import quote_if_needed
 
 MAX_URL_LENGTH: Final = 8000
-"""Proxies and servers limit the length of a URL."""
+"""The maximum length of a link to a key's page. Proxies and servers reject very long URLs."""
 MAX_RANGES_SHOWN: Final = 3
 
 
@@ -47,17 +47,17 @@ def format_size(count: int | None) -> str:
 
 
 def format_number(number: int | None) -> str:
-    """Return a number with separators."""
+    """Return a number with thousands separators, or a dash for None."""
     return "–" if number is None else f"{number:,}"
 
 
 def format_count(number: int, noun: str) -> str:
-    """Return a number of things: `1 key`, `3,000 keys`."""
+    """Return a count with its noun, such as `1 key` or `3,000 keys`."""
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
 def format_slots(slots: int) -> str:
-    """Return the first ranges of a bitmap of slots."""
+    """Format a bitmap of slots as its first few ranges, and the number of remaining ranges."""
     ranges = find_ranges(slots)
     words = [str(a) if a == b else f"{a}–{b}" for a, b in ranges[:MAX_RANGES_SHOWN]]
     rest = len(ranges) - len(words)

@@ -79,7 +79,7 @@ async def show_value(visit: Visit) -> Response:
 
 @page
 async def show_analysis(visit: Visit) -> Response:
-    """Show the biggest and the hottest keys and the memory by prefix, as far as they are known."""
+    """Show the analysis results so far: the biggest keys, the hottest keys and memory by prefix."""
     reports = visit.account.reports
     reports.routers = [each.address for each in visit.console.survey.routers if each.is_reachable]
     patterns = reports.key_patterns.request() if reports.routers else None

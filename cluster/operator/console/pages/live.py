@@ -39,7 +39,10 @@ async def list_samples(visit: Visit) -> Response:
 
 @page
 async def show_status(visit: Visit) -> Response:
-    """Return a page with nothing but the header, for the pages whose content is not live."""
+    """Return a page with only the header.
+
+    Pages without live content reload their header from this page.
+    """
     return visit.render("base.html")
 
 

@@ -16,7 +16,7 @@ BUSIEST_SLOTS: Final = 5
 
 
 class ShardOverview(NamedTuple):
-    """A master, and the nodes that follow it or that it has replaced."""
+    """A master, with its replicas and any former masters that it has replaced."""
 
     master: NodeStatus
     others: list[NodeStatus]

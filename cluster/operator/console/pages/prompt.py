@@ -14,7 +14,7 @@ from sentrio.cluster.operator.prompt.precautions import may_have_secret
 
 @page
 async def show_prompt(visit: Visit) -> Response:
-    """Show the prompt. It begins at a router if there is one, since that serves all keys."""
+    """Show the prompt. Its default target is a router, if any, since a router serves all keys."""
     survey = visit.console.survey
     targets = sorted([*survey.routers, *survey.nodes], key=lambda each: not each.is_reachable)
     visit.account.reports.commands.request()

@@ -19,7 +19,7 @@ SECRET: Final = re.compile(r"(pass|password|auth|secret)$")
 
 
 async def read_configuration(call: Caller, address: Address) -> Listing:
-    """Return all directives. Raises ErrorReply, Unreachable."""
+    """Return a server's configuration, with secrets hidden. Raises ErrorReply, Unreachable."""
     directives = parse_pairs(await call(address, "CONFIG", "GET", "*"))
     rows = [
         [name, "(hidden)" if value and SECRET.search(name) else value or ""]
@@ -40,7 +40,8 @@ async def show_server(visit: Visit) -> Response:
     """Show a server, and the listing that `tab` names."""
     server = visit.find_server(visit.request.path_params["address"])
     tab = visit.get("tab") if visit.get("tab") in TABS else "clients"
-    # A sentinel does not share the nodes' users, so the user's rights do not apply to it.
+    # Offer no listings for a sentinel. They are fetched with the user's login, and sentinels do not
+    # have the nodes' ACL users.
     tabs = {} if server.role is ServerRole.SENTINEL else {k: v[0] for k, v in TABS.items()}
     listing, error = None, ""
     if tabs and not server.is_reachable:

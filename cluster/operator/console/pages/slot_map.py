@@ -12,7 +12,7 @@ LOAD_LEVELS: Final = 5
 
 
 def draw_slots(slots: int) -> str:
-    """Return the path that covers a bitmap of slots.
+    """Return the SVG path that covers the slots in the bitmap ``slots``.
 
     >>> draw_slots((1 << 130) - (1 << 62))
     'M0 62h1v2h-1zM1 0h1v64h-1zM2 0h1v2h-1z'

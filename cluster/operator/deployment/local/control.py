@@ -3,7 +3,7 @@
 A client sends one request per line, as space-separated words. The reply is a series of JSON
 objects, one per line. While the request is in progress, `{"event": TEXT}` reports what it does.
 The last object is `{"result": ANY}` or `{"error": TEXT, "exit_code": NUMBER}`. Requests on one
-connection are executed in turn. `up/requests.py` lists them. To try one:
+connection are executed in order. `up/requests.py` lists all requests. To try one:
 
     echo processes | nc -U sentrio-cluster/up.sock
 
@@ -147,7 +147,7 @@ def socket_path(folder: Path) -> Iterator[str]:
 def listen(folder: Path) -> socket.socket:
     """Create the listening control socket, replacing any left by a killed supervisor.
 
-    The caller must have claimed the folder. Raises Refused.
+    The caller must hold the folder's lock (see `claim_folder`). Raises Refused.
     """
     remove(folder)
     network = SystemNetwork()
@@ -158,7 +158,8 @@ def listen(folder: Path) -> socket.socket:
         except OSError as error:
             if error.errno not in SOCKETS_UNSUPPORTED:
                 raise
-        # Folders that a virtual machine shares with its host may support symlinks but not sockets.
+        # The folder's file system does not support sockets, which can happen if a virtual machine
+        # shares it with its host. Create the socket elsewhere, and symlink to it.
         elsewhere = Path(tempfile.mkdtemp(prefix="sentrio-")) / SOCKET_NAME
         (folder / SOCKET_NAME).symlink_to(elsewhere)
         return network.listen_unix(str(elsewhere), PERMISSIONS, BACKLOG)
@@ -203,7 +204,7 @@ def wrap(connected: socket.socket) -> ControlConnection:
 async def ask(folder: Path, *words: str, log: EventCallback = ignore) -> Any:
     """Send one request to the cluster in a folder, and return its result.
 
-    Events go to ``log``. Raises NotRunning if it is not running, and other ToolErrors.
+    Events go to ``log``. Raises NotRunning if the cluster is not running, and other ToolErrors.
     """
     link = connect(folder)
     try:

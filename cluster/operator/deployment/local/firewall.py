@@ -24,7 +24,10 @@ def join_group(port: int) -> None:
 
 
 def has_group() -> bool:
-    """Return whether :func:`join_group` has worked for this process, and so for its siblings."""
+    """Return whether :func:`join_group` has worked for this process.
+
+    If it has, it has also worked for the other processes of `sentrio up`.
+    """
     return any(FIRST_GROUP <= group < FIRST_GROUP + (1 << 16) for group in os.getgroups())
 
 

@@ -33,7 +33,7 @@ LOCK_NAME: Final = "up.lock"
 SOCKET_NAME: Final = "up.sock"
 UP_LOG_NAME: Final = "up.log"
 IGNORE_NAME: Final = ".gitignore"
-"""Keeps the data out of the repository in which `sentrio up` may have been started."""
+"""This file makes Git ignore the cluster's data if `sentrio up` is started in a repository."""
 SENTINEL_PREFIX: Final = "sentinel-"
 ROUTER_HOME: Final = "router"
 CONSOLE_HOME: Final = "console"
@@ -42,8 +42,8 @@ BACKUPS_NAME: Final = "backups"
 SAVED_FIELDS: Final = ("shards", "replicas", "port")
 """The plan's fields that are saved, because the data depends on them."""
 RESIZING: Final = "resizing_nodes"
-"""The field that is saved with the plan while a resize is in progress. It holds the number of nodes
-that may have data or be cluster members.
+"""The extra field of `up.json` while a resize is in progress. It holds the number of nodes that may
+have data or be cluster members.
 """
 
 

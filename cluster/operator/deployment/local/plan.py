@@ -92,13 +92,13 @@ class ClusterPlan:
 
     @property
     def has_sentrio_nodes(self) -> bool:
-        """Whether the nodes are known to be Sentrio's."""
+        """Whether the node command is the default one, or visibly runs `sentrio node`."""
         command = [Path(word).name for word in shlex.split(self.node_command)]
         return not command or ("sentrio", "node") in pairwise(command)
 
     @property
     def supports_router(self) -> bool:
-        """Whether the nodes are Sentrio nodes, which synchronous replication also implies."""
+        """Whether the nodes are Sentrio nodes, judging by their command or by sync replication."""
         return self.has_sentrio_nodes or self.sync_replication
 
     @property
@@ -121,7 +121,7 @@ class ClusterPlan:
 
     @property
     def metrics_ports(self) -> list[int]:
-        """The ports on which the nodes serve metrics, if they do."""
+        """The nodes' metrics ports, or an empty list if metrics are disabled."""
         return [self.metrics_port + n for n in range(self.nodes)] if self.metrics_port else []
 
     @property
@@ -145,7 +145,8 @@ class ClusterPlan:
     def is_control_protected(self) -> bool:
         """Whether `protected-control` is on, so that the password is for applications only.
 
-        It is off if ``user`` is set, because that user is the operator's own.
+        It is off if ``user`` is set, because the operator has then chosen an ACL user for the
+        servers to log in as.
         """
         is_declined = find_directive(self.directives, "protected-control").lower() == "no"
         return bool(self.cluster_secret) and not self.user and not is_declined
@@ -206,7 +207,7 @@ class ClusterPlan:
             # A shard without a master must not stop the others.
             *("--cluster-require-full-coverage", "no"),
             *("--cluster-replica-no-failover", "yes" if self.sentinels else "no"),
-            # Disable the delay for which a master would wait for more replicas before a full sync.
+            # Start a full sync at once, without waiting for more replicas to connect.
             *("--appendonly", "yes", "--repl-diskless-sync-delay", "0"),
             *(("--metrics-port", str(metrics)) if self.metrics_port else ()),
             *(("--requirepass", self.requirepass) if self.requirepass else ()),

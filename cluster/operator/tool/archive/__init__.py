@@ -4,10 +4,10 @@ A *track* is the snapshot of one shard and the replication stream that follows i
 instant of the whole deployment: for each shard, a track, an offset in it, and the shard's slots.
 
 :mod:`.archiver` writes an archive. It copies the tracks from the masters (:mod:`.following`), sets
-a mark every second (:mod:`.marking`), and collects both in local files (:mod:`.spool`). These are
-uploaded in order, as :mod:`.segments`, to a folder or an object store (:mod:`.store`).
+a mark every second (:mod:`.marking`), and collects both in local files (:mod:`.spool`). Those files
+are uploaded in order, as :mod:`.segments`, to a folder or an object store (:mod:`.store`).
 
-:mod:`.recovery` reads one. It chooses a mark, executes each track up to its offset
+:mod:`.recovery` reads an archive. It chooses a mark, replays each track up to the mark's offset
 (:mod:`.replay`), and so builds an ordinary backup, which `restore` loads like any other.
 
 `docs/internals/archive.md` explains why a mark is consistent.

@@ -47,9 +47,9 @@ T = TypeVar("T")
 
 MARK_LEAD_MS: Final = 100
 """How long before each whole second a mark (a restore point) is set. People usually restore to a
-whole second.
+whole second, and a restore uses the last mark before that time.
 """
-MAX_PENDING_MARKS: Final = 300  # the limit for marks that wait for the streams to catch up
+MAX_PENDING_MARKS: Final = 300  # how many restore points may wait for the streams to catch up
 RETRY_SECONDS: Final = 0.2
 STORE_RETRY_SECONDS: Final = 1.0
 SURVEY_INTERVAL_SECONDS: Final = 5.0
@@ -61,7 +61,8 @@ twice the size of the track's snapshot.
 """
 MAX_PRUNE_INTERVAL_SECONDS: Final = 3600
 WARNING_INTERVAL_SECONDS: Final = 60  # The minimum time between two warnings of the same kind.
-# The initial backoff before the archiver starts over, which may fork all masters.
+# The initial backoff before the archiver starts over. It is long because starting over may make all
+# masters fork for new snapshots.
 RESTART_SECONDS: Final = 10
 SNAPSHOT_RETRY_SECONDS: Final = 1  # the initial backoff after a failed snapshot
 MAX_HOLDOFF_SECONDS: Final = 600
@@ -99,9 +100,10 @@ class FollowRequest:
 
 
 class _Instant(NamedTuple):
-    """The data for a pending mark: the replication ``positions`` of ``masters`` at ``time``.
+    """A pending mark (restore point): the replication ``positions`` of ``masters`` at ``time``.
 
-    ``newest`` has each master's newest follower with a usable track.
+    ``newest`` maps each master to its newest :class:`Follower` that has stored a snapshot and is
+    receiving the stream.
     """
 
     time: int
@@ -137,7 +139,10 @@ async def follow(pool: NodePool, request: FollowRequest, display: Display) -> di
 
 
 class Archiver:
-    """Keeps an archive current. ``archived`` is the time of the newest stored mark, or 0."""
+    """Keeps an archive current.
+
+    ``archived`` is the time of the newest stored restore point, or 0.
+    """
 
     def __init__(
         self, servers: Servers, store: Store, request: FollowRequest, display: Display
@@ -152,13 +157,13 @@ class Archiver:
         self._nodes: list[str] = []  # the node IDs of the cluster that ``_masters`` belong to
         self._followers: list[Follower] = []  # oldest first
         self._turn = trio.Lock()
-        # The backoff after failed snapshots, by master and by whether the follower may resume a
-        # track.
+        # The backoff after failed snapshots, by master and by the `may_resume` argument of
+        # `_start_follower`. A failed renewal thus does not delay a master's only follower.
         self._holdoffs: dict[tuple[tuple[Address, str], bool], Holdoff] = defaultdict(
             lambda: Holdoff(SNAPSHOT_RETRY_SECONDS)
         )
         self._needs_survey = trio.Event()
-        self._is_current = False  # marks have been stored since the last warning
+        self._is_current = False  # whether a restore point was stored since the last warning
         self._warned_at: dict[str, float] = {}
 
     async def run(self) -> None:
@@ -205,8 +210,8 @@ class Archiver:
     async def _open_spool(self) -> Spool:
         """Return a spool that continues after the archive's last segment.
 
-        If possible, the spool also resumes that segment's tracks, so that no new snapshots are
-        needed.
+        If possible, the spool also resumes the replication streams (:class:`Track`) in that
+        segment, so that no new snapshots are needed.
         """
         inventory, snapshots = await self._list()
         newest = max(inventory.ends.values(), default=None)
@@ -245,7 +250,7 @@ class Archiver:
         return inventory, await self._store.scan(SNAPSHOT_FOLDER, set)
 
     async def _upload(self, spool: Spool, scope: trio.CancelScope) -> None:
-        """Store segments. Once ``scope`` has a deadline, store the last marks and return."""
+        """Keep uploading segments. Once ``scope`` has a deadline, upload the rest and return."""
         due = trio.current_time()
         with scope:
             while True:
@@ -283,11 +288,12 @@ class Archiver:
             await trio.sleep(STORE_RETRY_SECONDS)
 
     async def _prune(self, spool: Spool) -> None:
-        """Periodically delete expired objects, and check that the current tracks are complete."""
+        """Periodically delete expired objects, and check that no object still in use is missing."""
         retention = self._request.retention
         pruned = 0
-        # The highest sequence of other runs that needs no warning. The last upload of a killed
-        # predecessor may have the same sequence as this run's first upload.
+        # Segments of other archiver runs are expected up to this sequence number, and higher ones
+        # mean that a second archiver is writing. The last upload of a killed predecessor may have
+        # the same number as this run's first upload.
         foreign = spool.first_sequence
         while True:
             with self._tolerate("retention"):
@@ -310,7 +316,10 @@ class Archiver:
             await trio.sleep(min(retention / 4, MAX_PRUNE_INTERVAL_SECONDS))
 
     async def _audit(self, spool: Spool) -> SegmentInventory:
-        """List the store. Raises CannotContinue if it has lost part of a current track."""
+        """Return a summary of the segments in the store.
+
+        Raises CannotContinue if the snapshot or a segment of a current :class:`Track` is missing.
+        """
         # Note what to expect before listing, since a listing may miss objects that are stored after
         # it has begun.
         tracks, lineage = [track for track in spool.tracks if track.sha256], spool.stored_lineage
@@ -347,7 +356,10 @@ class Archiver:
                 await self._needs_survey.wait()
 
     def _adopt_masters(self, spool: Spool) -> list[ShardMaster]:
-        """Return the masters, and record their cluster's IDs. Raises CannotContinue."""
+        """Return the masters, and record their cluster's node IDs in the spool.
+
+        Raises CannotContinue if the archive belongs to another cluster.
+        """
         self._check_identity(spool.nodes)
         spool.nodes = self._nodes
         return self._masters
@@ -358,10 +370,11 @@ class Archiver:
             await self._pool.pipeline(address, [["REPLCONF", "archive-age", age]])
 
     async def _supervise(self, spool: Spool, nursery: trio.Nursery) -> None:
-        """Keep one follower running for each master, and renew old tracks one at a time.
+        """Keep one :class:`Follower` running for each master, and renew old tracks one at a time.
 
-        During a renewal, the master has a second follower, which takes the new snapshot. Masters
-        without slots are followed too, because they cannot fork later, while they import slots.
+        To renew a track (a snapshot and the stream after it), a second follower takes a new
+        snapshot of the master. Masters without slots are followed too, because a master cannot fork
+        for a snapshot once it is importing slots.
         """
         while True:
             masters = {_identify(master): master for master in self._adopt_masters(spool)}
@@ -380,7 +393,7 @@ class Archiver:
             await trio.sleep(RETRY_SECONDS)
 
     def _is_due(self, track: Track | None) -> bool:
-        """Return whether a track is so old or so long that a new one should replace it."""
+        """Return whether a :class:`Track` is old or long enough to need a new snapshot."""
         if track is None or not track.sha256:
             return False
         seconds = (read_clock() - track.began) / 1000
@@ -394,8 +407,8 @@ class Archiver:
         holdoff = self._holdoffs[_identify(master), may_resume]
         if trio.current_time() < holdoff.until:
             return
-        # A renewal gets a lock of its own. If it held the shared lock, it could delay the snapshot
-        # of a shard that has no track, and so prolong a gap in the archive.
+        # A follower that only renews a snapshot gets its own lock. If it held the shared lock, it
+        # could delay a shard that has no snapshot at all, and so prolong a gap in the archive.
         turn = self._turn if may_resume else trio.Lock()
         follower = Follower(self._pool, master, spool, self._put, turn)
 
@@ -421,7 +434,7 @@ class Archiver:
     # Setting marks.
 
     async def _mark(self, spool: Spool) -> None:
-        """Set marks on time, even while the streams lag behind a burst of writes."""
+        """Set a mark (restore point) every second, even while the replication streams lag."""
         marker = Marker(self._pool, self._request.max_pause)
         sender, receiver = trio.open_memory_channel[_Instant](MAX_PENDING_MARKS)
 
@@ -441,9 +454,9 @@ class Archiver:
                 await trio.sleep(delay)
 
     async def _read_instant(self, spool: Spool, marker: Marker) -> _Instant | None:
-        """Read the masters' current positions for a mark.
+        """Read the masters' current replication offsets and slots for a mark (restore point).
 
-        Return None if a master that owns or imports slots has no usable track yet.
+        Return None if a master that owns or imports slots has no :attr:`Follower.usable_track` yet.
         """
         newest = {_identify(each.master): each for each in self._followers if each.usable_track}
         masters = [each for each in self._adopt_masters(spool) if each.slots | each.importing]
@@ -452,7 +465,10 @@ class Archiver:
         return _Instant(*await marker.read(masters), masters, newest)
 
     async def _add_mark(self, spool: Spool, instant: _Instant) -> None:
-        """Add a mark once the streams have reached its offsets, and end superseded tracks."""
+        """Add a mark (restore point) once the replication streams have reached its offsets.
+
+        Then stop the followers and end the tracks that newer ones have replaced.
+        """
         time, positions, masters, newest = instant
         shards = []
         for master, position in zip(masters, positions, strict=True):
@@ -463,8 +479,8 @@ class Archiver:
             await follower.wait_for(position.offset)
             slots, importing = format_slots(position.slots), format_slots(position.importing)
             shards.append(ShardMark(track.name, position.offset, slots, importing))
-        # Drop the mark if a follower has ended meanwhile, since its successor may have truncated
-        # the track.
+        # Drop the mark if a follower has ended meanwhile, since the follower that replaces it may
+        # have rewound the track to an earlier offset.
         if not all(newest[_identify(master)].usable_track for master in masters):
             return
         spool.add_mark(Mark(time, shards))

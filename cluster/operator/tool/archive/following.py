@@ -1,4 +1,4 @@
-"""Copies a track from a master by PSYNC, without counting as one of its replicas.
+"""Copies a master's snapshot and replication stream by PSYNC, without counting as a replica.
 
 `sentrio migrate` also uses :func:`find_resumption` and :class:`StreamReceiver`.
 """
@@ -116,9 +116,9 @@ class Follower:
 
     @property
     def usable_track(self) -> Track | None:
-        """The track if marks may refer to it, or else None.
+        """The track if its snapshot is stored and its stream is being received, or else None.
 
-        That requires that its snapshot is stored and its stream is being received.
+        Only such a track may be used for a mark (restore point).
         """
         return self.track if self._is_streaming and self.track and self.track.sha256 else None
 
@@ -128,9 +128,11 @@ class Follower:
         return self._needs_snapshot and not (self.track and self.track.sha256)
 
     async def run(self, list_unfollowed: Callable[[], Sequence[Track]]) -> None:
-        """Continue one of the unfollowed tracks, or begin a new one, until ``scope`` is cancelled.
+        """Copy the master's replication stream until ``scope`` is cancelled.
 
-        Raises the errors of :class:`Snapshot` and :class:`Spool`, and ErrorReply.
+        ``list_unfollowed`` returns the tracks that have no follower. If a partial resync can
+        continue one of them, it is used. Otherwise a new track begins with a snapshot. Raises the
+        errors of :class:`Snapshot` and :class:`Spool`, and ErrorReply.
         """
         try:
             with self.scope, closing(self._snapshot):
@@ -141,7 +143,7 @@ class Follower:
             self._has_changed.set()
 
     async def wait_for(self, offset: int) -> None:
-        """Return when the track has reached an offset. Raises Unavailable."""
+        """Wait until the stream has been received up to ``offset``. Raises Unavailable."""
         while track := self.usable_track:
             if track.end >= offset:
                 return

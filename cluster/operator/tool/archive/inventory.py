@@ -1,6 +1,6 @@
 """A summary of an archive's listing, in about one bit per segment. This module does no I/O.
 
-A week has 600,000 segments, whose names would not fit into the archiver's memory.
+A plain list of names would not fit into the archiver's memory, since a week has 600,000 segments.
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ BLOCK_SEQUENCES: Final = 1024
 
 
 class _SegmentSpan(NamedTuple):
-    """The first and the last segment with marks, among those with the same run and base."""
+    """The first and last segment with restore points, among those with the same run and base.
+
+    :class:`SegmentName` explains run and base.
+    """
 
     oldest: SegmentName
     newest: SegmentName
@@ -49,7 +52,7 @@ class SegmentInventory:
                     self._spans[run, segment.base] = _SegmentSpan(min(known), max(known))
 
     def find_newest_time(self) -> int:
-        """Return the time of the newest mark that has all the segments it needs, or 0."""
+        """Return the time of the newest restore point whose segments are all present, or 0."""
         ends = sorted((span.newest for span in self._spans.values()), reverse=True)
         return next((end.last for end in ends if self._is_complete(end)), 0)
 
@@ -69,7 +72,7 @@ class SegmentInventory:
     def find_floor(self, cutoff: int) -> int:
         """Return the lowest sequence to keep, so that all times from ``cutoff`` on are restorable.
 
-        The newest mark stays restorable even if it is older than ``cutoff``.
+        The newest restore point stays restorable even if it is older than ``cutoff``.
         """
         spans = sorted(span for span in self._spans.values() if self._is_complete(span.oldest))
         older = [span for span in spans if span.oldest.last < cutoff]
@@ -77,7 +80,7 @@ class SegmentInventory:
         return min((span.oldest.base for span in kept), default=0)
 
     def _is_complete(self, segment: SegmentName) -> bool:
-        """Return whether all sequences from a segment's base to the segment are present."""
+        """Return whether all sequence numbers from ``segment.base`` up to its own are present."""
         first, skipped = divmod(segment.base, BLOCK_SEQUENCES)
         present = 0
         for block in range(first, segment.sequence // BLOCK_SEQUENCES + 1):

@@ -1,8 +1,8 @@
 """Finds the replication offsets and the slots that all masters have at one instant.
 
 The masters are read while writes are paused as for a backup (:mod:`..backup.write_pause`). No
-transaction is then half committed, no slot is changing its owner, and the end of the pause confirms
-that no failover can roll the offsets back.
+transaction is then half committed, no slot is changing its owner, and a successful end of the pause
+confirms that no failover can roll the offsets back.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from sentrio.node.client.topology import parse_view
 from sentrio.node.protocol.slots import ALL_SLOTS
 
 MIN_PAUSE_LIMIT_SECONDS: Final = 0.25
-"""A write pause may last this long, or twice as long as the previous pause if that is more. A brief
-stall thus blocks writes only briefly, and a large or busy cluster still gets marks (restore
-points).
+"""A write pause may last this long, or twice as long as the previous pause if that is more. The low
+limit keeps a stalled master from blocking writes for long. The doubling lets a large or busy
+cluster still get its restore points.
 """
 
 
@@ -44,7 +44,7 @@ class ShardPosition(NamedTuple):
 
 
 class Marker:
-    """Reads the positions of all masters at one instant, for a mark.
+    """Reads the :class:`ShardPosition` of all masters at one instant, for a restore point.
 
     Writes are paused for at most ``max_pause`` seconds at a time.
     """
@@ -62,16 +62,17 @@ class Marker:
         Raises errors of :func:`..backup.attempts.is_transient`, possibly in an exception group.
         """
         while True:
-            # Read once without a pause. Besides detecting that nothing has changed, this keeps an
-            # unresponsive master from prolonging the pause of the other masters.
+            # Read the positions without pausing writes first. If nothing has changed, no pause is
+            # needed. And if a master is unresponsive, this read fails before the other masters are
+            # paused.
             time = read_clock()
             positions = _parse(masters, await gather(self._ask, masters))
             if positions == self._previous or trio.current_time() >= self._next_pause_at:
                 break
             await trio.sleep_until(self._next_pause_at)
         if positions == self._previous:
-            # Nothing seems to have changed, but confirm each master. A deposed master's offset also
-            # stays the same, while its successor accepts writes.
+            # Nothing seems to have changed, but confirm that each node is still the master. A
+            # deposed master's offset would also stay the same, while its successor accepts writes.
             await gather(lambda pair: self._confirm(*pair), zip(masters, positions, strict=True))
         elif masters[0].member is None:
             time = read_clock()
@@ -95,7 +96,11 @@ class Marker:
         return time, _parse(masters, replies)
 
     async def _confirm(self, master: ShardMaster, position: ShardPosition) -> None:
-        """Send a read, which waits until the master has committed ``position`` and has a lease."""
+        """Check that ``master`` is still the master at ``position``. Raises Unavailable if not.
+
+        DBSIZE acts as a barrier. Like any read under synchronous replication, it is answered only
+        when the earlier writes are committed and the master holds its lease.
+        """
         replies = await self._pool.pipeline(master.address, [["DBSIZE"], ["INFO", "replication"]])
         _, info = map(raise_if_error, replies)
         fields = parse_info(info)

@@ -50,7 +50,7 @@ MAX_RANGES_SHOWN: Final = 20
 async def rebuild_backup(
     location: str, time: int | None, modules: Sequence[str], display: Display
 ) -> AsyncIterator[Path]:
-    """Yield a temporary folder with a backup of the last mark up to ``time``.
+    """Yield a temporary folder with a backup of the last mark (restore point) up to ``time``.
 
     ``time`` is in Unix milliseconds, and None chooses the newest mark. ``modules`` are loaded as by
     `loadmodule`. Raises Refused if the archive lacks that time or is damaged, and Failed.
@@ -133,7 +133,7 @@ async def _join_streams(
     tracks: Mapping[str, Track],
     folder: Path,
 ) -> None:
-    """Write the stream of each of a mark's tracks to a file, up to the mark's offset."""
+    """Write each shard's replication stream to a file, up to its offset in ``mark``."""
     with ExitStack() as stack:
         files = {
             shard.track: stack.enter_context(_stream_path(folder, shard.track).open("wb"))
@@ -167,7 +167,8 @@ async def _rebuild_shard(
     result = folder / SHARD_NAME.format(number)
     with result.open("wb") as file:
         keys = await replay_track(snapshot, stream, file, track.databases, modules)
-    # Free the replay's server now. It holds a whole shard, and has reference cycles.
+    # Free the server object that `replay_track` created. It holds a whole shard's data, and
+    # reference cycles keep it alive until a collection.
     gc.collect()
     snapshot.unlink()
     stream.unlink()

@@ -1,7 +1,8 @@
-"""Replays a track in a server that is never started, and saves the result as an RDB file.
+"""Replays a snapshot and its replication stream in memory, and saves the result as an RDB file.
 
-The stream is executed as an append-only file would be: no key expires meanwhile, since the stream
-has the master's deletions. Any command that fails ends the restore.
+The replay uses a server object that is never started. The stream is executed like an AOF: no key
+expires meanwhile, since the stream has the master's deletions. Any command that fails ends the
+restore.
 """
 
 from __future__ import annotations

@@ -37,7 +37,8 @@ class Track(msgspec.Struct):
     - ``name`` is the name of the snapshot's object in the store.
     - ``sequence`` is the first segment that may have chunks of the stream.
     - ``history`` is the replication ID, which a failover changes.
-    - ``marked`` is the greatest offset that a mark refers to. A failover may replace later data.
+    - ``marked`` is the greatest offset that a restore point (:class:`Mark`) refers to. A failover
+      may replace the data after that offset.
     - ``began`` is when the snapshot was taken, in Unix milliseconds.
     - ``size`` is the snapshot's size in bytes.
     - ``sha256`` is the snapshot's checksum, or "" until the snapshot has been stored.
@@ -64,7 +65,7 @@ class Chunk(msgspec.Struct, array_like=True):
 
 
 class ShardMark(msgspec.Struct, array_like=True):
-    """A shard's track, offset and slots at a mark.
+    """A shard's :class:`Track` name, replication offset and slots at a restore point.
 
     ``slots`` are the slots that it owns, and ``importing`` the slots that are moving to it key by
     key. Both are ranges such as "0-5,7-7".
@@ -77,7 +78,7 @@ class ShardMark(msgspec.Struct, array_like=True):
 
 
 class Mark(msgspec.Struct, array_like=True):
-    """A restorable instant of all shards. ``time`` is by the archiver's clock, in Unix ms."""
+    """A restore point: the state of all shards at ``time``, in Unix ms by the archiver's clock."""
 
     time: int
     shards: list[ShardMark]
@@ -87,9 +88,9 @@ class SegmentIndex(msgspec.Struct):
     """The contents of a segment, and the state from which a restarted archiver continues.
 
     ``ancestors`` lists the earlier runs of the archiver that this run continues, oldest first, each
-    with its last valid sequence. The sequence is needed because a killed archiver's upload may
-    still arrive after its successor has used the same sequence. ``nodes`` has the IDs of the
-    cluster's nodes, and is empty for a single server.
+    with its last valid sequence number. That number is needed because a killed archiver's upload
+    may still arrive after the next run has written a segment with the same number. ``nodes`` has
+    the IDs of the cluster's nodes, and is empty for a single server.
     """
 
     format: int
@@ -104,9 +105,9 @@ class SegmentName(NamedTuple):
     """The parts of a segment's name.
 
     - ``run`` identifies the run of the archiver that wrote the segment.
-    - ``base`` is the first sequence that the segment's tracks need.
-    - ``first`` and ``last`` are the times of its first and last mark, or 0 if it has no marks.
-      There is no gap between them.
+    - ``base`` is the sequence number of the oldest segment needed to restore from this one.
+    - ``first`` and ``last`` are the times of its first and last restore point, or 0 if it has none.
+      Every time between the two can be restored.
     """
 
     sequence: int
@@ -159,8 +160,8 @@ def iterate_chunks(content: bytes, index: SegmentIndex) -> Iterator[tuple[Chunk,
 class SegmentListing:
     """The segments of an archive, parsed from the names of its objects.
 
-    ``segments`` has all segments, in order. ``restorable`` has the segments that contain marks and
-    whose required earlier segments are all present.
+    ``segments`` has all segments, in order. ``restorable`` has the segments that contain restore
+    points and whose required earlier segments are all present.
     """
 
     def __init__(self, names: Iterable[str]) -> None:
@@ -169,7 +170,7 @@ class SegmentListing:
         self.restorable = [each for each in self.segments if each.last and self.is_complete(each)]
 
     def is_complete(self, segment: SegmentName) -> bool:
-        """Return whether all sequences from a segment's base to the segment are present."""
+        """Return whether all sequence numbers from ``segment.base`` up to its own are present."""
         present = self._sequences.bisect_right(segment.sequence)
         present -= self._sequences.bisect_right(segment.base - 1)
         return present == segment.sequence - segment.base + 1
@@ -185,7 +186,7 @@ class SegmentListing:
         return ranges
 
     def find(self, time: int) -> SegmentName | None:
-        """Return the segment with the last mark up to ``time``.
+        """Return the segment that has the last restore point at or before ``time``.
 
         Return None if ``time`` is in no period that can be restored.
         """
@@ -197,7 +198,11 @@ class SegmentListing:
     def list_lineage(
         self, segment: SegmentName, index: SegmentIndex, start: int
     ) -> list[SegmentName]:
-        """Return the segments from the sequence ``start`` to ``segment``. Raises ValueError."""
+        """Return the segments from the sequence number ``start`` up to and including ``segment``.
+
+        ``index.ancestors`` says from which archiver run to take each number. Raises ValueError if a
+        segment is missing.
+        """
         by_run = {(each.sequence, each.run): each for each in self.segments}
         lineage = []
         for sequence in range(start, segment.sequence + 1):

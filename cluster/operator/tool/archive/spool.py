@@ -1,7 +1,7 @@
-"""Collects streams and marks in temporary files until the store has them.
+"""Buffers replication streams and restore points in temporary files until they are uploaded.
 
-The masters therefore never wait for the store, and an outage costs the archiver no memory. The
-files have no names, so they vanish with the process.
+The masters therefore never wait for the store, and an outage of the store costs the archiver no
+memory. The files have no names, so they vanish with the process.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ may need the space.
 
 
 class SpoolFull(Failed):
-    """More is waiting for the store than the spool may hold."""
+    """Too many segments are waiting to be uploaded, or the disk that holds them is nearly full."""
 
 
 def has_room(share: float = 1.0) -> bool:
@@ -89,12 +89,12 @@ class Spool:
 
     @property
     def has_marks(self) -> bool:
-        """Whether the open segment has marks, and so would extend the restorable period."""
+        """Whether the open segment has any restore points."""
         return bool(self._marks)
 
     @property
     def stored_lineage(self) -> list[tuple[str, int]]:
-        """The runs that the tracks depend on, each with its last sequence that has been stored."""
+        """The archiver runs whose segments are needed, each with its last uploaded sequence."""
         return [*self._ancestors, (self.run, self._sequence - len(self.waiting) - 1)]
 
     def begin_track(self, history: str, offset: int, databases: int) -> Track:
@@ -107,7 +107,7 @@ class Spool:
         return track
 
     def end_track(self, track: Track) -> None:
-        """Remove a track."""
+        """Remove a track, first sealing the open segment if a restore point there refers to it."""
         if any(shard.track == track.name for mark in self._marks for shard in mark.shards):
             self.seal()
         self.tracks.remove(track)
@@ -125,7 +125,7 @@ class Spool:
             self.seal()
 
     def add_mark(self, mark: Mark) -> None:
-        """Add a mark. The tracks' streams must already have reached the mark's offsets."""
+        """Add a restore point. The streams must already have been appended up to its offsets."""
         if self._marks:
             is_gapless = 0 <= mark.time - self._marks[-1].time <= MAX_MARK_DISTANCE_MS
             if not is_gapless or len(self._marks) >= MAX_SEGMENT_MARKS:
@@ -141,8 +141,8 @@ class Spool:
             raise OSError("an earlier write has failed")
         if len(self.waiting) >= MAX_WAITING_SEGMENTS:
             raise SpoolFull(f"{len(self.waiting)} segments are waiting for the store")
-        # Require only half of the reserved space, so that a snapshot that fills the disk up to the
-        # reserve does not make the log fail too.
+        # Snapshots stop when only the reserved space is free. Segments may use half of that
+        # reserve, so that a large snapshot does not make them fail too.
         if self.waiting and not has_room(0.5):
             raise SpoolFull("its disk is nearly full")
         base = min((track.sequence for track in self.tracks), default=self._sequence)

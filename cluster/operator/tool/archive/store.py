@@ -96,7 +96,11 @@ class Store(ABC):
 
 
 class FolderStore(Store):
-    """A store in a local folder. Unlike obstore's, it fsyncs its files and keeps them private."""
+    """A store in a local folder.
+
+    The obstore library's local store is not used, because files must be fsynced and readable only
+    by their owner.
+    """
 
     upload_interval = 0.5
 

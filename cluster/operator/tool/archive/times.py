@@ -1,4 +1,4 @@
-"""The times and durations that operators type and read. All times are in Unix milliseconds."""
+"""Parses and formats times and durations for operators. All times are in Unix milliseconds."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ MILLISECOND: Final = dt.timedelta(milliseconds=1)
 
 
 def read_clock() -> int:
-    """Return the current time."""
+    """Return the current Unix time in milliseconds."""
     return time.time_ns() // 1_000_000
 
 
 def parse_duration(text: str) -> float:
-    """Return the seconds of a positive number with a unit. Raises ValueError.
+    """Parse a positive duration with a unit into seconds. Raises ValueError.
 
     >>> parse_duration("90s"), parse_duration("1.5h")
     (90.0, 5400.0)

@@ -9,10 +9,11 @@ that cannot prove this is discarded.
 
 :mod:`.restoring` loads a backup. It first reads all files to the end (:mod:`.verification`). It
 then reads them again, turns their records into ordinary commands (:mod:`.batching`), and sends the
-commands to the current owners of the slots (:mod:`.loader`), which replicate and log them like any
-other write. Writing a key is idempotent, so recovery only has to repeat the unacknowledged writes:
-within a run after a failover (:mod:`.attempts`), and in the next run from a :mod:`.checkpoint`. The
-values of modules are passed on without being decoded (:mod:`.module_values`).
+commands to the current owners of the slots (:mod:`.loader`). The servers replicate and log these
+commands like any other write. Writing a key is idempotent, so recovery only has to repeat the
+unacknowledged writes: within a run after a failover (:mod:`.attempts`), and in the next run from a
+:mod:`.checkpoint`. The values of modules are passed on without being decoded
+(:mod:`.module_values`).
 """
 
 from typing import Final

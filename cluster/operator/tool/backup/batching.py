@@ -22,7 +22,9 @@ from sentrio.node.structures.module_value import ModuleValue
 BATCH_BYTES: Final = 16 << 20
 """The size of a batch. The larger it is, the more keys of one slot share an MSET."""
 MAX_WRITE_BYTES: Final = 64 << 10
-"""The size at which a write request is closed, so that no MSET blocks a server's other clients."""
+"""A slot's buffered requests are flushed at this size, so that no MSET is large enough to block a
+server's other clients.
+"""
 MAX_RESTORE_BYTES: Final = 1 << 20
 """A collection that takes more memory than this is sent element by element, so that no RESTORE
 blocks a server's other clients.
@@ -167,8 +169,8 @@ class _SlotBuffer:
 class BatchBuilder:
     """Divides the records of one file into batches, leaving out the first ``start`` records.
 
-    Strings without a deadline are grouped by slot into MSETs, which cost a server a fraction of one
-    command per key. Every request replaces its key.
+    Strings without a TTL are grouped by slot into MSETs, because that is much cheaper for a server
+    than one SET per key. Existing keys are overwritten.
     """
 
     __slots__ = ("_types", "_filter", "_start", "_position", "_batch", "_size", "_buffers")
@@ -196,7 +198,7 @@ class BatchBuilder:
         return complete
 
     def finish(self) -> list[RecordBatch]:
-        """Complete the current batch, and return it unless it is empty."""
+        """Complete the current batch. Return it in a list, or [] if the batch has no keys."""
         batch = self._batch
         if not batch.keys:
             return []
@@ -244,7 +246,8 @@ class BatchBuilder:
         deadline = _format_deadline(record)
         if isinstance(value, bytes):
             return [[b"SET", key, value, b"PXAT", deadline]]
-        # Redis and Valkey do not read each other's payloads of hashes with fields that expire.
+        # Redis and Valkey cannot read each other's DUMP payloads of hashes with expiring fields. So
+        # such a hash is restored without the field TTLs, and the commands in `rest` set them.
         portable, rest = self._types.of(value).make_portable(key, value)
         payload = dump(self._types.codecs, portable, False)
         return [[b"RESTORE", key, deadline, payload, b"REPLACE", b"ABSTTL"], *rest]

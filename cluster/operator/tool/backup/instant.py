@@ -22,8 +22,8 @@ from sentrio.node.client.topology import parse_view
 
 COOLDOWN_FACTOR: Final = 5
 """After a pause, writes run for at least this multiple of its duration before the next pause."""
-# A server can have only one child process at a time. These INFO fields show that a child is
-# running, which prevents another fork.
+# A server can have only one child process at a time. If one of these INFO fields is set, a child is
+# running, and the server cannot fork for the backup.
 CHILDREN: Final = {
     "rdb_bgsave_in_progress": "writing another snapshot",
     "aof_rewrite_in_progress": "rewriting its append-only file",
@@ -71,8 +71,9 @@ class Snapshotter:
         async with self._pool.connected(snapshot.master.address) as connection:
             await connection.connect()
             await snapshot.fork()
-            # Under synchronous replication, the reply to a read waits until all earlier writes are
-            # committed. A master that has been replaced in the meantime refuses the read.
+            # DBSIZE confirms the snapshot. Under synchronous replication, the reply to a read waits
+            # until all earlier writes are committed. A master that has been replaced in the
+            # meantime refuses the read.
             await connection.call("DBSIZE")
 
     async def _fork_together(self, snapshots: Sequence[Snapshot]) -> None:

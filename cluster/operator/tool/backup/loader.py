@@ -29,7 +29,9 @@ WINDOW_BYTES: Final = 512 << 10
 able to keep up with this amount.
 """
 MIN_BYTES_PER_SECOND: Final = 256 << 10
-"""The slowest transfer that does not time out. One string may have hundreds of megabytes."""
+"""The lowest transfer rate that does not time out. The timeout grows with the request's size,
+because one string may have hundreds of megabytes.
+"""
 
 
 class WritesLost(Failed):
@@ -57,7 +59,8 @@ class Loader:
         self._is_current = False
         # The fence of each connection: a CLIENT KILL request that closes it on the server.
         self._fences: WeakKeyDictionary[AsyncConnection, Request] = WeakKeyDictionary()
-        # The fences of failed connections, to be sent before any further write to that server.
+        # The CLIENT KILL requests for failed connections, by server. They must be sent before any
+        # further write to that server.
         self._due_fences: dict[Address, list[Request]] = {}
 
     async def run(self, attempt: Callable[[], Awaitable[T]]) -> T:
@@ -166,7 +169,10 @@ class Loader:
 
 
 async def _make_fence(connection: AsyncConnection) -> Request:
-    """Return a request that kills only this connection, even if the server has restarted."""
+    """Return a CLIENT KILL request for this connection, or PING if CLIENT INFO is refused.
+
+    The request names the client's address as well as its ID, since a restarted server reuses IDs.
+    """
     (reply,) = await connection.pipeline([["CLIENT", "INFO"]])
     if not isinstance(reply, bytes):
         return ["PING"]

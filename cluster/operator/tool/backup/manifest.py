@@ -41,8 +41,9 @@ class ManifestEntry:
     """The manifest's entry for the snapshot of one master.
 
     ``slots`` are the slots that the master owned, and ``importing`` the slots that were moving to
-    it key by key, both as bitmasks. Keys in other slots were invisible to clients. The remaining
-    fields are informational. ``keys`` is the key count from the master's INFO.
+    it key by key, both as bitmasks. Keys in any other slot were invisible to clients, and are not
+    restored. The remaining fields are informational. ``keys`` is the key count from the master's
+    INFO.
     """
 
     file: FileEntry

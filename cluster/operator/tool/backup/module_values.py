@@ -19,7 +19,7 @@ from sentrio.node.structures.module_value import ModuleValue
 
 
 def make_registry(types: Sequence[DataType]) -> TypeRegistry:
-    """Return a registry of ``types`` that also registers any module type when first read."""
+    """Return a registry of ``types`` that adds each unknown module type when it is first read."""
     registry = TypeRegistry(types)
     registry.codecs.on_unknown_module.append(partial(_add_type, registry))
     return registry

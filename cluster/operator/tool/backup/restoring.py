@@ -171,7 +171,7 @@ class _Restore:
     async def _restore_data(self) -> None:
         loader = self._loader
         if self._request.flush:
-            # The checkpoint must not outlive the keys that it records as written.
+            # Delete the checkpoint before flushing, or a later run could skip keys that are gone.
             self._journal.clear()
             await self._broadcast("FLUSHALL", "ASYNC")
             await self._broadcast("FUNCTION", "FLUSH")

@@ -148,7 +148,7 @@ async def _attempt(
         content = json.dumps(manifest.as_json(), indent=2) + "\n"
         replace_file(str(folder / MANIFEST_NAME), content.encode(), FILE_MODE)
     except BaseException:
-        # The manifest goes first, so that it never lists a missing file.
+        # Remove the manifest first, so that it never lists a missing file.
         partial_paths = [f"{path}{PARTIAL_SUFFIX}" for path in paths]
         for written in (folder / MANIFEST_NAME, folder / USERS_NAME, *paths, *partial_paths):
             with suppress(OSError):

@@ -89,7 +89,7 @@ class ShardMaster:
 
     @property
     def is_replica(self) -> bool:
-        """Whether this is a replica, which is possible only if the operator named it directly."""
+        """Whether the server is a replica. An operator may name a standalone replica directly."""
         return self.info.get("role") != "master"
 
     @property
@@ -162,8 +162,8 @@ class Servers:
         unchanged = [each for each in candidates if each.history == self._current.history]
         promoted = [each for each in candidates if each.info.get("master_replid2") in self.ids]
         restarted = [each for each in candidates if each.address == self._current.address]
-        # After two failovers, the replication IDs no longer match, and only the shard name
-        # identifies the successor.
+        # After two failovers, the replication IDs no longer match, and only the synchronous
+        # replication shard name (`sync_shard`) identifies the new master.
         shard = self._current.info.get("sync_shard")
         recorded = [each for each in candidates if shard and each.info.get("sync_shard") == shard]
         found = next(iter(unchanged + promoted + restarted + recorded), None)

@@ -40,12 +40,13 @@ class Snapshot:
         """Connect, and ask for the data without the replication stream."""
         master = self.master
         requests: list[Request] = [["REPLCONF", "rdb-only", "1"]]
-        # Before a diskless transfer (`capa eof`), Redis and Valkey wait for more replicas, which
-        # would prolong a cluster's write pause. So in a cluster they are left to write the snapshot
-        # to disk, for which they fork at once.
+        # Do not offer a diskless transfer (`capa eof`) to Redis or Valkey in a cluster. They would
+        # first wait for more replicas, and so prolong the write pause. For a disk-based snapshot
+        # they fork at once.
         if master.is_sentrio or master.member is None:
             requests.append(["REPLCONF", "capa", "eof"])
-        # For a replica of unknown version, Valkey cannot save hashes with fields that expire.
+        # Announce a version. Valkey cannot write a snapshot with expiring hash fields for a replica
+        # of unknown version.
         if not master.is_sentrio and "valkey_version" in master.info:
             requests.append(["REPLCONF", "version", master.info["valkey_version"]])
         # Errors are ignored: old servers refuse these options, and the transfer works anyway.

@@ -75,7 +75,7 @@ async def collect_users(pool: NodePool, masters: Sequence[ShardMaster], display:
 async def restore_users(
     servers: Servers, master: ShardMaster, users: Users, display: Display
 ) -> int:
-    """Create the missing users on all servers. Return how many ``master`` lacked.
+    """Create the missing users on all servers. Return how many users ``master`` lacked.
 
     Raises Failed, Refused, ErrorReply and Unreachable.
     """
@@ -113,9 +113,9 @@ def _make_request(name: bytes, rules: list[bytes]) -> Request:
 
 
 async def _share(pool: NodePool, address: Address, users: Users) -> bool:
-    """Add users to the cluster's catalog, as a router does. Return whether all were stored.
+    """Add users to the cluster-wide settings, as a router does. Return whether all were stored.
 
-    Errors are ignored here, because :func:`_create` gets the same errors if they matter.
+    Errors are ignored here, because :func:`_create` runs next and reports any user that is refused.
     """
     with closing(pool.open(address, pool.timeout)) as connection, suppress(ErrorReply):
         await connection.call("HELLO", 2, "PROXY")

@@ -130,7 +130,7 @@ class Contents:
 
     @property
     def metadata(self) -> Revision:
-        """The newest metadata of modules in any file, such as the definitions of search indexes."""
+        """The newest module metadata, such as search index definitions, among all files."""
         return max((file.metadata for file in self.files), key=lambda each: each.version)
 
     @property

@@ -69,15 +69,15 @@ class WritePause:
             began = trio.current_time()
             with trio.move_on_after(self._max_seconds) as limit:
                 result = await self._hold(work)
-            # The timeout may have passed too late to cancel anything, so check the clock instead of
-            # the cancel scope.
+            # Check the clock and not the cancel scope. If the deadline passed after the last await,
+            # nothing was cancelled, but the pause still took too long.
             if trio.current_time() >= limit.deadline:
                 raise Unavailable(
                     f"The masters did not all pause and answer within {self._max_seconds:g} s. "
                     "If this persists, raise --max-pause."
                 )
-            # The pause ends here: the masters accept writes at once, even if their replies wait for
-            # a slow replica.
+            # Measure the pause up to here. The masters accept writes as soon as they get the
+            # request to end it, although their replies may wait for a slow replica.
             released = trio.current_time()
             await gather(lambda pause: pause.end(), self._pauses)
             return result

@@ -5,16 +5,17 @@ Each master has a *feed* (:mod:`.feeds`) that spools its changes to disk: the re
 keyspace notifications where PSYNC is forbidden. :mod:`.mirror` loads the snapshots with the loader
 of `restore`, and then applies the feeds.
 
-The target is no replica. It has other shards, expires keys by its own clock, and may fail over.
-So a command is *replayed* there only if it has one key, and is never sent twice (:mod:`.changes`).
-A move between two lists is replayed as a pop, and a push of the element that the pop has returned.
-Whenever replaying is impossible or its outcome is uncertain, the key becomes *stale*, and is
-*fetched*: read from the source by DUMP, and written whole, which is safe to repeat. A fetch also
-returns the source's offset, up to which the key's commands are then skipped.
+The target is not a replica of the source. It is sharded differently, expires keys by its own clock,
+and may fail over. So a command is *replayed* there only if it has one key, and is never sent twice
+(:mod:`.changes`). A move between two lists is replayed as a pop, and a push of the element that the
+pop has returned. Whenever replaying is impossible or its outcome is uncertain, the key becomes
+*stale*, and is *fetched*: read from the source by DUMP, and written whole, which is safe to repeat.
+A fetch also returns the source's replication offset. The key's commands up to that offset are then
+skipped.
 
-What affects more than some keys, such as FLUSHALL, a slot move in the source or a lost backlog,
-makes the migration copy everything again. :mod:`.target` first removes the keys in the
-:mod:`.ledger`, which lists those that the migration has written.
+Events that cannot be traced to individual keys, such as FLUSHALL, a slot move in the source or a
+lost backlog, make the migration copy everything again. :mod:`.target` first removes the keys that
+the migration has written so far, as listed in the :mod:`.ledger`.
 
 :mod:`.comparison` verifies the result, and :mod:`.pause` stops the source's writes for the cutover.
 """

@@ -13,7 +13,8 @@ from sentrio.node.client.errors import ErrorReply
 Name: TypeAlias = tuple[int, bytes]
 """A key, as (database number, key name)."""
 
-# The commands that change no key. Function libraries are compared instead of replayed.
+# The commands that change no key. FUNCTION is not replayed, because the function libraries are
+# compared and copied separately.
 IGNORED: Final = frozenset(
     b"MULTI EXEC PING REPLCONF PUBLISH SPUBLISH SCRIPT CLUSTER FUNCTION MODULE".split()
 )
@@ -41,10 +42,11 @@ class ListMove:
 
 
 class KeyChange(NamedTuple):
-    """A change of one key. Without a ``command`` to replay, the key has to be fetched.
+    """A change of one key. If ``command`` is None, the key must be copied from the source again.
 
-    ``pops`` is the move that the command begins. ``pushes`` is the move that the command ends, and
-    whose element is the command's missing last argument.
+    A move between two lists is split into a pop and a push, which share one :class:`ListMove`. The
+    pop has it in ``pops``, and the push in ``pushes``. The push command lacks its last argument
+    until the pop has returned the element.
     """
 
     database: int
@@ -57,7 +59,7 @@ class KeyChange(NamedTuple):
 def split_command(
     database: int, argv: list[bytes], single_key: frozenset[bytes]
 ) -> list[KeyChange] | None:
-    """Return the changes that a command makes, or None if the source has to name its keys.
+    """Return the changes that a command makes, or None if COMMAND GETKEYSANDFLAGS is needed.
 
     ``argv[0]`` is in upper case. ``single_key`` has the commands whose only key is their first
     argument.
@@ -82,7 +84,7 @@ def split_command(
         return [KeyChange(int(numbers[-1]) if numbers else database, argv[2])]
     if name in (b"LMOVE", b"RPOPLPUSH", b"SMOVE"):
         return _split_move(database, argv)
-    if name == b"PFMERGE":  # COMMAND GETKEYSANDFLAGS fails for it if it has only one key.
+    if name == b"PFMERGE":  # COMMAND GETKEYSANDFLAGS fails for a PFMERGE with only one key.
         return [KeyChange(database, argv[1])]
     if name == b"XGROUP":
         return [KeyChange(database, argv[2], argv)]
@@ -101,7 +103,8 @@ def _trims_by_references(words: list[bytes]) -> bool:
 def _split_move(database: int, argv: list[bytes]) -> list[KeyChange]:
     """Split SMOVE, LMOVE or RPOPLPUSH into a change of each of the two keys.
 
-    The removal is replayed, so that a long job queue is not fetched again for each popped job.
+    Both halves can then be replayed. Otherwise a long job queue would have to be copied from the
+    source again for each popped job.
     """
     name, origin, destination = argv[:3]
     if name == b"SMOVE":

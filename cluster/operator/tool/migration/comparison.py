@@ -108,7 +108,8 @@ async def _find_differences(
         originals = await mirror.fetch(feed, database, keys[at : at + FETCH_KEYS])
         copies = await mirror.target.read(database, keys[at : at + FETCH_KEYS])
         for key, original, _ in originals:
-            # Digesting a large value takes seconds, which are wasted on a key that has changed.
+            # Skip keys that have changed meanwhile (they are removed from `watched`), because
+            # digesting a large value takes seconds.
             if original and (database, key) in feed.watched:
                 if not _is_equal(original, copies[key]):
                     different.add((database, key))

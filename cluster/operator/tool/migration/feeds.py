@@ -81,14 +81,19 @@ class DiskQueue:
 class ChangeSource(ABC):
     """The changes of one shard. A *position* is a number that grows along the feed.
 
-    master      the server that sends the changes. Each survey updates ``candidate`` instead
-    taken       the position up to which :meth:`take` has returned the changes
-    applied     the position up to which the target has them
-    fetched     the position of each key that was fetched ahead of ``applied``
-    forgotten   up to this position ``fetched`` is incomplete, so no command can be replayed
-    linked      those keys of ``fetched`` that were fetched for lack of a moved element
-    horizon     the highest position that any fetch has seen
-    watched     keys that are being compared. A key that changes is removed
+    To *fetch* a key is to read its current value from the source, instead of replaying a command.
+
+    - ``master`` is the server that sends the changes. ``candidate`` is the shard's master as last
+      seen, which differs after a failover.
+    - ``taken`` is the position up to which :meth:`take` has returned the changes.
+    - ``applied`` is the position up to which the target has the changes.
+    - ``fetched`` has the position at which each key was fetched, if that is beyond ``applied``.
+    - ``forgotten`` is the position up to which ``fetched`` is incomplete, because it grew too large
+      and was cleared. Commands up to that position cannot be replayed.
+    - ``linked`` has the lists in ``fetched`` that were fetched because an element that was moved to
+      them was unknown.
+    - ``horizon`` is the highest position that any fetch has seen.
+    - ``watched`` has the keys that are being compared. A key is removed when it changes.
     """
 
     has_offsets = False
@@ -121,7 +126,7 @@ class ChangeSource(ABC):
         """Return the next changes, each with its position. The queue must not be empty."""
 
     def advance(self) -> None:
-        """Record that the target has all changes that were taken."""
+        """Record that the target has applied all changes that :meth:`take` has returned."""
         self.applied = self.taken
         self.fetched = {name: at for name, at in self.fetched.items() if at > self.applied}
         if len(self.fetched) > MAX_FETCHED_KEYS:
@@ -148,14 +153,15 @@ class ReplicationFeed(ChangeSource):
         self._received = 0
         self._database = 0
         self._single_key: frozenset[bytes] = frozenset()
-        self._requests: list[list[bytes]] | None = None  # parsed, but not yet taken
+        self._requests: list[list[bytes]] | None = None  # parsed, but not yet returned by `take`
 
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
         self._single_key = await self._source.list_single_key_commands(self.master)
         with closing(Snapshot(self._source.pool, self.master)) as link:
             await self._greet(link)
             _, self._history, offset = await link.psync("?", -1)
-            # A master takes a new replication ID when it gets its first replica.
+            # Store the ID from the PSYNC reply, because a master changes its replication ID when it
+            # gets its first replica.
             info = {**self.master.info, "master_replid": self._history}
             self.master = self.candidate = replace(self.master, info=info)
             self._received = self.taken = self.applied = int(offset)
@@ -197,9 +203,10 @@ class ReplicationFeed(ChangeSource):
             return False
         if reply[0] != "+CONTINUE":
             raise CopyAgain(f"{name} cannot continue its replication stream")
-        # The target must not have any write that the new master lacks, even from a fetch. Fetches
-        # from the former master are accepted until `self.master` changes, so there must be no await
-        # between this check and the assignment.
+        # After a failover, the target must not have any write that the new master lacks. Such a
+        # write may also have come from reading a key directly, which `horizon` tracks. Reads from
+        # the former master are accepted until `self.master` changes, so there must be no await
+        # between this check and that assignment.
         if reply[1] != self._history and self.horizon >= int(info["second_repl_offset"]):
             raise CopyAgain(f"{name} has become a master, and lacks the last writes")
         self.master, self._history = link.master, reply[1]
@@ -238,7 +245,8 @@ class ReplicationFeed(ChangeSource):
             self._requests = self._parser.feed(self.queue.take(ROUND_BYTES))
         requests = self._requests
         ends = list(accumulate(wire_size([argv]) for argv in requests))
-        # Some requests are not in canonical RESP, so ask the parser where each one ends.
+        # The computed sizes do not add up, so some request was not in canonical RESP. Ask the
+        # parser where each request ends.
         if ends and ends[-1] != self._parser.used:
             ends = [self._parser.end_of(count + 1, requests) for count in range(len(requests))]
         database = self._database

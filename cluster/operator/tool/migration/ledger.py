@@ -18,8 +18,8 @@ from sentrio.cluster.operator.tool.migration.changes import Name
 LIBRARIES: Final = -1
 """The pseudo database number under which the names of function libraries are recorded."""
 CHUNK_KEYS: Final = 50_000
-# Indexing each key would slow down the initial copy. So its keys are first appended to `batches`,
-# many per row, and moved to the indexed table `names` later.
+# Indexing each key would slow down the initial copy. So the keys of that copy are first appended to
+# `batches`, many per row, and moved to the indexed table `names` later.
 SCHEMA: Final = """
     PRAGMA locking_mode = EXCLUSIVE;
     PRAGMA journal_mode = WAL;

@@ -174,8 +174,8 @@ class _Migration:
             ledger.clear()
         if is_known and not ledger.is_empty:
             self._display.say("The keys that an interrupted run has written will be copied again.")
-            # Whether the target has keys of its own is known only after the earlier run's keys are
-            # removed.
+            # Do not count the target's keys yet. Whether it has keys of its own is known only after
+            # the earlier run's keys are removed.
             keys = 0
             conflicts = [name for name in conflicts if name.encode() not in ledger.list_libraries()]
         elif keys and not ledger.is_empty:
@@ -238,7 +238,7 @@ class _Migration:
             await self._finish_on_request(mirror)
 
     async def _check_notifications(self, mirror: Mirror) -> None:
-        """Raise Failed if the source has lost `notify-keyspace-events`, as in a failover."""
+        """Raise Failed if `notify-keyspace-events` is no longer set, as may follow a failover."""
         if self._request.follow and not self._uses_psync:
             masters = [feed.master for feed in mirror.feeds]
             await mirror.retry(partial(report.check_notifications, self._source, masters, Failed))
@@ -359,7 +359,8 @@ class _Migration:
 
     async def _ask_for_confirmation(self) -> str:
         if command := self._request.switch_command:
-            self._display.say("Running the switch command")  # Its text may contain a password.
+            # Do not print the command itself, since it may contain a password.
+            self._display.say("Running the switch command")
             output = sys.stderr if self._display.as_json else sys.stdout
             done = await trio.run_process(command, shell=True, check=False, stdout=output.fileno())
             if not done.returncode:

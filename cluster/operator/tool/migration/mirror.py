@@ -68,7 +68,10 @@ class Mirror:
 
     @asynccontextmanager
     async def receive(self, folder: Path, uses_psync: bool) -> AsyncIterator[trio.Nursery]:
-        """Start a feed for each master. Yield a nursery that is cancelled when the block ends."""
+        """Start receiving each master's changes.
+
+        Yield a nursery that is cancelled when the block ends.
+        """
         masters = await self.retry(self._find_settled_masters)
         self.feeds = [
             ReplicationFeed(self.source, master, folder / f"snapshot-{number}.rdb")
@@ -137,7 +140,7 @@ class Mirror:
                 await has_data.wait()
 
     async def catch_up(self, feeds: Iterable[ChangeSource] | None = None) -> None:
-        """Return when the target has all writes that the source had executed before the call."""
+        """Wait until the target has all writes that the source had executed before the call."""
 
         async def wait(feed: ChangeSource) -> None:
             master, position = feed.master, await feed.mark()
@@ -236,7 +239,8 @@ class Mirror:
                         file.inventory.add(records)
                         meter.add(keys=len(records))
         except Refused as error:
-            # Prefer the error of this check, which names the unreadable keys and their types.
+            # If unsupported types are the cause, `check_types` raises a better error that names the
+            # keys and their types.
             await check_types(self.source, sources, pool, masters)
             raise Refused(f"{error}. With --scan, only the keys are read.") from None
         await self.retry(partial(check_target, pool, masters, Contents(None, [*files.values()])))
@@ -245,7 +249,8 @@ class Mirror:
     async def _read_snapshot(self, file: RdbFile) -> AsyncIterator[list[RdbRecord]]:
         """Yield a file's records in batches.
 
-        While the feeds receive many changes, sleep between batches to leave them half of the time.
+        While the source sends many changes, sleep between batches, so that the tasks that receive
+        those changes get half of the CPU time.
         """
         spooled = 0
         began = trio.current_time()
@@ -284,7 +289,7 @@ class Mirror:
             await self.target.load(batch, meter)
 
     async def _apply(self, feed: ChangeSource) -> None:
-        """Apply the next part of a feed."""
+        """Apply the next batch of one master's changes to the target."""
         spooled = feed.queue.size
         stale: set[Name] = set()
         replays = []
@@ -310,8 +315,9 @@ class Mirror:
                 replays, lambda: feed.queue.size > spooled + ROUND_BYTES
             )
             self.replayed += len(replays)
-        # Lists that pass elements back and forth would make each other stale without end, unless
-        # they are fetched at the same offset.
+        # Copying a list again forces a new copy of any list that received an element from it. Lists
+        # that pass elements back and forth would repeat that forever, so copy them together, at the
+        # same offset.
         together = set(feed.linked) if is_spreading else set()
         await self._refetch(feed, stale - together)
         await self._refetch(feed, together, len(together))

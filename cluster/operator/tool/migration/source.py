@@ -1,4 +1,4 @@
-"""The source of a migration: finds its masters, and reads from them. It never writes."""
+"""Finds the masters of a migration's source, and reads from them without ever writing."""
 
 from __future__ import annotations
 
@@ -50,9 +50,8 @@ class Source:
         self.pool = pool
         self._servers = servers
         self._sentinels = sentinels
-        self._masters: dict[
-            int, ShardMaster
-        ] = {}  # the masters of the last survey, by slot bitmask
+        # The masters of the last survey, keyed by the bitmask of their slots.
+        self._masters: dict[int, ShardMaster] = {}
 
     @classmethod
     async def connect(cls, pool: NodePool, name: str, sentinel_password: str) -> Source:
@@ -92,7 +91,10 @@ class Source:
         return masters
 
     async def read_libraries(self, masters: Sequence[ShardMaster]) -> dict[bytes, bytes]:
-        """Return the code of the function libraries by name. The first master's version wins."""
+        """Return the code of the function libraries by name.
+
+        If the masters have different versions of a library, the first master's version is used.
+        """
         libraries: dict[bytes, bytes] = {}
         for master in reversed(masters):
             async with self.pool.connected(master.address) as connection:
@@ -108,7 +110,10 @@ class Source:
         )
 
     async def allows_psync(self, master: ShardMaster) -> bool:
-        """Return whether the user may run PSYNC. The probe is invalid, so it causes no fork."""
+        """Return whether the user may run PSYNC.
+
+        The probe is a PSYNC with an invalid offset, so the master does not fork for a snapshot.
+        """
         with closing(self.pool.open(master.address, self.pool.timeout)) as connection:
             (reply,) = await connection.pipeline([["PSYNC", "?", "probe"]])
         return isinstance(reply, ErrorReply) and "not an integer" in reply.text
@@ -127,7 +132,7 @@ class Source:
     ) -> list[Fetched]:
         """Read keys with their deadlines. Raises Failed for a value that Sentrio cannot read.
 
-        With ``with_offset``, each key is read in a transaction with the replication offset.
+        With ``with_offset``, the replication offset is read in the same transaction as the keys.
         """
         groups: dict[int, list[bytes]] = {}
         for key in keys:
@@ -175,7 +180,8 @@ def is_resharding(masters: Sequence[ShardMaster]) -> bool:
 def _check_successor(former: ShardMaster, master: ShardMaster) -> None:
     """Raise Failed if a restarted or replaced master has lost most of its keys.
 
-    Copying again would delete the target's keys, which may be the only copy left.
+    Otherwise the migration would start over and delete the keys on the target, which may be the
+    only copies left.
     """
     if former.info.get("run_id") != master.info.get("run_id") and master.keys < former.keys // 2:
         raise Failed(

@@ -1,4 +1,4 @@
-"""The target of a migration: performs all writes to it, and records them in the ledger."""
+"""The target of a migration: performs all writes to it, and records them in a :class:`Ledger`."""
 
 from __future__ import annotations
 
@@ -41,14 +41,17 @@ from sentrio.node.rdb.reader import RdbRecord
 
 MAX_REMEMBERED_DEADLINES: Final = 100_000
 MIN_ROUND_TRIPS: Final = 8
-"""How many round trips a replay may always spend on elements that move from list to list."""
+"""The round trips that :meth:`Target.replay` may use even if the migration is falling behind.
+
+A replay needs several round trips when elements move from one list to another.
+"""
 
 
 class Target:
     """Writes to the target's current masters. Methods raise the same errors as :class:`Loader`.
 
     ``may_replace`` says whether the operator accepts a target with data of its own, and
-    ``fields_expire`` whether any hash may have fields that expire.
+    ``fields_expire`` says whether any hash may have fields that expire.
     """
 
     def __init__(
@@ -68,8 +71,9 @@ class Target:
         self._lock = trio.Lock()  # Only one task at a time may use the loader and the ledger.
         self._evicted: dict[str, int] = {}  # each master's last `evicted_keys`, by run ID
         self._evictions: int | None = None  # keys evicted since the current copy began
-        # The last deadlines of keys that the source may have deleted or emptied. Until such a
-        # deadline, the key's absence from the target does not mean that it has expired there.
+        # The last known expiry times of keys that a replayed command may have deleted or emptied.
+        # If such a key is missing from the target before that time, it was removed by the command
+        # and has not expired.
         self._deadlines: OrderedDict[Name, int] = OrderedDict()
         self._display = display
 
@@ -106,7 +110,10 @@ class Target:
             )
 
     async def index_ledger(self) -> None:
-        """Index the ledger for :meth:`replay` and :meth:`replace`, without blocking the feeds."""
+        """Index the ledger for :meth:`replay` and :meth:`replace`.
+
+        This runs in a thread, so that changes can still be received from the source.
+        """
         async with self._lock:
             await trio.to_thread.run_sync(self.ledger.index)
 
@@ -147,8 +154,10 @@ class Target:
     ) -> set[Name]:
         """Send each change's command at most once. Return the keys that have to be fetched.
 
-        The push of a moved element, and its key's later commands, wait for the reply to the pop.
-        They are given up if that takes many round trips and the migration ``is_behind``.
+        When an element moves between lists, the push needs the element from the pop's reply. So the
+        push, and later commands for the same key, wait for another round trip. If the migration
+        ``is_behind`` after MIN_ROUND_TRIPS, the waiting commands are dropped and their keys are
+        returned for fetching.
         """
         waiting: dict[Name, deque[KeyChange]] = {}
         new: set[Name] = set()
@@ -196,7 +205,11 @@ class Target:
     async def _replay_at(
         self, address: Address, database: int, work: list[tuple[KeyChange, bool]]
     ) -> set[Name]:
-        """Replay changes, each with whether it creates a key that the migration has never had."""
+        """Replay changes on one master, and return the keys that have to be fetched.
+
+        ``work`` pairs each change with a flag that says whether the change creates a key that the
+        migration has not written before.
+        """
         requests: list[list[bytes]] = []
         for change, creates in work:
             assert change.command is not None

@@ -8,8 +8,8 @@ the head of the queue. A woken client makes an *attempt*, a non-blocking run of 
 decides what it gets. A reading is only a hint.
 
 Other routers may have clients that wait for the key, too. With each reading, the router learns how
-many routers have a client that has waited longer. It briefly leaves one element to each of these
-routers (`cluster/mode/commands/waiters.py`).
+many routers have a client that has waited longer. For a short time, it leaves one element in the
+key for each of these routers (`cluster/mode/commands/waiters.py`).
 
 Nodes do not report changes of consumer groups, or that the slot of a missing key has moved away. So
 a reading is also repeated when it is a second old, at a bounded rate.
@@ -43,23 +43,23 @@ from sentrio.node.types.stream.entry_id import parse_id
 MAX_READING_AGE_NS: Final = 1_000_000_000
 MAX_REPEATED_READINGS: Final = 10  # how many stale readings one tick may repeat
 MAX_UNUSED_NS: Final = 10_000_000_000  # the tracking connections are closed after this idle time
-# Once a queue has had no cross-shard member for this long, new single-node commands block at the
-# key's node again.
+# Once no command with keys on several shards has waited in a key's queue for this long, new
+# commands whose keys are on one node skip the queue and block at that node again.
 MAX_SPANNING_AGE_NS: Final = 5_000_000_000
-# How long elements are left to other routers, rounded up to the next tick. The limit is needed
-# because those routers may be frozen.
+# How long this router leaves elements in a key for other routers whose clients have waited longer.
+# The time is rounded up to the next tick. The limit is needed because those routers may be frozen.
 MAX_DEFERRAL_NS: Final = 50_000_000
-UNLIMITED: Final = 1 << 200  # an offer that wakes all members of a queue
+UNLIMITED: Final = 1 << 200  # an element count so large that all commands in a queue are woken
 TRACKING: Final = [b"CLIENT", b"TRACKING", b"ON"]
 WAIT_RANK: Final = [b"CLUSTER", b"WAIT_RANK"]
 WRONG_TYPE: Final = b"-WRONGTYPE "
 
 QueueName = tuple[int, bytes, int, bytes]
-"""The database, the key, the kind of what is awaited, and the consumer group."""
+"""The database, the key, the kind of data awaited (LIST, STREAM, ...), and the consumer group."""
 
 
 class QueueMember:
-    """A blocked command, as its queues see it.
+    """A blocked command that waits in the :class:`KeyQueue` of each of its keys.
 
     - ``serial``: a sequence number, in the order of arrival.
     - ``began_ns``: the time of arrival, in monotonic nanoseconds.
@@ -94,13 +94,14 @@ class QueueMember:
 class KeyQueue:
     """The blocked commands that wait for the same kind of data in one key.
 
-    A *reading* is a request, such as LLEN, that finds out how much the key has to *offer*.
+    The commands are the queue's *members*. A *reading* is a request, such as LLEN, that finds out
+    how much data the key has available. That amount is the key's *offer*.
 
     - ``members``: the commands in order of arrival, each with the smallest offer that can serve it.
     - ``is_current``: the last reading has arrived, and the key is not known to have changed since.
     - ``is_wrong_type``: the last reading has found a value of another type.
-    - ``covered``: the serial of the newest command at the time when the last reading was sent. A
-      reading that leaves elements to other routers does not count.
+    - ``covered``: the serial of the newest command at the time when the last reading was sent. It
+      is not advanced if the reading found elements that are left for other routers.
     - ``version``: increases whenever the key may have changed.
     - ``read_ns``: when the last reading was sent, in monotonic nanoseconds.
     """
@@ -118,26 +119,26 @@ class KeyQueue:
         self._last_serial = 0  # the highest serial of any member so far
         self._spanning = 0  # the number of members with keys on several shards
         self._spanned_ns = 0  # when a member with keys on several shards last left
-        # The key's number of elements, or a stream's last ID. It is reset to 0 when an attempt
-        # ends, until a newer reading arrives, because the attempt may have taken the elements that
-        # the older reading counted.
+        # The result of the last reading: the key's number of elements, or a stream's last ID. When
+        # a command's attempt ends, this is 0 until the key has been read again, because the attempt
+        # may have taken the elements.
         self._offer = 0
-        # The number of other routers with a client that has waited longer than all members.
+        # The number of other routers with a client that has waited longer than any in this queue.
         self._earlier_routers = 0
         # Whether the node has a WAIT_RANK entry for this queue, which must be removed when the
         # queue ends.
         self._has_entry = False
-        self._claimed = 0  # the total demand of the members whose attempts are in progress
-        # The last `version` at which an attempt found nothing despite the offer. No member is woken
-        # again until the version changes.
+        self._claimed = 0  # how many elements the attempts in progress may take in total
+        # The last `version` at which a woken command found nothing, although the key seemed to have
+        # elements. No command is woken again until the version changes.
         self._futile_version = -1
         self._last_wire = b""
         self._is_reading = False
         self._must_read = False  # another reading follows the one in flight
         self._is_outdated = False  # an attempt has ended since the reading in flight was sent
         self._reading_serial = 0  # becomes `covered` when the reading in flight arrives
-        # The members to notify when the reading in flight arrives, and when the next reading
-        # arrives.
+        # The commands that have called `read_for`. Those in the first list wait for the reading in
+        # flight, and those in the second list for the next reading.
         self._notified: list[QueueMember] = []
         self._notified_next: list[QueueMember] = []
 
@@ -148,9 +149,9 @@ class KeyQueue:
     def takes_all_commands(self) -> bool:
         """Return whether even a command whose keys are on one node has to wait in this queue.
 
-        If it blocked at the node, it would be served first and could starve the members. But
-        blocking at the node is cheaper, so this applies only while the queue has a cross-shard
-        member, or has had one recently.
+        If such a command blocked at the node, it would be served first and could starve the queued
+        commands. But blocking at the node is cheaper, so it has to wait here only while the queue
+        holds a command with keys on several shards, or has held one recently.
         """
         is_recent = self._table.now_ns - self._spanned_ns < MAX_SPANNING_AGE_NS
         return (self._spanning > 0 or is_recent) and self.has_idle_member
@@ -183,10 +184,10 @@ class KeyQueue:
         if self._has_entry:
             self._announce(0)
 
-    # Waking members.
+    # Waking the queued commands.
 
     def wake_members(self) -> None:
-        """Wake as many idle members as the last reading can serve, in their order."""
+        """Wake as many idle commands as the key's elements can serve, in order of arrival."""
         if self._futile_version == self.version:
             return
         offer = self._offer - self._claimed
@@ -207,21 +208,21 @@ class KeyQueue:
                 self.wake(member)
 
     def stop_deferring(self) -> None:
-        """Wake members for the elements that other routers have failed to take."""
+        """Stop leaving elements for other routers, and wake this queue's commands to take them."""
         self._earlier_routers = 0
         self._table.deferring.pop(self, None)
         self.wake_members()
 
     def wake(self, member: QueueMember) -> None:
-        """Wake an idle member, and reserve the elements that its attempt may take."""
+        """Wake an idle command, and reserve the elements that its attempt may take."""
         self._claimed += member.demand
         member.wake(self)
 
     def end_attempt(self, member: QueueMember, futile_version: int) -> None:
-        """Note the end of a woken member's attempt.
+        """Note that a woken command has finished its non-blocking attempt.
 
         If the attempt found nothing, ``futile_version`` is the queue's version at the time when the
-        member was woken. Otherwise it is -1.
+        command was woken. Otherwise it is -1.
         """
         self._claimed -= member.demand
         assert self._claimed >= 0
@@ -230,7 +231,7 @@ class KeyQueue:
         self._is_outdated = True
         self.refresh()
 
-    # Reading how much the key has to offer.
+    # Reading how much data the key has available.
 
     def note_change(self) -> None:
         """Read the key again, because it may have changed."""
@@ -238,16 +239,16 @@ class KeyQueue:
         self.refresh()
 
     def refresh(self) -> None:
-        """Mark the last reading as stale, and read the key again if a member is idle.
+        """Mark the last reading as stale, and read the key again if a queued command is idle.
 
-        Otherwise the key is read when a member next becomes idle.
+        Otherwise the key is read when a command next becomes idle.
         """
         self.is_current = False
         if self.has_idle_member:
             self.read()
 
     def read_for(self, member: QueueMember) -> None:
-        """Read the key, and tell the member when that reading has arrived."""
+        """Read the key, and call ``member.note_reading`` when the reply has arrived."""
         self._notified_next.append(member)
         self.read()
 
@@ -266,9 +267,9 @@ class KeyQueue:
         self._table.send_reading(self, _make_reading(self.key, self.name[2]), self._take_reading)
 
     def _find_max_wait(self) -> int:
-        """Return the longest wait, in microseconds, of a member that needs only one element.
+        """Return the longest wait, in microseconds, among commands that need only one element.
 
-        Return 0 if there is no such member.
+        Return 0 if there is no such command.
         """
         for member, minimum in self.members.items():
             if minimum == 1:
@@ -280,7 +281,7 @@ class KeyQueue:
         self._table.send(self, argv, self._take_rank)
 
     def _take_rank(self, wire: bytes) -> None:
-        """Take the reply to WAIT_RANK. After an error, the routers simply compete."""
+        """Take the reply to WAIT_RANK. After an error, no elements are left for other routers."""
         self._has_entry = wire[0] != ERROR and wire not in NULLS
         self._earlier_routers = read_number(wire) if self._has_entry else 0
 
@@ -300,8 +301,8 @@ class KeyQueue:
         self._last_wire = wire
         self._offer = 0 if self._is_outdated else offer
         self.is_wrong_type = wire.startswith(WRONG_TYPE)
-        # A reading that leaves elements to other routers does not show the key to be empty, since
-        # their clients may never take the elements.
+        # `covered` lets commands time out. Do not advance it if the key has elements that are left
+        # for other routers, since their clients may never take the elements.
         if not (offer and self._earlier_routers):
             self.covered = self._reading_serial
         self.is_current = not (self._must_read or self._is_outdated)
@@ -316,7 +317,7 @@ class KeyQueue:
                 self.read()
 
     def _fail(self, wire: bytes) -> None:
-        """Fail the idle members with the error of a reading, unless the error is transient."""
+        """Fail the idle commands with the error of a reading, unless the error is transient."""
         if wire.startswith((retries.BUSY, retries.UNCONFIRMED)):
             return
         for member in list(self.members):
@@ -351,7 +352,7 @@ class QueueTable:
             pool.identity = Identity(self._user, self._password, 3, db)
 
     def find(self, name: QueueName) -> KeyQueue:
-        """Return the named queue, creating it if needed. The caller must then add a member."""
+        """Return the named queue, creating it if needed. The caller must then add a command."""
         queue = self.queues.get(name)
         if queue is None:
             queue = self.queues[name] = KeyQueue(self, name)
@@ -359,7 +360,7 @@ class QueueTable:
         return queue
 
     def discard(self, queue: KeyQueue) -> None:
-        """Forget a queue without members."""
+        """Forget an empty queue."""
         assert not queue.members
         del self.queues[queue.name]
         self.deferring.pop(queue, None)
@@ -396,7 +397,7 @@ class QueueTable:
         return pool
 
     def tick(self, now_ns: int) -> None:
-        """End overdue deferrals, repeat the oldest readings, and close unused connections."""
+        """Stop overdue waits for other routers, reread stale keys, and close unused connections."""
         for queue, since_ns in list(self.deferring.items()):
             if now_ns - since_ns >= MAX_DEFERRAL_NS:
                 queue.stop_deferring()
@@ -468,7 +469,8 @@ def _read_offer(wire: bytes, kind: int, group: bytes) -> int:
     """Return a key's offer from the reply to a reading, or -1 if the reading has failed.
 
     The offer is the number of available elements, or the last ID for a plain stream read. If a
-    consumer group no longer exists, it is UNLIMITED, so that all members wake up and get the error.
+    consumer group no longer exists, the offer is UNLIMITED, so that all queued commands wake up and
+    get the error.
     """
     has_group = kind in (GROUP, CLAIM)
     if wire[0] == ERROR:

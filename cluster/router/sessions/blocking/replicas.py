@@ -99,7 +99,7 @@ class ReplicaPoll:
         done.cancel()
 
     async def _collect(self, seconds: float) -> list[bytes]:
-        """Return the masters' replies. Stop early once the missing ones no longer matter."""
+        """Return the masters' replies. Stop early after an error or the loss of a master."""
         replies: list[bytes] = []
         with trio.move_on_after(max(seconds, 0) + GRACE_MS / 1000) as scope:
             async with trio.open_nursery() as nursery:

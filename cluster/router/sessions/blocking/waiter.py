@@ -85,7 +85,8 @@ class Waiter(QueueMember):
         self._arguments = arguments
         self._wait = client.block(call, 0, NULL_ARRAY)
         self._state = STARTING
-        self._is_distributed = False  # the command waits in the router, and never again at a node
+        # The command waits in the router's queues instead of blocking at a node.
+        self._is_distributed = False
         self._is_expired = False  # the timeout has passed, but a node has yet to answer
         self._is_withdrawn = False  # the node has been told to end the blocked command
         self._depth = 0  # how many keys the last attempt had
@@ -128,8 +129,8 @@ class Waiter(QueueMember):
     def _resolve_ids(self, start: int) -> None:
         """Replace XREAD's relative IDs, from key number ``start`` on, then attempt or block.
 
-        If it were not replaced, ``$`` would skip the entries that are added before a later attempt
-        or during a failover.
+        A ``$`` that stayed in the request would skip the entries that are added before a later
+        attempt or during a failover.
         """
         arguments, client = self._arguments, self._client
         for number in range(start, len(arguments.keys) if arguments.kind == STREAM else 0):
@@ -180,7 +181,8 @@ class Waiter(QueueMember):
         client, arguments = self._client, self._arguments
         slot = key_slot(arguments.keys[0])
         request = client.dispatcher.make(arguments.make_attempt(depth), slot, False, client)
-        request.pinned = True  # no retries: they could outlast the client or its timeout
+        # Never retry: a retry could take an element after the client has left or timed out.
+        request.pinned = True
         request.receiver = Callback(self._take_node_attempt)
         client.dispatcher.send(client.pool, request)
 
@@ -189,7 +191,8 @@ class Waiter(QueueMember):
             return
         self._wait.unblockable = True
         if self._client.connection.is_throttled:
-            self._client.connection.wake()  # the hub resumes reading while a wait is unblockable
+            # Resume reading from the client, now that the wait can be cancelled again.
+            self._client.connection.wake()
         is_refused = wire[0] == ERROR and wire.startswith(NOT_EXECUTED)
         if not is_refused and wire not in NULLS:
             self._succeed(wire)
@@ -263,8 +266,8 @@ class Waiter(QueueMember):
     def _expire_at_node(self, request: Request) -> None:
         """Time out a command that is blocked at a node, unless it may have taken an element.
 
-        If it may have, its connection is closed, and the shard's completion records decide the
-        reply.
+        If the command may have taken an element, its connection is closed. The shard's completion
+        records (:mod:`...upstream.recovery`) then tell what the reply was.
         """
         self._is_expired = True
         pool = self._client.blocking_pool
@@ -335,7 +338,9 @@ class Waiter(QueueMember):
             elif not queue.is_current:
                 queue.read()
             elif is_new and queue.is_wrong_type and self.is_idle:
-                queue.wake(self)  # a new command must get the WRONGTYPE error; blocked ones wait on
+                # As in Redis, a new command must get the WRONGTYPE error, while commands that are
+                # already blocked keep waiting.
+                queue.wake(self)
             else:
                 queue.wake_members()
 
@@ -357,7 +362,7 @@ class Waiter(QueueMember):
     def note_reading(self, queue: KeyQueue) -> None:
         self._missing_readings -= 1
         if self.is_idle and self._is_expired:
-            queue.stop_deferring()  # do not time out while elements wait for a frozen router
+            queue.stop_deferring()  # take elements left for other routers before timing out
         if self.is_idle and queue.is_wrong_type and not self._is_expired:
             queue.wake(self)
         elif self.is_idle and self._is_expired and not self._missing_readings:
@@ -392,7 +397,7 @@ class Waiter(QueueMember):
             self._expire_in_router()
         elif self._state != ATTEMPTING or (self._job is not None and self._job.cancel()):
             self._time_out()  # a shard does not answer, but the command has taken nothing
-        # Timers run outside the hub's batches, which normally do the flushing.
+        # The event loop flushes the dispatcher after handling input, but not after a timer.
         self._client.dispatcher.flush()
 
     def _expire_in_router(self) -> None:
@@ -430,7 +435,7 @@ class Waiter(QueueMember):
         """Leave the command unanswered, so that the client sends it to another router.
 
         In the middle of a pipeline, reply with a timeout instead. The client would otherwise resend
-        the part of the pipeline that has been executed.
+        the whole pipeline, including the requests that have been executed.
         """
         if self._client.connection.is_blocked_mid_pipeline:
             self._time_out()

@@ -121,7 +121,7 @@ def _take_options(ctx: Context, args: Arguments) -> tuple[list[bytes], Layout, b
 
 
 def _read_paths(ctx: Context, document: Document, paths: list[bytes]) -> list[Json]:
-    """Return the list of values for each path. All paths share one limit on evaluation steps."""
+    """Return the list of values for each path. All paths share one work limit (`Evaluation`)."""
     queries = [compile_path(path) for path in paths]
     evaluation = Evaluation(load_for_paths(ctx, document, queries))
     results = []

@@ -44,7 +44,7 @@ def calculate(
     numbers = update.replace(lambda number: _apply(OPERATIONS[symbol], number, operand))
     if ctx.protocol == 3:
         return update.align(numbers)
-    # The grammatical error in this message is deliberate.
+    # The grammatical error in this message is RedisJSON's.
     return serialize(update.make_reply(numbers, "does not contains a number"))
 
 

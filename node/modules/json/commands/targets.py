@@ -46,7 +46,7 @@ def read_values(ctx: Context, document: Document, path: bytes) -> list[Json]:
 
 
 def get_first(values: list[Json]) -> Json:
-    """Return the first value, which a read uses for a legacy path. Raises ReplyError if empty."""
+    """Return the first value, as a read with a legacy path does. Raises ReplyError if none."""
     if not values:
         raise ReplyError(NO_PATH)
     return values[0]
@@ -72,8 +72,11 @@ class PathUpdate:
         self.targets = [match for match in self._matches if type(match.value) in types]
 
     def replace(self, compute: Callable[[Json], Json]) -> list[Json]:
-        """Replace each scalar target, and return the new values. ``compute`` may raise an error."""
-        latest: dict[object, Json] = {}  # the newest value at each location, which may match twice
+        """Replace each scalar target by ``compute(value)``, and return the new values.
+
+        If ``compute`` raises an error, nothing is changed.
+        """
+        latest: dict[object, Json] = {}  # the newest value by location; a path may match one twice
         values = []
         for target in self.targets:
             place = target.place

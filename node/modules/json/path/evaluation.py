@@ -87,6 +87,6 @@ class Evaluation:
             raise ReplyError(TOO_COMPLEX)
 
     def charge_size(self, value: Json) -> None:
-        """Deduct the steps for copying or comparing a whole value."""
+        """Deduct steps from the work budget for copying or comparing a whole value."""
         size = len(value) if isinstance(value, str) else len(serialize(value))
         self.charge(size // COPIED_BYTES_PER_STEP)

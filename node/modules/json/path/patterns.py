@@ -28,7 +28,7 @@ def contains_pattern(text: str, pattern: str, evaluation: Evaluation) -> bool:
 
 
 def _compile(pattern: str) -> Any:
-    import re2  # few paths have a regular expression, and the others need not load the library
+    import re2  # imported late, because few paths have a regular expression
 
     if len(pattern) > MAX_PATTERN_LENGTH:
         raise ReplyError(TOO_LARGE)

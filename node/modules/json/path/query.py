@@ -14,7 +14,7 @@ MAX_UNMEASURED_MATCHES: Final = 4
 
 
 class Path:
-    """The selectors of a path. Its methods raise ReplyError if they take too many steps.
+    """The selectors of a path. Its methods raise ReplyError if they exceed the work limit.
 
     is_legacy   the path has the legacy syntax, so commands reply with one result, not an array
     is_static   the path names a single location, whatever the document contains
@@ -27,10 +27,10 @@ class Path:
         self._selectors = selectors
 
     def evaluate(self, evaluation: Evaluation) -> list[Match]:
-        """Return the matches, and charge the work to an evaluation that several paths can share."""
+        """Return the matches. The work counts against the step budget of ``evaluation``."""
         matches = follow(self._selectors, evaluation.root, evaluation)
         if self._may_overlap and len(matches) > MAX_UNMEASURED_MATCHES:
-            for match in matches:  # overlapping matches can be far larger than the document
+            for match in matches:  # overlapping matches can add up to far more than the document
                 evaluation.charge_size(match.value)
         return matches
 
@@ -43,7 +43,7 @@ class Path:
         return [match.value for match in self.find(tree)]
 
     def find_new_member(self, tree: Json) -> list[Match]:
-        """Return the place of the missing member that the path names, if its object exists.
+        """Return where to add the missing member that the path names, if its parent object exists.
 
         Raises ReplyError if the path is not static, or names a missing element of an array.
         """

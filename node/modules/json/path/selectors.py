@@ -21,11 +21,14 @@ class PathSelector(ABC):
 
     @abstractmethod
     def select(self, match: Match, evaluation: Evaluation) -> list[Match]:
-        """Return the selected values. The caller charges one step for each."""
+        """Return the values that this selector selects from ``match``.
+
+        The caller deducts one step per returned value from the work budget of ``evaluation``.
+        """
 
 
 def follow(selectors: list[PathSelector], start: Match, evaluation: Evaluation) -> list[Match]:
-    """Apply a chain of selectors to ``start``. Raises ReplyError if that takes too many steps."""
+    """Apply a chain of selectors to ``start``. Raises ReplyError if the work budget runs out."""
     matches = [start]
     for selector in selectors:
         found: list[Match] = []

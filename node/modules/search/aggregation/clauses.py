@@ -1,6 +1,7 @@
 """Reads the clauses that FT.AGGREGATE and FT.HYBRID share.
 
-Their meaning depends on PARAMS, which may come last, so :mod:`.plan` interprets them afterwards.
+The meaning of a clause depends on PARAMS, which may come last. So the clauses are only parsed here,
+and :mod:`.plan` interprets them afterwards.
 """
 
 from __future__ import annotations

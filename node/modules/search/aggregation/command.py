@@ -149,7 +149,7 @@ async def aggregate_shard(ctx: Context, message: bytes) -> bytes:
 
 
 def _list_needed(matches: Matches, steps: list[Step]) -> Sequence[int]:
-    """Return the documents to load. Documents beyond an unsorted LIMIT are only counted."""
+    """Return the documents to load. Those beyond a LIMIT without SORTBY are only counted."""
     knn = matches.query.knn
     docs: Sequence[int] = (
         matches.docs.to_array() if knn is None else list(matches.distances[knn.alias])

@@ -15,7 +15,8 @@ from sentrio.node.modules.search.errors import take_integer
 
 MAX_CURSORS_PER_INDEX: Final = 128
 MAX_TOTAL_BYTES: Final = 1 << 30
-# The share of `maxmemory` that cursors may use. Their memory causes the eviction of keys.
+# The share of `maxmemory` that cursors may use. It is limited because their memory counts towards
+# `maxmemory`, and so causes keys to be evicted.
 MAX_MEMORY_SHARE: Final = 0.25
 MAX_IDLE_MS: Final = 300_000
 # Cursor IDs below this limit are exact in JavaScript and Lua. The range is so large that two nodes

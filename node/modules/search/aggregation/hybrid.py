@@ -76,7 +76,7 @@ async def search(ctx: Context, name: bytes, args: Arguments) -> Reply:
 
 
 def _list_scores(request: HybridRequest) -> list[bytes]:
-    """Return the names of the properties that the fusion computes."""
+    """Return the names of the score properties that fusing the two rankings adds to each row."""
     aliases = (request.text_alias, request.vector.alias, request.fusion.alias)
     return [SCORE, *filter(None, aliases)]
 

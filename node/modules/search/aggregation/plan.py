@@ -29,7 +29,7 @@ from sentrio.node.modules.search.expressions import compile_expression
 from sentrio.node.modules.search.schema import Schema
 
 OPERATION_NS: Final = 1000
-# The limit for the operations on one row. A row is processed without serving other clients.
+# The maximum number of operations on one row. No other client is served while a row is processed.
 MAX_OPERATIONS: Final = 8192
 
 

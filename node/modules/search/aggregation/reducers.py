@@ -215,7 +215,7 @@ class RandomSample(Reducer):
     def add(self, row: Row) -> None:
         value = row.get(self._name)
         if tuple in map(type, list_elements(value)):
-            # With nested arrays, each further GROUPBY could multiply the size of a single value.
+            # Refuse nested arrays, with which each further GROUPBY could multiply a value's size.
             raise refuse(b"RANDOM_SAMPLE of nested arrays")
         if value is not None:
             self.merge(((self._draw(), value),))
@@ -267,7 +267,7 @@ def take_reducer(
         case b"QUANTILE":
             make = partial(Quantile, take_property(), take_float(args, function, 0, 1))
             if args.remaining():
-                # Ignore the resolution of Redis's estimate, because the quantile is exact here.
+                # Ignore the optional resolution, which tunes Redis's estimate. Ours is exact.
                 take_integer(args, function, 1)
             return make
         case b"FIRST_VALUE":

@@ -180,6 +180,6 @@ def find_arrangement(steps: list[Step]) -> Arrange | None:
 
 
 def count_total(steps: list[Step], returned: int) -> int:
-    """Return the number of rows before the final LIMIT, after the steps have run."""
+    """Return the number of rows before the final LIMIT. The steps must have run already."""
     arrangement = find_arrangement(steps)
     return returned if arrangement is None else arrangement.total

@@ -18,7 +18,7 @@ MAX_SPLIT_PARTS: Final = 1024
 # Without this limit, each APPLY could multiply the length of the previous APPLY's result.
 MAX_FORMATTED_BYTES: Final = 1 << 20
 MAX_SPECIFIERS: Final = 1024
-MAX_MATCHED_BYTES: Final = 1 << 18  # overlapping occurrences take quadratic time
+MAX_MATCHED_BYTES: Final = 1 << 18  # limits the quadratic time of counting overlapping occurrences
 _SPECIFIER: Final = re.compile(rb"%(.?)", re.DOTALL)
 
 

@@ -29,7 +29,7 @@ def to_bitmap(ids: Ids | vec[i32]) -> BitMap:
 
 def unite(bitmaps: list[BitMap]) -> BitMap:
     """Return the union of any number of bitmaps. A single bitmap is returned without copying."""
-    # `union` expands sparse bitmaps, which pays off only if there are many bitmaps.
+    # For two bitmaps, `|` is faster than `union`, which first expands sparse bitmaps.
     if len(bitmaps) == 2:
         return bitmaps[0] | bitmaps[1]
     return bitmaps[0] if len(bitmaps) == 1 else BitMap().union(*bitmaps)
@@ -71,8 +71,8 @@ class Column:
         ids = vec[i32](array("i", docs.to_array().tobytes()))
         column = self._values
         last: i64 = len(column) - 1
-        # Fetch the values in a loop of their own. Without an unpredictable branch, the CPU can
-        # overlap the cache misses.
+        # Fetch the values in a separate loop. It has no unpredictable branch, unlike the comparison
+        # below, so the CPU can overlap the cache misses.
         values = vec[float]([0.0] * len(ids))
         at: i64
         for at in range(len(ids)):

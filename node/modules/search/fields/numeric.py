@@ -29,15 +29,15 @@ from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.fields.base import Container, FieldIndex
 from sentrio.node.modules.search.fields.columns import Column, to_bitmap, to_ids, unite
 
-# Not Final, so that tests can lower them in compiled code.
+# These are not Final, because mypyc would inline them, and tests could then not lower them.
 MAX_BINS = 2048
 MIN_SPLIT_DOCS = 512
 MAX_MARKS = 192  # a mark's bitmap takes at most one bit per document
 MAX_BINS_PER_MARK = 12
 FEW_DOCS = 2048
 
-# Up to this fraction of all documents, comparing their values is faster than combining bitmaps,
-# whose cost grows with the whole index.
+# For up to this fraction of all documents, comparing their values one by one is faster than
+# combining bitmaps. The cost of combining bitmaps grows with the size of the whole index.
 COMPARED_FRACTION: Final = 1 / 256
 SPARSE_FRACTION: Final = 1 / 16  # below this density, a Roaring bitmap consists of arrays
 COMPARE_NS: Final = 20
@@ -57,8 +57,8 @@ class NumericIndex(FieldIndex):
         # _bins[N] has the documents with values from _bounds[N] to before _bounds[N + 1].
         self._bounds: list[float] = [-inf]
         self._bins = [BitMap()]
-        # _below[N] is the union of _bins[: _marks[N]]. The first of these bitmaps is empty, and the
-        # last has all documents.
+        # A mark is a position in `_bins` with a precomputed bitmap of all bins before it: _below[N]
+        # is the union of _bins[: _marks[N]]. The first bitmap is empty; the last has all documents.
         self._marks = [0, 1]
         self._below = [BitMap(), BitMap()]
         self._count = 0  # the number of documents in all bins
@@ -112,7 +112,8 @@ class NumericIndex(FieldIndex):
         ids = to_ids(self._bins[at])
         values = self.column.take(ids)
         median = float(np.partition(values, len(ids) // 2)[len(ids) // 2])
-        # A frequent value ends up in a bin of its own, which is not split again.
+        # Keep the new bound above the old one, even if the median equals the old bound. A very
+        # frequent value then ends up in a bin of its own, which is not split again.
         bound = max(median, nextafter(self._bounds[at], inf))
         self._bounds.insert(at + 1, bound)
         self._bins[at : at + 1] = to_bitmap(ids[values < bound]), to_bitmap(ids[values >= bound])
@@ -171,7 +172,7 @@ class NumericIndex(FieldIndex):
     ) -> tuple[BitMap, int]:
         """Return at least the ``limit`` lowest IDs in an interval, and the number of all matches.
 
-        Counting the members of an intersection is much faster than listing them.
+        The other matches are only counted, which is much faster than listing them.
         """
         if self._extras or not low <= high:
             found = self.find(low, high, within, budget)
@@ -235,7 +236,7 @@ class NumericIndex(FieldIndex):
         return self.column.select(docs, low, high)
 
     def _approach(self, position: int) -> tuple[int, list[BitMap]]:
-        """Return the index of the mark that is nearest to a position, and the bins between them."""
+        """Return the index in ``_marks`` nearest to a bin position, and the bins in between."""
         marks = self._marks
         at = bisect_left(marks, position)
         if at and position - marks[at - 1] < marks[at] - position:

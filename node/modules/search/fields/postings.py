@@ -19,8 +19,8 @@ RECORD_BYTES: Final = 3
 class Postings:
     """An inverted index, which maps each term to the set of documents that contain it.
 
-    terms     the bitmap of each term. Most terms occur in only one document, and then have its ID
-              instead of a bitmap
+    terms     the bitmap of each term. A term that occurs in only one document, as most do, has that
+              document's ID instead of a bitmap
     records   the number of (term, document) pairs
     """
 

@@ -12,8 +12,8 @@ from sentrio.node.modules.search.schema import Field, Schema
 from sentrio.node.modules.search.words import MIN_STEMMED_BYTES, find_stem, split_words
 
 # Control characters can serve as markers, because words never contain them.
-# The prefix of a stem's term. That term covers all words that have the stem but are not equal to
-# it.
+# The prefix that marks a term as a stem. Such a term lists the documents with any word that has the
+# stem, other than the stem itself.
 STEM_MARK: Final = b"\1"
 _DELIMITER: Final = b"\0"
 _FILLER: Final = b"\2"
@@ -37,8 +37,8 @@ class TextIndex(FieldIndex):
         self.lengths = Column(0)
         self.word_count = 0
         self._stopwords = schema.stopwords
-        # The language and the words of each document, joined. They give the positions for phrases,
-        # and the terms to remove after the key has changed.
+        # For each document, its language and its words, joined by _DELIMITER. This record gives the
+        # word positions for phrases, and the old terms to remove when the key changes.
         self._records = ObjectColumn(b"")
         self._record_bytes = 0
 

@@ -39,7 +39,7 @@ def take_field(tokens: Tokens, schema: Schema, kind: str = "field") -> Field:
 
 
 def require_type(tokens: Tokens, field: Field, expected: str, back: int) -> None:
-    """Raise ReplyError if a field has the wrong type. Its name is ``back`` tokens back."""
+    """Raise ReplyError if a field has the wrong type. The error points ``back`` tokens back."""
     if field.type != expected:
         raise tokens.fail(b"Expected a %b field" % expected.encode(), back)
 

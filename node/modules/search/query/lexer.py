@@ -32,7 +32,7 @@ _SINGLE_QUOTED: Final = rb"(?<!\\)'(?:[^'\\]|\\.)*+'"
 def _compile(quoted: bytes, extra: bytes) -> re.Pattern[bytes]:
     """Return the regex that matches one token.
 
-    As in Redis, punctuation that the regex does not match only separates tokens.
+    As in Redis, punctuation that the regex does not match is skipped, but still separates tokens.
     """
     value = rb"(?>%b|\$%b|%b)" % (_WORD, _TERM, quoted)
     alternatives = [
@@ -43,8 +43,8 @@ def _compile(quoted: bytes, extra: bytes) -> re.Pattern[bytes]:
         rb"(?P<affix>\*%b\*?|%b\*)" % (value, value),
         rb"(?P<parameter>\$%b)" % _TERM,
         rb"(?P<quoted>%b)" % quoted,
-        # An unclosed quote consumes the rest of the query. Otherwise each later quote would scan
-        # the rest again.
+        # An unclosed quote consumes the rest of the query. Otherwise each later quote would be
+        # scanned to the end again, which takes quadratic time.
         rb'=>|[-*]|(?P<unclosed>".*)',
     ]
     return re.compile(b"|".join(filter(None, alternatives)), re.DOTALL)

@@ -38,13 +38,16 @@ from sentrio.node.modules.search.query.terms import find_terms
 NODE_NS: Final = 5000
 SLOT_NS: Final = 300
 WORD_NS: Final = 200
-# The order in which an intersection evaluates its conditions (default 2). It begins with the
-# conditions whose cost does not depend on the number of candidates.
+# The order in which an intersection evaluates its conditions, lowest number first. Other node types
+# have 2. The first conditions are those whose cost does not depend on the number of candidates.
 _STAGES: Final[dict[type, int]] = {Tags: 0, TextMatch: 0, Missing: 0, Range: 1, VectorRange: 3}
 
 
 def find_visible(ctx: Context, index: Index, budget: Budget) -> BitMap:
-    """Return the documents that this shard must report: all, except during a slot move."""
+    """Return the documents that this shard must report.
+
+    That is all of its documents, except for those that another shard reports during a slot move.
+    """
     if not ctx.is_sharded:
         return index.docs
     slots, keys = ctx.find_exclusions()
@@ -176,7 +179,7 @@ class Matches:
         return BitMap(distances)
 
     def charge_words(self, docs: BitMap, passes: int) -> None:
-        """Charge the budget for reading all words of ``docs``, ``passes`` times."""
+        """Count the cost of reading all words of ``docs``, ``passes`` times, in the budget."""
         ids = to_ids(docs)
         for text in self.index.texts.values():
             words = int(text.lengths.take(ids).sum())

@@ -1,6 +1,6 @@
 """The parse tree of a query. It does not change after parsing, and nodes compare by identity.
 
-Nodes are plain classes, because compiled code creates those and checks their types fastest.
+Nodes are plain classes, because mypyc creates and type-checks their instances fastest.
 """
 
 # Compiled by mypyc.

@@ -67,7 +67,7 @@ _RIGHT_POWERS: Final = {
 
 
 class QueryParser:
-    """Parses one query. Its methods return None for an expression that has only stop words."""
+    """Parses one query. Methods that return a node return None if it would have only stop words."""
 
     def __init__(self, schema: Schema, text: bytes, options: QueryOptions) -> None:
         self._schema = schema

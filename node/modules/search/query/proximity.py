@@ -11,7 +11,7 @@ from math import isqrt
 def are_close(
     words: list[list[int]], slop: float, in_order: bool, check_timeout: Callable[[], object]
 ) -> bool:
-    """Return whether the words occur with at most ``slop`` others between them.
+    """Return whether the words occur with at most ``slop`` other words between them.
 
     >>> [are_close([[4], [2, 9]], 1, in_order, lambda: None) for in_order in (False, True)]
     [True, False]
@@ -33,7 +33,7 @@ def are_close(
 
 
 def measure_spread(words: list[list[int]], check_timeout: Callable[[], object]) -> int:
-    """Return the Euclidean norm of the least distances between consecutive words, rounded down.
+    """Return the Euclidean norm of the minimum distances between consecutive words, floored.
 
     >>> measure_spread([[1], [4, 20], [8]], lambda: None)
     5

@@ -54,7 +54,10 @@ def _is_constant(node: Node, has_lengths: bool) -> bool:
 
 
 def compute_scores(matches: Matches, statistics: Statistics | None) -> Floats:
-    """Return the score of each of ``matches.docs``. Without statistics, this server's are used."""
+    """Return the score of each of ``matches.docs``.
+
+    If ``statistics`` is None, they are computed from this server's documents.
+    """
     index = matches.index
     scorer = _Scorer(matches, statistics or measure(index, index.docs, matches.terms))
     with np.errstate(all="ignore"):  # nested weights can overflow
@@ -88,7 +91,7 @@ class _Scorer:
         return scores / self._measure_spreads()
 
     def _score(self, node: Node, docs: BitMap) -> Floats:
-        """Return a node's part of the scores of documents that match it."""
+        """Return what a query node contributes to the score of each of ``docs``, which match it."""
         matches = self._matches
         matches.budget.charge(STEP_NS + SCORE_NS * len(docs))
         ids, scores = to_ids(docs), np.zeros(len(docs))
@@ -111,7 +114,7 @@ class _Scorer:
     def _combine(self, node: Node, total: Floats, ids: Ids, subset: BitMap, scores: Floats) -> None:
         """Add the scores of a subset of ``ids`` to ``total``.
 
-        For alternatives, the DISMAX scorer takes the maximum instead of the sum.
+        The DISMAX scorer takes the maximum instead of the sum, unless ``node`` is an intersection.
         """
         takes_best = self._name == b"DISMAX" and not isinstance(node, Intersection)
         at = slice(None) if len(subset) == len(ids) else ids.searchsorted(to_ids(subset))
@@ -128,7 +131,10 @@ class _Scorer:
         return sum(counts, np.zeros(len(ids)))
 
     def _compute_idf(self, term: bytes) -> float:
-        """Return the inverse document frequency. The term may be newer than the statistics."""
+        """Return the inverse document frequency of a term.
+
+        A term that was indexed after the statistics were gathered counts as occurring once.
+        """
         having = self._statistics.frequencies.get(term) or 1
         total = max(self._statistics.doc_count, having)
         if self._is_standard:

@@ -35,7 +35,7 @@ def name_term(node: Node, term: bytes) -> bytes:
 
 
 def measure(index: Index, docs: BitMap, terms: dict[Node, dict[bytes, BitMap]]) -> Statistics:
-    """Return the statistics of ``docs``, for the terms of each node."""
+    """Return the statistics of ``docs``, including the frequency of each term in ``terms``."""
     texts = index.texts.values()
     hidden = BitMap() if docs is index.docs else index.docs - docs
     length = 0.0

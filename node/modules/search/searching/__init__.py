@@ -1,1 +1,5 @@
-"""FT.SEARCH. The :mod:`.command` turns a :mod:`.request` into a :mod:`.page` of :mod:`.hits`."""
+"""The implementation of FT.SEARCH.
+
+:mod:`.command` runs the search that :mod:`.request` has parsed. :mod:`.page` loads the results,
+whose types are defined in :mod:`.hits`.
+"""

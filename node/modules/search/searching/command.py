@@ -1,4 +1,8 @@
-"""Executes FT.SEARCH, inline if it is fast and not sharded, and otherwise in shard functions."""
+"""Executes FT.SEARCH.
+
+A fast search on an unsharded server runs directly in the command handler. Any other search runs in
+:func:`search_shard`, once per shard.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +49,7 @@ async def _gather_pages(ctx: Context, request: SearchRequest) -> list[Page]:
 
 
 async def search_shard(ctx: Context, message: bytes) -> bytes:
-    """Return one shard's page."""
+    """Run an encoded search request on this shard, and return the encoded page of hits."""
     request = msgpack.decode(message, type=SearchRequest)
     index = await open_index(ctx, request.index, request.list_fields)
     return msgpack.encode(find_page(ctx, index, request, Budget(ctx, request.options.timeout_ms)))

@@ -6,7 +6,10 @@ from msgspec import Struct
 
 
 class Hit(Struct, array_like=True, gc=False):
-    """One document. Only what the reply or the merging needs is filled in."""
+    """One matching document.
+
+    Only the fields that are needed for the reply, or for merging the shards' results, are set.
+    """
 
     doc: int
     key: bytes

@@ -34,7 +34,11 @@ def needs_scores(index: Index, query: Query, request: SearchRequest) -> bool:
 
 
 def find_page(ctx: Context, index: Index, request: SearchRequest, budget: Budget) -> Page:
-    """Return the requested page or, on a shard, all hits that could end up in or before it."""
+    """Return the requested page of hits.
+
+    A shard also returns the hits before the offset, because the offset is applied only after the
+    results of all shards have been merged.
+    """
     query = index.parse(request.text, request.options)
     start, stop = request.offset, request.offset + request.count
     is_sharded = ctx.is_sharded

@@ -22,7 +22,7 @@ SORT_NS: Final = 1500
 
 
 def rank_by_score(matches: Matches, scores: Floats | None, count: int) -> list[int]:
-    """Return the best documents. ``scores`` is None if they are all equal."""
+    """Return the ``count`` best documents. ``scores`` is None if all scores are equal."""
     knn = matches.query.knn
     if knn is not None:
         distances = matches.distances[knn.alias]
@@ -52,7 +52,10 @@ def rank_by_field(matches: Matches, name: bytes, is_descending: bool, count: int
 
 
 def list_sort_keys(matches: Matches, name: bytes, docs: list[int]) -> list[float | bytes | None]:
-    """Return the values of a field or a distance. Raises ReplyError for any other name."""
+    """Return each document's value of the field or vector distance ``name``.
+
+    Raises ReplyError if the name is unknown.
+    """
     if name in matches.distances:
         return list(map(matches.distances[name].get, docs))
     field = matches.index.schema.fields.get(name)

@@ -13,9 +13,9 @@ from sentrio.node.modules.search.vectors.options import Floats, VectorOptions
 from sentrio.node.modules.search.vectors.probe import Probe
 from sentrio.node.modules.search.vectors.segment import Neighbors, Segment, estimate_scan_ns
 
-# Limits for the size of one graph. faiss doubles its arrays in one step, and the time of an
-# insertion grows with the number of rows. Smaller graphs would shorten both pauses, but a query has
-# to search each graph.
+# Limits for the size of one graph. The server is blocked while faiss doubles its arrays or inserts
+# a vector, and both take longer in a larger graph. Lower limits would slow down queries, which have
+# to search every graph.
 MAX_GRAPH_ROWS: Final = 1 << 17
 MAX_GRAPH_ELEMENTS: Final = 1 << 26
 # Vectors that differ by less than this fraction of their length count as copies. Embeddings of the
@@ -43,7 +43,7 @@ class GraphSegment(Segment):
     def __init__(self, options: VectorOptions) -> None:
         fitting = MAX_GRAPH_ELEMENTS // (options.dimensions + 2 * options.m)
         super().__init__(options, min(MAX_GRAPH_ROWS, 1 << fitting.bit_length() - 1))
-        faiss.omp_set_num_threads(1)  # OpenMP's threads would be missing in a forked child
+        faiss.omp_set_num_threads(1)  # OpenMP's worker threads would not survive a fork
         metric = faiss.METRIC_L2 if options.metric == b"L2" else faiss.METRIC_INNER_PRODUCT
         self._graph: Any = faiss.IndexHNSWFlat(options.dimensions, options.m, metric)
         self._graph.hnsw.efConstruction = max(options.ef_construction, options.m)
@@ -53,7 +53,8 @@ class GraphSegment(Segment):
     def accepts(self, vector: Floats) -> bool:
         """Return False if the graph already has many copies of a vector.
 
-        Further copies would link only to each other, and trap searches.
+        Further copies would link only to each other, so that a search could enter the cluster of
+        copies but never leave it.
         """
         count = self._options.m
         if self.size < count:
@@ -71,7 +72,8 @@ class GraphSegment(Segment):
         if self._is_rounded:
             super()._store(vector)
         else:
-            # A view of faiss's own copy, which is valid until the next insertion.
+            # Use a view of the vectors that faiss stores. The view is valid until the next
+            # insertion.
             elements = faiss.rev_swig_ptr(self._storage.get_xb(), (self.size + 1) * len(vector))
             self._matrix = elements.reshape(-1, len(vector))
 

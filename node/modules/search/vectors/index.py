@@ -20,8 +20,8 @@ from sentrio.node.modules.search.vectors.segment import (
     estimate_scan_ns,
 )
 
-MIN_GRAPH_SCAN_NS: Final = 400_000  # an index that is scanned faster than this needs no graph
-MIN_LIVE_FRACTION: Final = 2 / 3  # a graph with more tombstones is rebuilt
+MIN_GRAPH_SCAN_NS: Final = 400_000  # an index that can be scanned in less time needs no graph
+MIN_LIVE_FRACTION: Final = 2 / 3  # a graph with a smaller fraction of live rows is rebuilt
 MASK_NS: Final = 5
 ROW_BYTES: Final = 8
 NODE_BYTES: Final = 16
@@ -49,7 +49,10 @@ class VectorIndex:
 
     @property
     def memory(self) -> int:
-        """The bytes of the live vectors. Eviction relies on each removal lowering this at once."""
+        """The size of the live vectors in bytes.
+
+        Tombstones are not counted, because eviction expects each removal to lower the size at once.
+        """
         return self._count * self._vector_bytes
 
     @np.errstate(all="ignore")
@@ -187,7 +190,7 @@ def _keep_nearest(neighbors: Neighbors, count: int) -> dict[int, float]:
 
 
 def _measure_vector(options: VectorOptions) -> int:
-    """Return the bytes that a vector takes once the background work is done."""
+    """Return the memory that one vector takes, in bytes, including its HNSW graph links."""
     elements = options.dimensions * np.dtype(options.dtype).itemsize
     if options.algorithm == b"FLAT":
         return ROW_BYTES + elements

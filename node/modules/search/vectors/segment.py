@@ -54,7 +54,7 @@ class Segment(ABC):
         self._has_repeats = False  # whether any document has ever had several rows
 
     def accepts(self, vector: Floats) -> bool:
-        """Return whether a vector can be added without harm to searches."""
+        """Return whether a vector can be added without making searches less accurate."""
         return True
 
     def add(self, doc: int, vector: Floats) -> None:
@@ -73,7 +73,7 @@ class Segment(ABC):
             self._delete(row)
 
     def pop(self) -> tuple[int, Floats]:
-        """Delete any row, and return its document and its vector."""
+        """Delete an arbitrary row, and return its document and its vector."""
         row = int(self._docs[: self.size].argmax())
         popped = self._docs.item(row), self._matrix[row].copy()
         self._delete(row)

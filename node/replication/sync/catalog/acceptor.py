@@ -28,7 +28,7 @@ class CatalogAcceptor:
         self.catalog = Catalog()
         self.topology = CatalogTopology()
         self.unsaved = False
-        self._vote: Vote[Batch] = Vote()  # `record` stays None, since `catalog` holds it
+        self._vote: Vote[Batch] = Vote()  # its `record` stays None; `catalog` has that data
         # The last report of each node and its arrival time, by node ID.
         self._reports: dict[str, tuple[NodeReport, int]] = {}
         self._keys: list[dict[str, None]] = [{} for _ in range(BUCKETS)]
@@ -56,7 +56,11 @@ class CatalogAcceptor:
         return replace(self._vote, record=self.catalog.describe(request.known.epoch))
 
     def exchange_reports(self, request: CatalogRequest, now: int) -> tuple[NodeReport, ...]:
-        """Store the request's report. Return all recent reports if its node is about to propose."""
+        """Store the :class:`NodeReport` in a request, and return the reports to reply with.
+
+        A node that is about to propose a change gets the recent reports of all nodes. Any other
+        node gets none.
+        """
         self._reports.pop(request.node, None)
         if request.report is not None:
             self._reports[request.node] = (request.report, now)

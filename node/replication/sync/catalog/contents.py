@@ -89,7 +89,10 @@ class Catalog:
         return changes
 
     def have_same_effect(self, first: Batch, second: Batch) -> bool:
-        """Return whether two batches lead to the same copy, even if only one is a snapshot."""
+        """Return whether applying either batch would give the same catalog.
+
+        One batch may be a full snapshot while the other holds only changes.
+        """
         if first.voters != second.voters:
             return False
         return first == second or self._find_effect(first) == self._find_effect(second)

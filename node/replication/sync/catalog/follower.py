@@ -19,7 +19,7 @@ from sentrio.node.replication.sync.machine.state import generate_id
 # The time between two polls of the sentinels while the node waits for a decision or an epoch.
 RETRY_INTERVAL_MS: Final = 200
 FETCH_TIMEOUT_MS: Final = (
-    2_000  # if an announced epoch has not arrived by then, it is left to the regular polls
+    2_000  # how long to keep fetching an announced epoch before relying on regular polls
 )
 # Extra backoff for each competing proposer, so that one of them succeeds even in a large cluster.
 BACKOFF_MS_PER_NODE: Final = 5
@@ -124,7 +124,7 @@ class CatalogFollower:
             self._must_fetch = True
 
     def advance(self, wanted: Batch | None, interval: int, now: int) -> None:
-        """Advance the proposal of the batch ``wanted``, if any, and send the requests due.
+        """Take the next Paxos step for the batch ``wanted``, if any, and send any due requests.
 
         ``interval`` is the longest time between two polls of all sentinels.
         """
@@ -159,7 +159,10 @@ class CatalogFollower:
             self._request(sentinel)
 
     def _fetch(self, now: int) -> None:
-        """Fetch new changes from only two sentinels, because all nodes fetch at the same time."""
+        """Request the new changes from two random sentinels.
+
+        All nodes fetch at the same time, so asking every sentinel would cause too much load.
+        """
         self._fetched_at = now
         self._must_fetch = False
         answering = [name for name, (_, at) in self._responses.items() if at >= self._polled_at]
@@ -209,7 +212,7 @@ class CatalogFollower:
         return {name for name, count in counts.items() if 2 * count > voters}
 
     def list_reports(self, now: int) -> list[NodeReport]:
-        """Return the reports in the voters' last responses, one for each node."""
+        """Return the node reports that the voting sentinels have recently sent, one per node."""
         responses = self._list_voters(now - RESPONSE_VALIDITY_MS).values()
         return list({each.node: each for r in responses for each in r.reports}.values())
 

@@ -42,7 +42,9 @@ class CatalogRequest:
                 to lack
     ballot      asks for a promise (phase 1 of Paxos)
     proposal    asks the sentinel to accept this batch as the next epoch (phase 2)
-    unverified  like ``refuted``, described in :mod:`..machine.corroboration`
+    unverified  the epoch that the node is verifying, or 0 (:mod:`..machine.corroboration`)
+
+    ``refuted`` is the ID of a sentinel that has reported a false epoch, or "".
     """
 
     catalog: str

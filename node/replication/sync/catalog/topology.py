@@ -27,7 +27,7 @@ SHARD: Final = "shard"
 FAILED: Final = "failed"
 REMOVED: Final = "removed"
 MAX_MESHED_NODES: Final = 16
-"""The default of `cluster-mesh-limit`. Few nodes of a larger cluster have links to each other."""
+"""The default of `cluster-mesh-limit`: larger clusters do not link every pair of nodes."""
 MAX_REMOVED_NODES: Final = 200  # beyond this many `removed` entries, the oldest are dropped
 
 _ID: Final = "[0-9A-Za-z]{40}"

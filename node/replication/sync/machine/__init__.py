@@ -6,16 +6,17 @@ the in-sync set. Nodes change it by compare-and-set on its epoch (:mod:`.propose
 
 The invariant: **every member has every acknowledged write.** These rules uphold it:
 
-1. A master acknowledges a write only when all members have it, and all replicas that it has
-   proposed as members (:mod:`.commit`).
-2. It proposes a replica only after it has begun to wait for it, and the replica has everything
-   before that (:mod:`.in_sync_set`). It stops waiting for a member only once its removal is
-   recorded.
-3. Only a member is promoted, and it stops acknowledging the old master before it proposes that
-   (:mod:`.machine`). By rule 1, the old master can acknowledge nothing more.
+1. A master acknowledges a write only when the write has reached all members, and all replicas that
+   the master has proposed as members (:mod:`.commit`).
+2. Before a master proposes a replica as a member, it starts to hold replies for that replica, and
+   checks that the replica has all earlier writes (:mod:`.in_sync_set`). The master stops waiting
+   for a member only once the member's removal is recorded.
+3. Only a member is promoted, and it stops acknowledging the old master's stream before it proposes
+   its promotion (:mod:`.machine`). By rule 1, the old master can acknowledge nothing more.
 4. A member is one run of a process. A process that restarts, or follows a master outside the
    protocol, is not that member any more (:mod:`.state`).
-5. While the only member is the master, or may become so, its disk takes the replicas' place.
+5. While the master is the only member, or has proposed to be, it syncs each write to disk before
+   acknowledging the write.
 
 Reads are linearizable by one more rule:
 

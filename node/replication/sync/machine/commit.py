@@ -1,6 +1,6 @@
 """The commit point, which determines the replies that a master may send. Every request uses it.
 
-Times are milliseconds of the master's clock, which must include any suspension of the machine.
+Times are milliseconds of the master's clock, which must keep running while the host is suspended.
 """
 
 # Compiled by mypyc.
@@ -50,7 +50,7 @@ class Progress:
         # granted, and the last request sent on its current connection. 0 means none.
         self.granted = 0
         self.asked = 0
-        self.has_replied = False  # since the last review of the in-sync set
+        self.has_replied = False  # whether an ACK has arrived since `InSyncSet.review` last ran
         self.is_eligible = True  # the replica is willing and able to be a member
         self.has_disk_fault = False  # according to the replica's last report
         self.is_required = False  # replies to clients wait for this replica
@@ -62,15 +62,15 @@ class Progress:
         self.join_offset = -1
         self.heard_at = now
         self.lost_at = 0  # when the connection closed; 0 while it is open or before it first opens
-        # The offset and the lease that the replica has been expected to acknowledge since
-        # `target_at`.
+        # The offset and the lease that the replica must acknowledge next, and when these targets
+        # were set. The replica's delay is measured from that time.
         self.target_offset = offset
         self.target_lease = 0
         self.target_at = now
 
 
 class CommitPoint:
-    """What the required replicas and the disk have confirmed.
+    """The offset and the lease that all required replicas, and the disk if needed, have confirmed.
 
     The reply to a request may be sent once :meth:`covers` is true for the offset after the request
     and for a time after its execution.

@@ -86,7 +86,8 @@ class Corroboration(Generic[D]):
             return None
         if len({each.voter for each in claims if each.vote.epoch == self.unverified}) > 1:
             return None  # two sentinels contradict each other
-        # After the timeout, responses that do not mention the claim count toward the majority too.
+        # After the timeout, a majority of responses is enough, even if some of them were sent
+        # before the node asked about the claim.
         is_overdue = now - self._claimed_at >= MAX_UNVERIFIED_MS and 2 * len(responses) > len(
             sentinels
         )

@@ -25,7 +25,7 @@ The polls make the sentinels check whether the master is reachable, before the m
 remove the member.
 """
 MIN_DELAY_DIVISOR: Final = 5
-"""A member's delay counts towards a probation once it exceeds the timeout divided by this."""
+"""A replica's delay counts towards a :class:`Probation` once it exceeds the timeout / this."""
 REPLAY_FACTOR: Final = 2
 """A replica may take this multiple of its master's time to execute a long write."""
 
@@ -49,12 +49,12 @@ class InSyncSet:
         self._reviewed_at = now
 
     def is_listed(self, run: str) -> bool:
-        """Return whether a replica is a member, or has been proposed as one."""
+        """Return whether a replica is in the in-sync set, or has been proposed for it."""
         return bool(self.record.find((run,)) or (self.proposed and self.proposed.find((run,))))
 
     @property
     def may_be_alone(self) -> bool:
-        """Whether the master is the only member, or has proposed that."""
+        """Whether the master is alone in the in-sync set, or has proposed to be."""
         proposed = self.proposed or self.record
         return len(self.record.members) == 1 or len(proposed.members) == 1
 
@@ -67,8 +67,9 @@ class InSyncSet:
         """
         for other in self.replicas.values():
             is_former = other.member.node == member.node and other.member.run != member.run
-            # Another run with the same node ID has usually ended. But if it is still connected, it
-            # may be alive, and the new run may be using a copy of its files.
+            # An earlier process with the same node ID has usually ended, and must leave the set.
+            # But keep it if it is still connected: it may be alive, and the new process may be
+            # running on a copy of its files.
             if is_former and not other.is_connected:
                 other.must_leave = True
         if not self.is_listed(member.run):
@@ -87,8 +88,8 @@ class InSyncSet:
     def admit_full_resync(self, progress: Progress) -> bool:
         """Return whether a replica may delete its data for a full resync.
 
-        It may not while any run of its node is a member or has been proposed as one. If the
-        replica's current run is listed, that run is marked for removal.
+        It may not while any run (process lifetime) of its node is in the in-sync set, or has been
+        proposed for the set. If that is the replica's current run, the run is marked for removal.
         """
         node = progress.member.node
         if any(self.is_listed(run) and p.member.node == node for run, p in self.replicas.items()):
@@ -186,7 +187,7 @@ class InSyncSet:
         progress.target_at = now
 
     def list_wanted(self) -> tuple[InSyncMember, ...]:
-        """Return the members that the next record should have, at most one of each node."""
+        """Return the members that the in-sync set should have next, at most one per node ID."""
         master, *replicas = self.record.members
         staying = [self.replicas[member.run] for member in replicas]
         joining = [each for each in self.replicas.values() if 0 <= each.join_offset <= each.offset]

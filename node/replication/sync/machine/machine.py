@@ -51,13 +51,13 @@ ACCEPTED: Final = "an operator has accepted their loss"
 
 
 class SyncDriver(Protocol):
-    """The machine's interface to its node. No method may call back into the machine."""
+    """The state machine's interface to its node. No method may call back into the state machine."""
 
     def send(self, sentinel: str, request: VoteRequest) -> None:
         """Send a request to the sentinel at this address. The request may be lost."""
 
     def save(self) -> None:
-        """Write the machine's ``state`` to disk, if the disk works."""
+        """Write the state machine's ``state`` to disk, if the disk works."""
 
     def is_master(self) -> bool:
         """Return whether the node has the role of a master."""
@@ -96,8 +96,8 @@ class SyncSettings:
     min_replicas: int = 0
     has_aof: bool = False
     syncs_always: bool = False
-    # Set while keys are imported from another node, which deletes each key that this node
-    # acknowledges.
+    # Set while keys are being imported. The source node deletes each key once this node has
+    # acknowledged it.
     is_importing: bool = False
 
 
@@ -147,11 +147,12 @@ class SyncMachine:
         self._driver = driver
         self._random = random
         self._now = now
-        # The runs whose data this node has.
+        # The IDs of the runs (process lifetimes) whose data this node has: the current run, and
+        # earlier runs that shut down cleanly.
         self._runs = (self.run, *state.take_runs(*loaded))
         self._log_epoch = state.find_epoch(loaded[0])
         self._duplicates: tuple[str, ...] = ()
-        self._has_new_duplicate = False  # the sentinels have not been sent the newest duplicate yet
+        self._has_new_duplicate = False  # `_duplicates` has a run that was not yet reported
         self._dismissed_loss = ""
         self._has_taken_over = False
         self._master_epoch = 0  # the `master_epoch` of the connected master, or 0
@@ -170,7 +171,7 @@ class SyncMachine:
             state.node = generate_id(random)
             state.min_offset = 0
         if not settings.is_enabled:
-            state.disown_data()  # while disabled, the machine is not told how the data change
+            state.disown_data()  # changes are not tracked while the feature is disabled
         self._save()
 
     # Queries.
@@ -186,7 +187,7 @@ class SyncMachine:
 
     @property
     def member(self) -> InSyncMember:
-        """The entry with which a record would list this node."""
+        """The entry that represents this node in the in-sync set."""
         return InSyncMember(self.state.node, self.run, self.settings.name)
 
     @property
@@ -222,7 +223,7 @@ class SyncMachine:
 
     @property
     def has_lost_voters(self) -> bool:
-        """Whether a majority of the voters have lost their state.
+        """Whether a majority of the voting sentinels have lost their state.
 
         Only an operator can then replace the voters.
         """
@@ -236,7 +237,7 @@ class SyncMachine:
 
     @property
     def is_deposed(self) -> bool:
-        """Whether the shard has members, and this node is neither their master nor about to be."""
+        """Whether the shard has an in-sync set, and this node is not its master or about to be."""
         if not self.has_members or self.in_sync is not None or self.is_fenced:
             return False
         return not (self.is_member and self._is_named())
@@ -255,11 +256,11 @@ class SyncMachine:
         return max(self.settings.min_replicas, 0 if self.settings.has_aof else 1)
 
     def may_serve_async(self, replica: InSyncMember) -> bool:
-        """Return whether to send data to a replica of this shard while ``in_sync`` is None.
+        """Return whether to replicate to ``replica`` although this node is not the recorded master.
 
-        The replica would leave the in-sync set in exchange for data that may be stale. A member
-        must not do that, even if it has restarted, because its files may hold the last copy of an
-        acknowledged write.
+        The replica would replace its data with this node's, which may be stale. That must not
+        happen to a member of the in-sync set, even after a restart, because the member's files may
+        hold the last copy of an acknowledged write.
         """
         if self.state.damage:
             return False
@@ -281,7 +282,7 @@ class SyncMachine:
         return self._proposer.count_voters(now - 2 * self._poll_interval() - STALL_MS)
 
     def has_quorum(self, now: int) -> bool:
-        """Return whether a majority of voters have recently answered or decided the record."""
+        """Return whether a majority of the voters have recently answered, or decided a record."""
         voters = 0 if self.record is None else len(self.record.voters)
         return 2 * self.count_voters(now) > voters or now - self._learned_at < MASTER_POLL_MS
 
@@ -383,9 +384,9 @@ class SyncMachine:
     def promote(self, now: int, *, is_planned: bool = False, accepts_loss: bool = False) -> None:
         """Try to become the master. ``request`` is set until the attempt succeeds or fails.
 
-        ``accepts_loss`` overrides the in-sync set. It also overrides the voters if all configured
-        sentinels agree. Such a promotion is the only event after which an acknowledged write may be
-        lost.
+        With ``accepts_loss``, the node need not be in the in-sync set. It does not need a majority
+        of the recorded voters either, if all configured sentinels agree. Such a promotion is the
+        only event after which an acknowledged write may be lost.
         """
         self._enter(now)
         if self.in_sync is None or (accepts_loss and not self._has_voters()):
@@ -499,7 +500,7 @@ class SyncMachine:
         self._driver.drop_master()
 
     def _forfeit(self) -> None:
-        """Continue as a new run, which no record lists and no master waits for."""
+        """Give up membership in the in-sync set by taking a new run ID, which no record lists."""
         self.run = generate_id(self._random)
         self._runs = (self.run,)
         self.is_linked = False
@@ -510,7 +511,11 @@ class SyncMachine:
     # Detection of processes that run on copies of the same node's files.
 
     def _note_duplicate(self, report: Report) -> None:
-        """Process the report of another run with this node's ID. That run has usually ended."""
+        """Process the report of another process with this node's ID.
+
+        Usually that process is an earlier run of this node, and has ended. If it has seen the
+        current run too, both were running at once, so one of them uses copied files.
+        """
         if self.run in report.duplicates and self.record and self.record.find((report.run,)):
             self._renew_identity("is running")
             self._save()
@@ -519,7 +524,7 @@ class SyncMachine:
             self._has_new_duplicate = True
 
     def _renew_identity(self, evidence: str) -> None:
-        """Take a new node ID, so that this node's files are never mistaken for the member's."""
+        """Take a new node ID, because a member of the in-sync set has the same ID."""
         self._driver.log(
             "warning",
             f"Another member of {self.shard} with this node's ID {evidence}. These files are a "
@@ -585,7 +590,8 @@ class SyncMachine:
             self._driver.log("warning", f"Recovery of {record.shard}: {record.loss}")
 
     def _continue(self, in_sync: InSyncSet, record: Record) -> None:
-        # Two nodes can be promoted in one epoch if an operator has overridden the voters.
+        # Compare the masters as well as their epochs, because two nodes can be promoted in the same
+        # epoch if an operator has forced a promotion.
         old = in_sync.record
         if (record.master_epoch, record.master) == (old.master_epoch, old.master):
             has_new_voters = record.voters != old.voters
@@ -709,7 +715,7 @@ class SyncMachine:
         return FAST_POLL_MS
 
     def _must_announce(self) -> bool:
-        """Return whether the record has just lost all members, and no sentinel knows that yet."""
+        """Return whether the in-sync set was just emptied, and no sentinel has confirmed it yet."""
         is_recent = self._now - self._master_changed_at < PROMOTION_TIMEOUT_MS
         return is_recent and not self.has_members and not self._proposer.count_voters(0)
 
@@ -722,7 +728,8 @@ class SyncMachine:
         """Return the record that this node wants to propose next, or None."""
         record = self.record
         if not self.settings.is_enabled or (self.follows_async and self.request is None):
-            # Empty the in-sync set, because no master would uphold the record's guarantee.
+            # If the record names this node as the master, empty the in-sync set. The node has
+            # stopped replicating synchronously, so it cannot keep the members up to date.
             return self._plan_promotion(()) if self._is_named() else None
         if self.in_sync is not None:
             return self._plan_change(self.in_sync)
@@ -749,7 +756,7 @@ class SyncMachine:
     def _has_survived(self, record: Record) -> bool:
         """Return whether this node's files had all acknowledged writes when it crashed.
 
-        The crash in question is that of the run that ``record`` lists for this node.
+        This refers to the earlier process of this node that ``record`` lists as a member.
         """
         listed = record.find_node(self.state.node)
         run = None if listed is None else self.state.find_run(listed.run)
@@ -775,7 +782,8 @@ class SyncMachine:
             since = self._master_changed_at
         else:
             return False
-        # If the listed run is still alive, this process runs on a copy of that run's files.
+        # Do not take over while the process that the record lists is still alive, because this
+        # process must then be running on a copy of its files.
         return self._now - since >= CLAIM_DELAY_MS and not any(
             report.run == listed.run != self.run for report in self._list_reports()
         )

@@ -107,7 +107,8 @@ class Vote(Generic[D]):
 class Runaway:
     """Identifies a router's request in which a master was stuck.
 
-    ``stream`` is the tag of the request's stream, and ``index`` is the index of its reply.
+    ``stream`` identifies the router's stream of requests, and ``index`` is the position of the
+    request's reply in that stream.
     """
 
     stream: int
@@ -118,7 +119,7 @@ class Runaway:
 class VoteResponse:
     """A sentinel's response to a :class:`VoteRequest`.
 
-    - ``voter``: the sentinel's ID, which it loses if it loses its votes.
+    - ``voter``: the sentinel's ID. A sentinel that loses its stored votes gets a new ID.
     - ``reports``: the reports of the shard's nodes that are in contact with the sentinel.
     - ``monitored``: the run ID (``run_id`` in INFO) of the master that the sentinel monitors under
       the shard's name. It is "" if the ID is unknown, and None if no master of that name is

@@ -1,10 +1,12 @@
 """Keeps a replica out of the in-sync set for a while if it delays replies again and again.
 
-Every delay by a member stops the whole shard. A replica that has caught up may pause again a moment
-later, so the master waits longer after each *strike* before it admits the replica again.
+While an in-sync replica is slow, all replies of its shard wait. A replica that has caught up may
+pause again a moment later, so the master waits longer after each *strike* (a delay that reaches the
+timeout) before it admits the replica again.
 
-Durations are multiples of ``sync-replica-timeout``, which is about what one strike costs. So the
-share of the time that a sick replica can take from its shard does not depend on that setting.
+Durations are multiples of ``sync-replica-timeout``, which is about how long one strike blocks the
+shard. So the fraction of time for which a faulty replica can block its shard does not depend on
+that setting.
 """
 
 from __future__ import annotations
@@ -56,8 +58,8 @@ class Probation:
         if self._delay > timeout:
             self._delay = timeout
             self.strike(timeout, now)
-            # A first strike carries no probation, but that exemption is meant for a single delay,
-            # not for repeated ones.
+            # Count this as at least the second strike. A first strike carries no probation, but
+            # that exemption is meant for a single delay, not for repeated ones.
             self._strikes = max(self._strikes, 2)
 
     def end(self) -> None:

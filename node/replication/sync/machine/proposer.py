@@ -1,8 +1,8 @@
 """The node's side of Paxos: changes a record, or a catalog, by compare-and-set on its epoch.
 
 The voters of a record decide on the next one, which may name other voters. The first record has no
-predecessor, and needs all configured sentinels. So a node that has lost its files cannot begin a
-shard again while any sentinel remembers it.
+predecessor, and needs all configured sentinels. So a node that has lost its files cannot start the
+shard's records over while any sentinel remembers the shard.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from sentrio.node.replication.sync.machine.corroboration import Corroboration, R
 from sentrio.node.replication.sync.machine.messages import Ballot, D, Report, Vote, VoteResponse
 from sentrio.node.replication.sync.machine.record import Record
 
-# The limit of the random backoff after another node's higher ballot. It doubles with each further
-# defeat.
+# The upper limit of the random backoff after losing to another node's higher ballot. The limit
+# doubles with each further loss.
 MAX_BACKOFF_MS: Final = 50
 MAX_BACKOFF_DOUBLINGS: Final = 5
 # How long the reports and the monitored master in a sentinel's response stay valid.
@@ -31,8 +31,8 @@ class Proposer(Generic[D, R]):
     """The Paxos proposer for the record that follows ``base``. Each epoch gets a new instance.
 
     ``ballot`` and ``proposal`` are to be sent to the sentinels. ``own`` is the value that this node
-    has proposed. That value may be decided at any later time, even after its ballot has lost, so it
-    never changes, and the node continues until it knows the outcome.
+    has proposed. That value may be decided at any later time, even after its ballot has lost. So
+    ``own`` never changes once it is set, and the node keeps proposing until it knows the outcome.
     """
 
     def __init__(
@@ -49,8 +49,8 @@ class Proposer(Generic[D, R]):
         self.ballot: Ballot | None = None
         self.proposal: D | None = None
         self.own: D | None = None
-        # Set by an operator: the configured sentinels may decide unanimously, even if they are not
-        # the voters.
+        # Set by FAILOVER ACCEPT-LOSS. A unanimous vote of the configured sentinels then counts as a
+        # quorum, even if they are not the voters that `base` lists.
         self.is_forced = False
         self.backoff = MAX_BACKOFF_MS
         self.retry_at = 0  # no new ballot before this time
@@ -81,9 +81,10 @@ class Proposer(Generic[D, R]):
         return None
 
     def advance(self, wanted: D | None, prepare: Callable[[D], bool], now: int) -> bool:
-        """Take the next step towards ``wanted``. Return whether there is something new to send.
+        """Take the next Paxos step for ``wanted``. Return whether there is a new request to send.
 
-        ``prepare`` is called before ``wanted`` is first proposed, and refuses by returning False.
+        ``prepare`` is called before ``wanted`` is first proposed, and can veto the proposal by
+        returning False.
         """
         if wanted is None and self.own is None and self.proposal is None:
             self.ballot = None

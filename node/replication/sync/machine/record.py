@@ -27,9 +27,10 @@ class Record:
     epoch          1 for the first record, and one more with each change
     master_epoch   the epoch in which the master was promoted
     members        the in-sync set, beginning with the master. Empty once synchronous replication
-                   has been switched off: any master may then begin again.
+                   has been switched off. Any master may then start a new set.
     voters         the IDs of the sentinels of which a majority decides on the next record
-    loss           which writes the last recovery may have lost; "" if none, or if dismissed
+    loss           describes the writes that a promotion may have lost; "" if there are none,
+                   or if an operator has dismissed the report
     """
 
     shard: str

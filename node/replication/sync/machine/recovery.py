@@ -50,7 +50,8 @@ def is_everyone_back(record: Record, reports: Sequence[Report]) -> bool:
 
 def _find(record: Record, member: InSyncMember, reports: Sequence[Report]) -> Report | None:
     own = [report for report in reports if report.node == member.node]
-    # A node may run twice, from a copy of its files. The copy must not replace the original.
+    # A second process may be running on a copy of the node's files. While the original process is
+    # still a member, the copy must not count as a restart of that member.
     if any(report.run == member.run and report.is_member for report in own):
         return None
     current = [report for report in own if report.epoch == record.epoch]

@@ -9,7 +9,7 @@ from typing import Final
 from sentrio.node.replication.sync.machine.record import Record
 
 MAX_HISTORIES: Final = 16
-MAX_RUNS: Final = 8  # the number of runs remembered, besides the run that the record lists
+MAX_RUNS: Final = 8  # how many recent runs are remembered, besides the one in the in-sync set
 
 
 def generate_id(random: Random) -> str:
@@ -36,7 +36,7 @@ class CleanShutdown:
 
 @dataclass(frozen=True, slots=True)
 class SavedRun:
-    """A run that has used this node's files, and how much of its data survives a crash.
+    """One process lifetime (*run*) of this node, and how much of its data survives a crash.
 
     - ``has_aof``: the files keep what the run has synced to the append-only file.
     - ``syncs_always``: the run has synced every write that it has acknowledged.
@@ -54,8 +54,8 @@ class SavedState:
     - ``node``: the ID of the node's files.
     - ``record``: the newest record that the node knows.
     - ``shutdown``: set by a clean shutdown, and cleared by the next start.
-    - ``histories``: the epoch of each recent replication ID, newest first. Data files name only
-      their replication ID.
+    - ``histories``: the epoch of each recent replication ID, newest first. This mapping is needed
+      because data files record only a replication ID.
     - ``min_offset``: the offset up to which the node, as the only member, is known to have synced
       its append-only file.
     - ``runs``: the recent runs, newest first. If a member's run is missing here, it used other
@@ -101,7 +101,7 @@ class SavedState:
             self.runs = (*runs[:MAX_RUNS], *listed)
 
     def disown_data(self) -> None:
-        """Note that the files may no longer have the data of any run so far."""
+        """Clear the durability flags of all runs, since the files may no longer have their data."""
         self.runs = tuple(SavedRun(run.id) for run in self.runs)
 
     def note_damage(self, damage: str) -> None:
