@@ -99,6 +99,9 @@ class Redirector:
         self.has_locks: Callable[[], bool] = bool  # whether any transaction holds a lock here
         # Whether another node has asked for the messages of a channel.
         self.is_wanted_elsewhere: Callable[[bytes], bool] = bool
+        # The bit mask of the slots whose atomic migration is about to end. While it is 0, requests
+        # skip `is_granted`, which is interpreted.
+        self.leaving = 0
         # Whether the target of an atomic migration may have taken a slot by now.
         self.is_granted: Callable[[int], bool] = lambda _: False
         self._engine = engine
@@ -296,7 +299,7 @@ class Redirector:
                 is_copy = owner is not None and owner is state.myself.master
                 if serves_router(session) or not (is_copy or slot in state.importing):
                     return False
-            elif self.is_granted(slot) or (
+            elif (self.leaving and self.is_granted(slot)) or (
                 slot in state.migrating and (watch.expired or watch.key not in watch.db.table)
             ):
                 return False

@@ -391,10 +391,12 @@ class SlotMigration(TaskComponent, MigrationDriver):
 
     def pause(self, slots: int) -> None:
         self._pause.set(slots)
+        self._redirector.leaving = self.leaving
         self._update_priority()
 
     def withhold(self, granted: int, refused: int) -> None:
         self._grants.set(granted, refused)
+        self._redirector.leaving = self.leaving
 
     @property
     def leaving(self) -> int:
