@@ -1,8 +1,4 @@
-"""The data type and the commands of the JSON module.
-
-Each function imports its implementation only when it is called. A server that never uses JSON thus
-saves 2 MB of memory and 30 ms at startup.
-"""
+"""The data type and the commands of the JSON module. The rest is imported at its first use."""
 
 from __future__ import annotations
 
@@ -10,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.module_api import OK, Arguments, Context, Key, Module, Reply, ValueType
+from sentrio.node.modules.json import deferred
 
 if TYPE_CHECKING:
     from sentrio.node.modules.json.document import Document
@@ -26,27 +23,19 @@ def measure(value: Document) -> int:
 
 
 def _save(value: Document) -> bytes:
-    from sentrio.node.modules.json import document
-
-    return document.to_text(value)
+    return deferred.document.to_text(value)
 
 
 def _load_text(data: bytes) -> Document:
-    from sentrio.node.modules.json import document
-
-    return document.from_text(data)
+    return deferred.document.from_text(data)
 
 
 def _load_cbor(data: bytes) -> Document:
-    from sentrio.node.modules.json import document
-
-    return document.from_cbor(data)
+    return deferred.document.from_cbor(data)
 
 
 def _copy(value: Document) -> Document:
-    from sentrio.node.modules.json import document
-
-    return document.make_document(document.to_text(value))
+    return deferred.document.make_document(deferred.document.to_text(value))
 
 
 DOCUMENT: Final[ValueType[Document]] = module.data_type(
@@ -78,82 +67,62 @@ def set_value(ctx: Context, key: Key, path: bytes, value: bytes, *options: bytes
     if not options and path in (b"$", b"."):  # by far the most common form
         ctx.set(key, DOCUMENT, _load_text(value))
         return OK
-    from sentrio.node.modules.json.commands import writing
-
-    return writing.set_value(ctx, key, path, value, options)
+    return deferred.writing.set_value(ctx, key, path, value, options)
 
 
 @write("json.mset", since="2.6.0", syntax="key path value [key path value ...]")
 def set_many(ctx: Context, triplets: list[tuple[Key, bytes, bytes]]) -> Reply:
     """Set JSON values in one or more keys, atomically."""
-    from sentrio.node.modules.json.commands import writing
-
-    return writing.set_many(ctx, triplets)
+    return deferred.writing.set_many(ctx, triplets)
 
 
 @write("json.merge", since="2.6.0", syntax="key path value")
 def merge(ctx: Context, key: Key, path: bytes, value: bytes, args: Arguments) -> Reply:
     """Apply a JSON merge patch to the values at a path."""
-    from sentrio.node.modules.json.commands import writing
-
-    return writing.merge(ctx, key, path, value, args)
+    return deferred.writing.merge(ctx, key, path, value, args)
 
 
 @write("json.forget", allow_oom=True)
 @write("json.del", allow_oom=True)
 def delete(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Delete the values at a path, and the key if nothing is left."""
-    from sentrio.node.modules.json.commands import writing
-
-    return writing.delete(ctx, key, path)
+    return deferred.writing.delete(ctx, key, path)
 
 
 @write("json.clear", since="2.0.0", allow_oom=True)
 def clear(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Empty the arrays and objects at a path, and set its numbers to zero."""
-    from sentrio.node.modules.json.commands import writing
-
-    return writing.clear(ctx, key, path)
+    return deferred.writing.clear(ctx, key, path)
 
 
 @read("json.get", syntax="key [INDENT indent] [NEWLINE newline] [SPACE space] [path [path ...]]")
 def get(ctx: Context, key: Key, *words: bytes) -> Reply:
     """Return the values at one or more paths as JSON."""
-    from sentrio.node.modules.json.commands import reading
-
-    return reading.get(ctx, key, words)
+    return deferred.reading.get(ctx, key, words)
 
 
 @read("json.mget", syntax="key [key ...] path")
 def get_many(ctx: Context, keys: list[Key], path: bytes) -> Reply:
     """Return the values at a path in one or more keys."""
-    from sentrio.node.modules.json.commands import reading
-
-    return reading.get_many(ctx, keys, path)
+    return deferred.reading.get_many(ctx, keys, path)
 
 
 @read("json.resp")
 def get_resp(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Return the values at a path as nested RESP arrays."""
-    from sentrio.node.modules.json.commands import reading
-
-    return reading.get_resp(ctx, key, path)
+    return deferred.reading.get_resp(ctx, key, path)
 
 
 @read("json.type")
 def get_type(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Return the types of the values at a path."""
-    from sentrio.node.modules.json.commands import inspection
-
-    return inspection.get_type(ctx, key, path)
+    return deferred.inspection.get_type(ctx, key, path)
 
 
 @read("json.debug memory")
 def get_memory(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Return the sizes in bytes of the values at a path."""
-    from sentrio.node.modules.json.commands import inspection
-
-    return inspection.get_memory(ctx, key, path)
+    return deferred.inspection.get_memory(ctx, key, path)
 
 
 @read("json.debug help", complexity="O(1)")
@@ -168,50 +137,38 @@ def get_help(ctx: Context) -> Reply:
 @write("json.numincrby", allow_oom=True)
 def increment(ctx: Context, key: Key, path: bytes, value: bytes) -> Reply:
     """Add to the numbers at a path."""
-    from sentrio.node.modules.json.commands import scalars
-
-    return scalars.calculate(ctx, key, path, "+", value)
+    return deferred.scalars.calculate(ctx, key, path, "+", value)
 
 
 @write("json.nummultby", allow_oom=True)
 def multiply(ctx: Context, key: Key, path: bytes, value: bytes) -> Reply:
     """Multiply the numbers at a path."""
-    from sentrio.node.modules.json.commands import scalars
-
-    return scalars.calculate(ctx, key, path, "*", value)
+    return deferred.scalars.calculate(ctx, key, path, "*", value)
 
 
 @write("json.numpowby", allow_oom=True)
 def raise_to_power(ctx: Context, key: Key, path: bytes, value: bytes) -> Reply:
     """Raise the numbers at a path to a power."""
-    from sentrio.node.modules.json.commands import scalars
-
-    return scalars.calculate(ctx, key, path, "**", value)
+    return deferred.scalars.calculate(ctx, key, path, "**", value)
 
 
 @write("json.toggle", since="2.0.0")
 def toggle(ctx: Context, key: Key, path: bytes) -> Reply:
     """Negate the booleans at a path."""
-    from sentrio.node.modules.json.commands import scalars
-
-    return scalars.toggle(ctx, key, path)
+    return deferred.scalars.toggle(ctx, key, path)
 
 
 @write("json.strappend", syntax="key [path] value")
 def append_string(ctx: Context, key: Key, first: bytes, second: bytes | None = None) -> Reply:
     """Append to the strings at a path."""
-    from sentrio.node.modules.json.commands import scalars
-
     path, value = (b".", first) if second is None else (first, second)
-    return scalars.append_string(ctx, key, path, value)
+    return deferred.scalars.append_string(ctx, key, path, value)
 
 
 @read("json.strlen")
 def get_string_length(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Return the lengths in bytes of the strings at a path."""
-    from sentrio.node.modules.json.commands import inspection
-
-    return inspection.get_string_length(ctx, key, path)
+    return deferred.inspection.get_string_length(ctx, key, path)
 
 
 # Commands for arrays and objects.
@@ -220,33 +177,25 @@ def get_string_length(ctx: Context, key: Key, path: bytes = b".") -> Reply:
 @write("json.arrappend", syntax="key path value [value ...]")
 def append(ctx: Context, key: Key, path: bytes, values: list[bytes]) -> Reply:
     """Append values to the arrays at a path."""
-    from sentrio.node.modules.json.commands import arrays
-
-    return arrays.insert(ctx, key, path, None, values)
+    return deferred.arrays.insert(ctx, key, path, None, values)
 
 
 @write("json.arrinsert", syntax="key path index:integer value [value ...]")
 def insert(ctx: Context, key: Key, path: bytes, index: int, values: list[bytes]) -> Reply:
     """Insert values before an index in the arrays at a path."""
-    from sentrio.node.modules.json.commands import arrays
-
-    return arrays.insert(ctx, key, path, index, values)
+    return deferred.arrays.insert(ctx, key, path, index, values)
 
 
 @write("json.arrpop", allow_oom=True, syntax="key [path [index:integer]]")
 def pop(ctx: Context, key: Key, args: Arguments) -> Reply:
     """Remove and return an element, by default the last, of the arrays at a path."""
-    from sentrio.node.modules.json.commands import arrays
-
-    return arrays.pop(ctx, key, args)
+    return deferred.arrays.pop(ctx, key, args)
 
 
 @write("json.arrtrim", allow_oom=True)
 def trim(ctx: Context, key: Key, path: bytes, start: int, stop: int) -> Reply:
     """Keep only an inclusive range of the arrays at a path."""
-    from sentrio.node.modules.json.commands import arrays
-
-    return arrays.trim(ctx, key, path, start, stop)
+    return deferred.arrays.trim(ctx, key, path, start, stop)
 
 
 @read("json.arrindex")
@@ -254,30 +203,22 @@ def find_index(
     ctx: Context, key: Key, path: bytes, value: bytes, start: int = 0, stop: int = 0
 ) -> Reply:
     """Return the first index of a value in the arrays at a path."""
-    from sentrio.node.modules.json.commands import inspection
-
-    return inspection.find_index(ctx, key, path, value, start, stop)
+    return deferred.inspection.find_index(ctx, key, path, value, start, stop)
 
 
 @read("json.arrlen")
 def get_array_length(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Return the lengths of the arrays at a path."""
-    from sentrio.node.modules.json.commands import inspection
-
-    return inspection.get_array_length(ctx, key, path)
+    return deferred.inspection.get_array_length(ctx, key, path)
 
 
 @read("json.objkeys")
 def get_object_names(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Return the names in the objects at a path."""
-    from sentrio.node.modules.json.commands import inspection
-
-    return inspection.get_object_names(ctx, key, path)
+    return deferred.inspection.get_object_names(ctx, key, path)
 
 
 @read("json.objlen")
 def get_object_length(ctx: Context, key: Key, path: bytes = b".") -> Reply:
     """Return the numbers of members in the objects at a path."""
-    from sentrio.node.modules.json.commands import inspection
-
-    return inspection.get_object_length(ctx, key, path)
+    return deferred.inspection.get_object_length(ctx, key, path)
