@@ -181,7 +181,7 @@ def compare_payloads(client: Client, data: Data, compress: bool) -> None:
 
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu"])
-def test_what_belongs_to_keys(oracle: ServerProcess, policy: str) -> None:
+def test_expiry_and_eviction_data_of_keys_match_redis(oracle: ServerProcess, policy: str) -> None:
     oracle.directives += ["--maxmemory-policy", policy]
     oracle.start()
     with Client(oracle) as client:

@@ -99,7 +99,7 @@ def test_the_prompt_completes_confirms_and_is_interrupted(cluster: Cluster, tmp_
         assert terminal.wait() == 0
 
 
-def test_it_finds_the_router_and_the_password_of_up(tmp_path: Path) -> None:
+def test_cli_finds_the_router_and_the_password_of_up(tmp_path: Path) -> None:
     options = ("--port=auto", "--shards=1", "--replicas=0", "--sentinels=1", "--console=no")
     with running_up(tmp_path / "sentrio-cluster", *options, "--tls", "--password=secret"):
         # Only a router accepts keys in two slots.

@@ -79,7 +79,9 @@ def test_failover_swaps_master_and_replica(
         assert "FAILOVER requested to any replica." in second.log
 
 
-def test_what_is_refused(start_oracle: StartServer, start_node: StartServer) -> None:
+def test_failover_refuses_invalid_requests_like_redis(
+    start_oracle: StartServer, start_node: StartServer
+) -> None:
     """Our node checks arguments in the same order as Redis, and replies with the same errors."""
     servers = [start_oracle(*QUICK), start_node(*QUICK)]
     with contextlib.ExitStack() as stack:

@@ -79,7 +79,7 @@ def test_each_test_gets_empty_servers(run_project: RunProject) -> None:
     ).assert_outcomes(passed=10)
 
 
-def test_what_a_test_breaks_is_repaired_for_the_next(run_project: RunProject) -> None:
+def test_broken_fixtures_are_repaired_for_the_next_test(run_project: RunProject) -> None:
     run_project(
         """
         import shutil

@@ -242,7 +242,7 @@ def test_another_program_that_answers_is_not_taken_for_a_node(
             assert reason in run.output
 
 
-def test_it_finds_free_ports(command: str, tmp_path: Path) -> None:
+def test_up_finds_free_ports(command: str, tmp_path: Path) -> None:
     folder = tmp_path / "cluster"
     with up(command, "auto", folder, "--sentinels", "0") as run:
         run.wait_for("Connect with")
@@ -328,7 +328,7 @@ def background(command: str, tmp_path: Path) -> Iterator[Callable[..., Any]]:
     assert listeners(port) == []
 
 
-def test_it_runs_in_the_background(background: Callable[..., Any], tmp_path: Path) -> None:
+def test_up_runs_in_the_background(background: Callable[..., Any], tmp_path: Path) -> None:
     folder = tmp_path / "cluster"
     started = background()
     assert started.returncode == 0, started.stderr

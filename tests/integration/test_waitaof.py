@@ -17,7 +17,7 @@ def blocked(client: Client) -> bool:
     return info(client, "clients")["blocked_clients"] == "1"
 
 
-def test_what_is_refused(start_node: StartServer) -> None:
+def test_waitaof_refuses_invalid_requests(start_node: StartServer) -> None:
     with Client(start_node(*AT_ONCE)) as client:
         assert client("WAITAOF", 1, 0, 0) == NO_LOG
         assert client("WAITAOF", 0, 0, 0) == [0, 0]

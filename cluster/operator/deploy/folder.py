@@ -58,7 +58,7 @@ def read_plan(folder: Path) -> DeploymentPlan | None:
     except FileNotFoundError:
         return None
     except (OSError, ValueError, KeyError, TypeError) as error:
-        raise Refused(f"{path} cannot be read: {error}. Restore it from a copy.") from None
+        raise Refused(f"{path} cannot be read: {error}. Correct it, or restore a copy.") from None
 
 
 def write_folder(folder: Path, plan: DeploymentPlan, hosts: Sequence[Host]) -> None:

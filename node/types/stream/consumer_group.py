@@ -244,7 +244,8 @@ class ClaimQueue:
 
     Unowned entries come first, in the order of their XNACKs, followed by the rest in order of last
     delivery. The queue is a min-heap of `PendingEntry.priority` with lazy deletion: a redelivered
-    entry is pushed again, and stale items are dropped when they reach the top.
+    entry is pushed again, and stale items are dropped when they reach the top. A SortedList would
+    add interpreted calls to every delivery.
 
     `awaited_time` is the delivery time of the entry that a blocked reader is waiting to claim.
     Adding an entry with an earlier time sets `needs_wakeup`, because the reader's timer would then

@@ -91,7 +91,7 @@ def checkout(tmp_path: Path) -> Checkout:
     return Checkout(tmp_path)
 
 
-def test_it_installs_once_and_passes_arguments_on(checkout: Checkout) -> None:
+def test_run_installs_once_and_passes_arguments_on(checkout: Checkout) -> None:
     assert checkout.run() == ["venv", "dependencies", "build"]
     assert checkout.stdout == "sentrio up\n"
     assert "Building Sentrio" in checkout.stderr

@@ -49,7 +49,7 @@ fails("expected LENGTH in the text", "and LENGTH")
 """
 
 
-def test_what_counts_as_a_call() -> None:
+def test_find_calls_recognizes_each_form_of_call() -> None:
     called = {"clump|twin", "store", "poke", "bag|fetch", "add", "join", "push", "lonely"}
     assert find_calls(CALLS, {*called, "clump", "fetch", "many", "length"}) == called
 

@@ -180,7 +180,7 @@ def make_state(seed: int) -> SentinelState:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_what_is_written_is_read_again(tmp_path: Path, seed: int) -> None:
+def test_written_state_is_read_back(tmp_path: Path, seed: int) -> None:
     path = tmp_path / "sentinel.conf"
     _, config = parse(path, "")
     state = make_state(seed)
@@ -267,7 +267,7 @@ M = "sentinel monitor m 127.0.0.1 1 2"
         ),
     ],
 )
-def test_what_is_refused(tmp_path: Path, lines: list[str], reason: str) -> None:
+def test_invalid_lines_are_refused(tmp_path: Path, lines: list[str], reason: str) -> None:
     path = tmp_path / "sentinel.conf"
     with pytest.raises(ConfigFileError) as caught:
         parse(path, "\n".join(["# a comment", *lines]))
@@ -276,7 +276,7 @@ def test_what_is_refused(tmp_path: Path, lines: list[str], reason: str) -> None:
     assert reason in caught.value.reason
 
 
-def test_what_a_sentinel_has_learned_does_not_prevent_its_start(tmp_path: Path) -> None:
+def test_learned_addresses_do_not_prevent_a_start(tmp_path: Path) -> None:
     replicas = "sentinel known-replica m shop.example 7\nsentinel known-replica m 10.0.0.1 7"
     gone = f"sentinel known-replica m gone.example 7\nsentinel known-sentinel m gone.example 8 {ID}"
     state, _ = parse(tmp_path / "a", f"{M}\n{replicas}\n{gone}\n")

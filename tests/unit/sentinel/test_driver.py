@@ -195,7 +195,7 @@ async def test_monitor_by_host_name_waits_for_resolution(
     desk.close()
 
 
-def test_it_does_not_start_without_a_file(tmp_path: Path) -> None:
+def test_a_sentinel_does_not_start_without_a_file(tmp_path: Path) -> None:
     config = make_config()
     log = Log(FakeClock(), level="nothing")
     with pytest.raises(CannotStart, match="needs config file on disk"):
@@ -209,7 +209,7 @@ def test_it_does_not_start_without_a_file(tmp_path: Path) -> None:
     (tmp_path / "sentinel.conf").touch()
 
 
-def test_it_starts_while_the_disk_fails(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_start_survives_a_failing_disk(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     config = make_config()
     config.file = str(tmp_path / "sentinel.conf")
     (tmp_path / "sentinel.conf").write_text("# ours\n")

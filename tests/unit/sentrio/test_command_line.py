@@ -63,7 +63,7 @@ def test_help(option: str) -> None:
 
 
 @pytest.mark.parametrize("option", ["--test-memory", "--check-system"])
-def test_what_is_refused(option: str) -> None:
+def test_unavailable_options_are_refused(option: str) -> None:
     result = run("node", option, "100")
     assert result.exit_code == 1
     assert f"{option} is not available" in result.stderr

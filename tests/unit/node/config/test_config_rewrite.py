@@ -131,7 +131,7 @@ def test_rewriting_twice_changes_nothing(config: Config) -> None:
         }
     )
 )
-def test_what_is_rewritten_is_read_back(values: dict[str, str]) -> None:
+def test_rewritten_values_are_read_back(values: dict[str, str]) -> None:
     config = make_config("/")
     config.set(list(values.items()))
     again = make_config("/")

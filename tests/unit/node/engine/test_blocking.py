@@ -578,7 +578,7 @@ def test_disconnect_during_a_pause_pops_nothing(server: LocalServer, pusher: Loc
 # --- log and statistics --------------------------------------------------------------------------
 
 
-def test_what_is_logged(server: LocalServer, pusher: LocalClient) -> None:
+def test_blocking_commands_log_their_effects(server: LocalServer, pusher: LocalClient) -> None:
     log = follow_log(server)
     requests: list[list[str | int]] = [
         ["BLPOP", "k", 0],
@@ -603,7 +603,7 @@ def test_what_is_logged(server: LocalServer, pusher: LocalClient) -> None:
     ]
 
 
-def test_what_is_served_after_a_transaction_is_logged_after_it(
+def test_a_served_waiter_is_logged_after_the_transaction(
     server: LocalServer, pusher: LocalClient
 ) -> None:
     log = follow_log(server)

@@ -126,7 +126,7 @@ def test_periodic_work_recounts_client_memory(server: LocalServer) -> None:
     assert server.engine.client_stats.clients_memory == SESSION_MEMORY + 5000
 
 
-async def test_what_a_pause_holds_back_is_counted_until_it_is_executed(tmp_path: Path) -> None:
+async def test_paused_requests_are_counted_until_they_are_executed(tmp_path: Path) -> None:
     """The postponed request counts, and so do the requests behind it."""
     size = 1_000_000
     with trio.fail_after(scale_timeout(30)):

@@ -40,7 +40,9 @@ def requests(transfer: KeyTransfer) -> list[list[bytes]]:
     return found
 
 
-def test_what_is_sent(server: LocalServer, client: LocalClient, db: Database) -> None:
+def test_migrate_sends_values_and_ttls(
+    server: LocalServer, client: LocalClient, db: Database
+) -> None:
     client("SET", "a", "text")
     client("SET", "b", 5, "PX", 1500)
     client("RPUSH", "c", "x", "y")

@@ -124,7 +124,9 @@ def test_parser_accepts_any_order_case_extra_fields_and_comments() -> None:
         (b"file a seq -1 type i\n", "Found a non-monotonic sequence number", 1, None),
     ],
 )
-def test_what_is_refused(content: bytes, reason: str, number: int, line: str | None) -> None:
+def test_invalid_manifests_are_refused(
+    content: bytes, reason: str, number: int, line: str | None
+) -> None:
     with pytest.raises(ManifestError) as refusal:
         parse_manifest(content, NAME)
     assert (refusal.value.reason, refusal.value.number) == (reason, number)

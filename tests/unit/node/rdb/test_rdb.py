@@ -97,7 +97,7 @@ def test_round_trip(drawn: dict[bytes, Value], compress: bool, step: int) -> Non
             assert record.value.memory == value.memory
 
 
-def test_what_belongs_to_keys() -> None:
+def test_key_metadata_is_written_and_read_back() -> None:
     parts: list[bytes] = []
     writer = RdbWriter(CODECS, parts.append, True, True)
     writer.begin({b"redis-ver": b"7.2.4", b"redis-bits": b"64"})

@@ -72,7 +72,7 @@ def test_an_idle_second_is_no_stall(cpu_ms: int, first: int) -> None:
         (0.001, 0, "sleeping", [None, None]),  # outside of any request
     ],
 )
-def test_what_counts_as_executing_before_and_after_the_limit(
+def test_the_judge_detects_execution_before_and_after_the_limit(
     cpu_share: float, stream: int, state: ThreadState, verdicts: list[str | None]
 ) -> None:
     judge = StallJudge("run", limit_ms=5000)

@@ -85,7 +85,7 @@ def test_lines_of_redis_7_and_valkey() -> None:
         "aaaa 1.1.1.1:1@2 myself,handshake - 0 0 3 connected",
     ],
 )
-def test_what_is_no_view(text: str) -> None:
+def test_invalid_views_are_refused(text: str) -> None:
     with pytest.raises(NotClusterNodes):
         ReceivedView(text)
 

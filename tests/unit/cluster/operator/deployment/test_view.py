@@ -58,7 +58,7 @@ def test_a_view() -> None:
         TEXT.replace(" 3 connected", " x connected"),
     ],
 )
-def test_what_is_no_view(text: str) -> None:
+def test_invalid_views_are_refused(text: str) -> None:
     with pytest.raises(NotClusterNodes):
         parse_view(text)
 
