@@ -127,8 +127,8 @@ def compose(
     """Return a server with everything that a data node has. Raises ConfigFileError.
 
     ``extend`` returns further components, installed after the node's own.
-    ``exit_process`` is called with an exit code when no pending reply may be sent, because a write
-    could not be made durable.
+    ``exit_process`` is called with an exit code if a write could not be made durable. It must end
+    the process at once, so that no pending reply is sent.
     """
 
     def build(server: Server) -> list[Component]:

@@ -91,7 +91,8 @@ def find_damage(content: bytes) -> Damage | None:
     intact = [b"" if b"\0" in line or line in header else line for line in lines]
     written = {found[1]: found[2] for line in header if (found := CHECKSUM.fullmatch(line))}
     computed = _compute_checksums(intact)
-    # A master whose lines are all gone is not checked: an operator has removed it on purpose.
+    # Only the parts of the state that are in the file are checked. If all lines about a master are
+    # gone, an operator has removed that master on purpose.
     wrong = [
         part
         for part, checksum in computed.items()
@@ -103,8 +104,8 @@ def find_damage(content: bytes) -> Damage | None:
         fault = "zero bytes" if has_zeros else "a garbled line"
     else:
         return None
-    # Also distrust parts that have no checksum. Such a part may be the result of a corrupted master
-    # name.
+    # Also distrust the lines about a master that has no checksum in the header, because the
+    # master's name in these lines may be corrupted.
     wrong += [part for part in computed if part not in written]
     remains = [b"" if _is_distrusted(line, wrong) else line for line in intact]
     remains[-1] = b""  # a last line without a line break was truncated
@@ -121,23 +122,27 @@ def _is_header(line: bytes) -> bool:
 
 
 def _is_garbled(line: bytes) -> bool:
-    """Return whether a line looks like a corrupted marker, generated comment or empty line."""
+    """Return whether a line looks like a corrupted copy of a line that the sentinel generates.
+
+    The generated lines are ``MARKER``, the checksum and CONFIG REWRITE comments, and empty lines.
+    """
     if line.startswith(b"#") or line == MARKER:
         return False
     return len(line) == 1 or _is_header(line) or line.endswith(SIGNATURE[1:])
 
 
 def _is_marker(line: bytes) -> bool:
-    """Return whether a line is the marker, even if one of its bytes has changed."""
+    """Return whether a line equals ``MARKER``, or differs from it in a single byte."""
     if abs(len(line) - len(MARKER)) > 1:
         return False
     return sum(a != b for a, b in zip(line.ljust(len(MARKER)), MARKER, strict=False)) <= 1
 
 
 def _find_part(line: bytes) -> tuple[bytes, bytes]:
-    """Return the part of the state that a line belongs to, and the text that is checksummed.
+    """Return the name of the checksum that covers a config line, and the text that it covers.
 
-    The part is b"" if no checksum covers the line.
+    There is one checksum for each part of the state: the votes, the ID with the epoch, and each
+    monitored master or cluster. The name is b"" if no checksum covers the line.
     """
     words = line.split(None, 3)
     if len(words) < 3 or words[0].lower() != b"sentinel":
@@ -162,8 +167,8 @@ def _compute_checksums(lines: list[bytes]) -> dict[bytes, bytes]:
 def _is_distrusted(line: bytes, wrong: list[bytes]) -> bool:
     if line.startswith(b"sentinel myid ") and VOTES in wrong:
         return True
-    # Keep the line with the master's address. Its config epoch is dropped, so the address that the
-    # other sentinels announce will prevail.
+    # Keep the `sentinel monitor` line even if the master's checksum is wrong. The master's config
+    # epoch is dropped, so the address that the other sentinels announce will prevail.
     return _find_part(line)[0] in wrong and not line.startswith(b"sentinel monitor ")
 
 

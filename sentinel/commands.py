@@ -162,7 +162,10 @@ class SentinelCommands(Component):
         return find_master(self._state, name)
 
     def _find_router(self, name: bytes) -> InstanceAddress | None:
-        """Return the named cluster's router address; None if there is no such cluster or router."""
+        """Return the address of the router (proxy) that clients get for a cluster's name.
+
+        Return None if there is no such cluster, or if no router is known for it.
+        """
         cluster = self._state.clusters.get(decode(name))
         return None if cluster is None else cluster.router
 
@@ -340,7 +343,7 @@ class SentinelCommands(Component):
         summary="Returns the ID of the sentinel.",
     )
     def my_id(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the sentinel's run ID, 40 characters."""
+        """Return the sentinel's 40-character run ID."""
         return encode(self._state.my_id)
 
     @GROUP.command(
@@ -530,9 +533,10 @@ class SentinelCommands(Component):
     def start_monitoring(
         self, ctx: Session, argv: list[bytes], begin: Callable[[str, InstanceAddress, int], object]
     ) -> Reply:
-        """Execute MONITOR or MONITOR-CLUSTER.
+        """Execute SENTINEL MONITOR or SENTINEL MONITOR-CLUSTER.
 
-        ``begin`` is called with name, address and quorum, and may raise `CommandRefused`.
+        ``begin`` starts the monitoring. It is called with the name, the resolved address and the
+        quorum, and may raise `CommandRefused`.
         """
         quorum = integer(argv[5], b"ERR Invalid quorum")
         port = integer(argv[4], b"ERR Invalid port")

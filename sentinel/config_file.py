@@ -119,7 +119,8 @@ def is_executable(path: str) -> bool:
 def read_config(config: Config, files: Files = SYSTEM_FILES) -> None:
     """Read ``config.file``, skipping its damaged parts. Raises ConfigFileError.
 
-    A damaged file is not changed here. The sentinel's first save copies it before replacing it.
+    A damaged file is not changed here. When the sentinel first saves its state, it keeps a copy of
+    the damaged file and then replaces the file.
     """
     try:
         # Trailing zero bytes count as an interrupted write and are dropped. If that leaves nothing,
@@ -293,7 +294,7 @@ class ConfigReader:
         self._nodes.clear()
 
     def _is_of_lost_shard(self, name: str) -> bool:
-        """Return whether a statement is about a shard whose nodes were removed from the file."""
+        """Return whether ``name`` names a cluster shard whose nodes were removed from the file."""
         cluster, separator, _ = name.partition(SEPARATOR)
         return bool(separator) and cluster in self.state.clusters and name not in self.state.masters
 
@@ -546,8 +547,8 @@ def format_state(state: SentinelState) -> Iterator[Line]:
 
 
 def _format_catalog(name: str, acceptor: CatalogAcceptor) -> Iterable[Line]:
-    # Catalog lines may be long, so they bypass the LRU cache of `_line`. Only the current lines of
-    # each catalog are cached.
+    # Catalog lines may be long, so they bypass the LRU cache of `_line`. Instead, `_catalog_lines`
+    # keeps each cluster catalog's lines from the previous call for reuse.
     known = _catalog_lines.get(acceptor, {})
     lines = _catalog_lines[acceptor] = {
         text: known.get(text) or _line.__wrapped__(True, "sync-catalog", name, text)
@@ -658,7 +659,7 @@ def _format_bool(value: bool) -> str:
 
 
 class ConfigFile:
-    """Writes the config file. The main thread and worker threads may call it, one at a time.
+    """Writes the config file. A lock serializes saves from the main thread and worker threads.
 
     ``on_damage`` is called with a description whenever the file is found damaged.
     """
@@ -681,7 +682,7 @@ class ConfigFile:
 
     def draft(self, state: SentinelState) -> list[Line]:
         """Return the lines for the current configuration and state, to pass to :meth:`save`."""
-        # A sentinel has no save points, and their lines are removed, as in Redis.
+        # A sentinel writes no RDB snapshots, so `save` directives are left out, as in Redis.
         config = self._config
         if self._values != config.snapshot:
             self._values = dict(config.snapshot)
@@ -712,7 +713,7 @@ class ConfigFile:
             self._saved = number
 
     def _repair(self, content: bytes) -> bytes:
-        """Return the text to rewrite, when the file's content is not what this process last wrote.
+        """Return the base text for a save, if the file differs from what this process last wrote.
 
         Intact content is returned unchanged. Damaged content is copied to a separate file. The
         result is then the content that this process last wrote or, if it has written none yet, the
@@ -748,7 +749,7 @@ class ConfigFile:
         return is_damaged
 
     def set_aside(self, fault: str) -> None:
-        """Keep a copy of the file when its state has proved wrong despite valid checksums."""
+        """Copy the file to ``<path>.damaged``, since its state is wrong despite valid checksums."""
         with self._lock:
             self._keep_copy(self._written, fault, DISCARDED)
 

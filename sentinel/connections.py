@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.state import InstanceLink
 
 CLOSED: Final = "closed"
-# The size limit for a reply. The longest reply is usually that to INFO.
+# The size limit for a reply. The reply to INFO is usually the longest.
 MAX_REPLY_BYTES: Final = 16 * 1024 * 1024
 UNEXPECTED: Final = "unexpected error"
 # Requests that reveal nothing of the sentinel's state, by their first word or first two words.
@@ -44,7 +44,7 @@ STATELESS_COMMANDS: Final = frozenset(((b"PING",), (b"INFO",), (b"AUTH",), (b"CL
 
 
 class LinkConnection:
-    """One connection of a link: either the command connection or the pub/sub connection.
+    """The command connection or the pub/sub connection of an :class:`InstanceLink`.
 
     ``queue`` holds the encoded requests that have yet to be sent. ``pending`` holds the requests
     that await a reply, in order. ``local_ip`` is "" until the connection is open.
@@ -96,7 +96,8 @@ class OutboundConnections:
     def send(self, link: InstanceLink, request: InstanceRequest) -> None:
         """Send a request, or drop it if the link has no command connection.
 
-        Unless the request is urgent or stateless, it waits until the sentinel's state is saved.
+        The request waits until the sentinel's state is saved, unless it is marked ``is_urgent`` or
+        reveals nothing of that state (``STATELESS_COMMANDS``).
         """
         connection = self._open.get((id(link), "commands"))
         if connection is None:

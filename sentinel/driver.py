@@ -76,7 +76,7 @@ class SentinelDriver(Component):
         self._clock = server.clock
         self._pubsub = pubsub
         # The offset from the monotonic clock to the state machine's time (see `now`). The offset
-        # never changes, so that time is unaffected by jumps of the wall clock.
+        # never changes, so jumps of the wall clock do not affect the state machine's time.
         self._epoch_ms = int(self._clock.wall() * 1000) - self._clock.monotonic_ns() // 1_000_000
         self._last_wall = 0.0  # the wall clock at the last tick, in seconds
         self._last_tick = 0
@@ -89,7 +89,8 @@ class SentinelDriver(Component):
         self._save_wanted = trio.Event()
         self._retry_at = 0  # `_save_before_replies` retries a failed save only after this time
         self._has_failed = False  # whether the last save failed
-        # The clients whose replies in this batch must not be sent before the state is saved.
+        # The clients that have requested a vote in the current batch of requests. Their replies
+        # must not be sent before the state is saved.
         self._voters: list[Session] = []
         self.resolver = HostResolver()
         timings = Timings()
@@ -161,9 +162,9 @@ class SentinelDriver(Component):
             self._hold_unsaved()
 
     def discard_votes(self, fault: str) -> None:
-        """Discard all votes of synchronous replication, keeping a copy of the config file.
+        """Discard this sentinel's votes on in-sync sets and cluster catalogs, and its voter ID.
 
-        ``fault`` describes what is wrong with the votes.
+        A copy of the config file is kept. ``fault`` describes what is wrong with the votes.
         """
         self.file.set_aside(fault)
         self.state.acceptor.voter = ""
@@ -217,7 +218,7 @@ class SentinelDriver(Component):
         """Hold a client's reply until the state is saved. One save covers a whole batch of votes.
 
         If the previous save has failed, save at once instead, and raise OSError if that fails too.
-        If the shared save fails, the client is disconnected without a reply.
+        If the save for the batch fails, the client is disconnected without a reply.
         """
         self.settle()
         if self._has_failed:
@@ -295,7 +296,7 @@ class SentinelDriver(Component):
             self.machine.wake_soon()
 
     def settle(self) -> None:
-        """Schedule a save if the state has changed, and move the next tick to the new deadline.
+        """Schedule a save if the state has changed, and reschedule the state machine's next tick.
 
         Must be called after each event that was passed to the state machine.
         """
@@ -340,7 +341,7 @@ class SentinelDriver(Component):
             self.scripts.schedule(subject.options.notification_script, [event, text])
 
     def _format_switch_master(self, master: Master, text: str, session: Session) -> bytes:
-        """Return the message of +switch-master with the addresses that the client can reach."""
+        """Return a +switch-master message with its addresses translated by announce-for rules."""
         words = text.rsplit(" ", 4)  # name, old host, old port, new host, new port
         known = [master.address, *(replica.address for replica in master.replicas.values())]
         for at in (1, 3):

@@ -49,7 +49,8 @@ async def look_up(host: str) -> str:
 class HostResolver:
     """The host names in use, with their IPs.
 
-    ``enabled`` is ``resolve-hostnames``. ``search`` returns the IP of a name, or "" if it has none.
+    ``enabled`` holds the value of the option ``resolve-hostnames``. ``search`` returns the IP of a
+    name, or "" if it has none.
     """
 
     def __init__(self, search: Callable[[str], Awaitable[str]] = look_up) -> None:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 class SentinelRotation(CredentialRotation):
     """Credential rotation for a sentinel, which also updates `auth-pass` and `sentinel-pass`.
 
-    Open links are kept, since they stay authenticated.
+    Open connections to servers and other sentinels are kept, since they stay authenticated.
     """
 
     def __init__(self, server: Server, driver: SentinelDriver) -> None:
@@ -33,8 +33,8 @@ class SentinelRotation(CredentialRotation):
         return [each for each in options if each.auth_user in DEFAULT_NAMES]
 
     def shows_values(self) -> bool:
-        # Never reveal the new value. A sentinel's clients may need no password, or a different
-        # password than the nodes' clients.
+        # CREDENTIALS must not reveal passwords or cluster secrets here. A sentinel's clients may
+        # need no password, or a different password than the nodes' clients.
         return False
 
     def list_logins(self) -> list[str]:

@@ -10,10 +10,10 @@ from sentrio.sentinel.machine.state import O_DOWN, S_DOWN
 
 
 def collect_master_samples(machine: SentinelMachine) -> Iterator[Sample]:
-    """Yield, for each master, the numbers of replicas and sentinels that are up, and CKQUORUM.
+    """Yield each master's metrics: usable replicas, usable sentinels, and the CKQUORUM result.
 
-    The names are redis_exporter's, which takes the same values from SENTINEL MASTERS, REPLICAS,
-    SENTINELS and CKQUORUM.
+    The metrics are named as in redis_exporter, which takes the same values from SENTINEL MASTERS,
+    REPLICAS, SENTINELS and CKQUORUM.
     """
     state = machine.state
     for master in state.masters.values():

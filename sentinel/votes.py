@@ -104,9 +104,9 @@ class VoteCommands(Component):
     def _become_voter(self, refuted: str, subject: str) -> None:
         """Generate a voter ID if this sentinel has none.
 
-        ``refuted`` is the ID of a sentinel that has reported a decision that most sentinels deny,
-        or "". If it is this sentinel's ID, the stored votes are wrong, so first discard them and
-        the ID.
+        The voter ID identifies this sentinel in Paxos votes. ``refuted`` is the voter ID of a
+        sentinel that has reported a vote's outcome that most sentinels know nothing of, or "". If
+        it is this sentinel's ID, the stored votes are wrong, so first discard them and the ID.
         """
         if refuted and refuted == self._acceptor.voter:
             self._driver.discard_votes(f"a decision on {subject} that most sentinels deny")
@@ -127,7 +127,8 @@ class VoteCommands(Component):
     def vote_on_catalog(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Vote on a catalog's next change, and reply once the vote is saved.
 
-        The reply also contains the changes that the node lacks.
+        A catalog lists a cluster's nodes and slots. The reply also contains the changes that the
+        requesting node lacks.
         """
         try:
             request = decode(CatalogRequest, argv[2])
@@ -189,7 +190,7 @@ class VoteCommands(Component):
         syntax="name",
     )
     def forget(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Delete a shard's in-sync set or a catalog, and return OK.
+        """Delete a shard's in-sync set or a cluster's catalog of nodes and slots; return OK.
 
         The command is refused while a node of the shard is running, or while a monitored cluster
         uses the catalog.

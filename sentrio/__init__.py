@@ -22,12 +22,13 @@ _PLUGIN = "sentrio.testing"
 
 
 class CoreLoader(ExtensionFileLoader):
-    """Loads a module of the compiled core, using the initializer name that `setup.py` gave it."""
+    """Loads a mypyc-compiled module, whose C init function `setup.py` has given a custom name."""
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
-        """Call the module's initializer through an alias that contains the full dotted name.
+        """Create the module under an alias that spells out its full dotted name.
 
-        Python would otherwise derive the initializer's name from the last component alone.
+        Python derives the name of the C init function from the last component of a module's name,
+        but this module's init function is named after all components.
         """
         alias = spec.name.replace(".", "___")
         module = super().create_module(ModuleSpec(alias, self, origin=self.path))
@@ -38,9 +39,9 @@ class CoreLoader(ExtensionFileLoader):
 class CoreFinder:
     """Finds the modules of the compiled core, which are all in one library beside this package.
 
-    By default, mypyc would build a shim file for each module, which only calls that library. 70
-    such files would cost each server more than a megabyte of memory, and take a tenth of the build
-    time.
+    By default, mypyc would build a shim file for each module, which only calls that library.
+    Seventy such files would cost each server more than a megabyte of memory, and take a tenth of
+    the build time.
     """
 
     def __init__(self, path: str) -> None:

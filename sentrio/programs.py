@@ -60,7 +60,7 @@ _CHILD_TITLES = {
 
 
 def read_plain_file(config: Config) -> None:
-    """Read ``config.file``, which has no checksums. Raises ConfigFileError."""
+    """Read ``config.file`` without a sentinel's checksum checks. Raises ConfigFileError."""
     config.read_file(config.file)
 
 

@@ -51,7 +51,8 @@ def encode_open(name: bytes) -> bytes:
 
 REQUESTS: Final = b"REQUESTS"
 """The first word of a line that marks the boundaries between the requests in one log transaction.
-The line changes no state. A rollback reads it in order to undo as few requests as possible.
+The line changes no state. The rollback after a power cut reads it in order to undo as few requests
+as possible.
 """
 
 
@@ -68,7 +69,7 @@ def encode_drop(name: bytes) -> bytes:
 
 
 class StreamRecords:
-    """The completion records of one stream.
+    """The stored replies (completion records) of one stream, that is, one router connection.
 
     Each of the ``chunks`` is a pair: an upper bound for its request indices, and its encoded
     records. Records with an index below ``floor`` may have been dropped.
@@ -110,7 +111,9 @@ class StreamRecords:
 
 
 class CompletionTable:
-    r"""The streams of one shard. ``epoch`` is empty while there is no table.
+    r"""One shard's completion records, by stream (router connection).
+
+    ``epoch`` identifies the table. It is empty until a BEGIN entry has been applied.
 
     ``open`` and ``closed`` are ordered by when each stream was opened or closed, oldest first.
     ``size`` is in bytes.
@@ -146,6 +149,8 @@ class CompletionTable:
     def find(self, epoch: bytes, name: bytes) -> tuple[int, dict[int, bytes]] | None:
         """Return a stream's floor and its replies by index, or None if its records may be lost.
 
+        The floor is the request index below which replies may have been dropped.
+
         Raises ValueError if the name or the records are malformed.
         """
         if not epoch or epoch != self.epoch:
@@ -153,8 +158,9 @@ class CompletionTable:
         stream = self.open.get(name) or self.closed.get(name)
         if stream is not None:
             return stream.floor, stream.parse()
-        # A missing stream whose serial is above the horizon was never removed. Its OPEN has not
-        # reached this log, so none of its writes have either.
+        # The horizon is the highest serial of any removed stream, so a missing stream with a higher
+        # serial was never removed. Its OPEN has not reached this log, so none of its writes have
+        # either.
         return (0, {}) if read_serial(name) > self.horizon else None
 
     def apply(self, entry: bytes) -> None:
@@ -200,8 +206,8 @@ class CompletionTable:
             return
         stream = self.open.get(name) or self.closed.get(name)
         if stream is None:
-            # If the stream was evicted, its earlier records are gone, so its floor starts at
-            # `last`.
+            # If the stream was evicted, its earlier records are gone. Starting its floor at `last`
+            # marks the requests before that index as possibly dropped.
             stream = self._insert(name, max(last, 0) if read_serial(name) <= self.horizon else 0)
         self.size -= stream.size
         if CHECKS_INVARIANTS:

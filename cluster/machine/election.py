@@ -92,7 +92,8 @@ class Election:
             self._reason = NO_REASON
             return
         if machine.driver.is_busy():
-            return  # during a script, the node can neither apply its master's stream nor serve
+            # During a script, the node can neither apply its master's stream nor serve clients.
+            return
         if machine.driver.lacks_data():
             self._log_cant_failover(NO_DATA)
             return

@@ -221,8 +221,8 @@ class FailureDetector:
         membership = self._machine.shard.driver.membership()
         view = self._machine.catalog.view
         myself = self._state.myself
-        # Full coverage requires knowing whether any shard has failed. In a minority, a node can
-        # learn that only from the catalog.
+        # With `cluster-require-full-coverage`, a node must know whether any shard has failed. In a
+        # minority partition, it can learn that only from the sentinels' catalog.
         is_blind = self._settings.require_full_coverage and not view.lists(myself)
         if is_blind or membership is Membership.NONE:
             return True
@@ -246,7 +246,7 @@ class FailureDetector:
 
     @property
     def may_lack_data(self) -> bool:
-        """Whether this master has restarted, and a replica has, or may yet report, more data."""
+        """Whether this master has restarted, and a replica has or may have more data than it."""
         return self._state.awaits_replicas or self._machine.driver.is_withholding_data()
 
     def _awaits_first_pong(self, node: ClusterNode) -> bool:

@@ -112,8 +112,8 @@ class GossipProtocol:
     def connect_all(self, *, is_urgent: bool = False) -> None:
         """Connect to the nodes that have no link, and abort attempts that take too long.
 
-        ``is_urgent`` bypasses the backoff for nodes that have not failed, and the ``MAX_DIALS``
-        limit.
+        With ``is_urgent``, the ``MAX_DIALS`` limit does not apply, and nodes that have not failed
+        are connected to without waiting for their backoff.
         """
         machine = self._machine
         limit = max(self._settings.node_timeout, MIN_HANDSHAKE_TIMEOUT_MS)
@@ -168,8 +168,9 @@ class GossipProtocol:
         """Restart pending connection attempts, because a failing node has just returned.
 
         The outage may be over for the other nodes too, and the kernel's next retry may be far off.
-        Connections younger than a second are left alone: the kernel retries them soon, and a node
-        that stays unreachable is tried once a second at most, however many others return.
+        Connections younger than a second are left alone: the kernel retries them soon, and this
+        limits the attempts for an unreachable node to one per second, no matter how many other
+        nodes return.
         """
         if self._state.tls:
             return  # an attempt may be in the middle of its TLS handshake
@@ -217,7 +218,8 @@ class GossipProtocol:
         """Pick a few nodes at random, and ping the one whose last pong is the oldest."""
         machine = self._machine
         if machine.catalog.view.is_in_force:
-            # With the catalog in force, random pings serve only to detect silently broken links.
+            # While the sentinels' catalog replaces gossip, random pings serve only to detect
+            # silently broken links.
             if machine.now - self._sampled_at < QUIET_PING_INTERVAL_MS:
                 return
             self._sampled_at = machine.now
@@ -297,8 +299,8 @@ class GossipProtocol:
         if node is not None and type == message.PING:
             node.ping_sent = machine.now
         packet = self.packet(type)
-        # Send no gossip in a large cluster with a sparse mesh. Otherwise a joining node would link
-        # to every node that it hears of.
+        # Send no gossip in a large cluster in which nodes open only the links that they need.
+        # Otherwise a joining node would link to every node that it hears of.
         is_large = machine.catalog.links.is_sparse and machine.catalog.links.is_large
         if not is_large and (node is None or not machine.catalog.view.is_quiet(node)):
             packet.gossip = self._choose_gossip(node)
@@ -339,7 +341,7 @@ class GossipProtocol:
         self.publish(channel, text, nodes, message.PUBLISHSHARD)
 
     def send_update(self, link: ClusterLink, update: Update) -> None:
-        """Send an update about subscriptions."""
+        """Send an :class:`Update` about Pub/Sub subscriptions, in a MODULE packet."""
         packet = self.packet(message.MODULE)
         packet.payload_type = message.PAYLOAD_INTEREST
         packet.message = encode_update(update)
@@ -465,13 +467,16 @@ class GossipProtocol:
     def _process_update(self, link: ClusterLink, payload: bytes) -> None:
         """Process a subscription update.
 
-        The announcer handles updates on inbound links, and the forwarder those on outbound links.
+        On an inbound link the peer is the publisher, so the announcer of this node's subscriptions
+        handles the update. On an outbound link the peer is the subscriber, so the forwarder of
+        published messages handles it.
         """
         machine = self._machine
         try:
             update = decode_update(payload)
         except message.Malformed:
-            machine.drop_link(link)  # without this update, the link's filter would be wrong
+            # Skipping the update could leave the publisher with a wrong list of subscriptions.
+            machine.drop_link(link)
             return
         if _is_identified(link):
             (machine.announcer if link.inbound else machine.forwarder).process(link, update)
@@ -537,7 +542,8 @@ class GossipProtocol:
         if not link.inbound and node is not None:
             if node.in_handshake:
                 if sender is not None:
-                    # The node is known already, maybe at another address, so the handshake ends.
+                    # The sender is already known, possibly at another address. Keep its existing
+                    # entry, and remove the temporary one that was added for the handshake.
                     self._update_address(sender, link, packet)
                     machine.remove(node)
                     return
@@ -564,8 +570,8 @@ class GossipProtocol:
     def _learn_own_address(self, link: ClusterLink, kind: int) -> None:
         """Learn this node's address from an inbound link.
 
-        A known address changes only on a MEET, or if another node now has it. (Redis keeps the
-        address in the latter case, and redirects its own clients to the other node.) The catalog
+        A known address changes only on a MEET, or if another node now has it. (Redis keeps the old
+        address in the latter case, and so redirects its own clients to the other node.) The catalog
         records the address that a node reports for itself, so with synchronous replication the
         first inbound ping after a start also updates the address.
         """

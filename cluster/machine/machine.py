@@ -151,7 +151,8 @@ class ClusterDriver:
     def is_busy(self) -> bool:
         """Return whether the server is in the middle of a script, which may have unlogged writes.
 
-        Pauses and role changes wait for the script. The driver then calls :meth:`Machine.settle`.
+        Pauses and role changes wait for the script. When it ends, the driver calls
+        :meth:`Machine.settle`.
         """
         return False
 
@@ -176,7 +177,7 @@ class ClusterDriver:
         return False
 
     def pause_writes(self, until: int) -> None:
-        """Pause all changes of data until ``until``, so that the offset does not move."""
+        """Pause all changes of data until ``until``, in order to freeze the replication offset."""
         raise NotImplementedError
 
     def resume_writes(self) -> None:
@@ -241,8 +242,8 @@ class Machine:
         self.now = 0  # Unix milliseconds; each event sets it
         self.counts = MessageCounts()
         self.dropped_type = -1  # the type of packets to ignore, for tests; -1: none
-        # Whether state that must survive a crash has changed since it was last saved (rule 1). The
-        # machine sets the flag, and the code that writes `nodes.conf` clears it.
+        # Whether state that must survive a crash has changed since it was last saved. The machine
+        # sets the flag, and the code that writes `nodes.conf` clears it.
         self.unsaved = False
         # Whether State.up may be outdated, so that settle() has to recompute it.
         self._must_recheck = True
@@ -266,7 +267,7 @@ class Machine:
     def myself(self) -> ClusterNode:
         return self.state.myself
 
-    # Helpers for the parts of the machine.
+    # Helpers for the components of the state machine (gossip, elections and so on).
 
     def save(self) -> None:
         """Mark the state as unsaved: it has changed in a way that must survive a crash."""
@@ -387,9 +388,9 @@ class Machine:
     def idle_time(self, now: int) -> int:
         """Return how many milliseconds the next tick may be delayed if no event occurs.
 
-        The result is 0 while a watched node is failing, or while a failover, handshake or replica
-        migration is under way. Otherwise the next tick is due with the next ping, or when a node
-        has been silent for half the node timeout.
+        The result is 0 while a node that this node pings regularly is failing, or while a failover,
+        handshake or replica migration is under way. Otherwise the next tick is due with the next
+        ping, or when a node has been silent for half the node timeout.
         """
         if self._must_recheck or self.manual_failover.in_progress:
             return 0
@@ -530,7 +531,9 @@ class Machine:
         self.now = now
         state = self.state
         if self.myself.is_replica or self.shard.is_active:
-            self._leave_shard()  # the shard's record of in-sync nodes stays with the old cluster
+            # Take a new shard ID, because the sentinels' record of the current shard's in-sync
+            # nodes belongs to the old cluster.
+            self._leave_shard()
         state.close_all_slots()
         state.stale_slots = 0
         self.manual_failover.reset()

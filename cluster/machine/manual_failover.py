@@ -54,7 +54,7 @@ class ManualFailover:
     def is_pausing(self) -> bool:
         """Whether this node is a master that is paused for one of its replicas.
 
-        False while a slot migration may still hand some of its slots to another master.
+        False while a slot migration may still hand some of this master's slots to another master.
         """
         machine = self._machine
         return (
@@ -69,7 +69,7 @@ class ManualFailover:
         return self._successor is not None
 
     def is_paused_for(self, node: ClusterNode) -> bool:
-        """Return whether this master is paused for ``node``, which needs the offset soon."""
+        """Return whether this master has paused its writes for a manual failover to ``node``."""
         return self._successor is node
 
     # The replica's side of a manual failover.

@@ -608,7 +608,7 @@ class PacketSplitter:
         return b"".join(self._chunks).startswith(prefix)
 
     def peek_sender(self) -> str:
-        """Return the sender of the incomplete packet. Its header must have arrived."""
+        """Return the sender of the incomplete packet. The packet's header must have arrived."""
         header = b""
         for part in self._chunks:
             header += part[:HEADER_SIZE]
@@ -618,7 +618,7 @@ class PacketSplitter:
         return name.decode("latin-1")
 
     def skip(self) -> None:
-        """Discard the incomplete packet, and the rest of it as it arrives."""
+        """Discard the buffered part of the incomplete packet, and the rest as it arrives."""
         self._bytes_to_skip = self._wanted - self._size
         self._chunks = []
         self._size = 0

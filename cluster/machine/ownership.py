@@ -84,7 +84,7 @@ class Ownership:
         return True
 
     def hand_over(self, slots: int, owner: ClusterNode) -> None:
-        """Give up slots, as bits, and their keys, after the catalog has reassigned them."""
+        """Give slots, as bits, to their new owner in the catalog, and drop their keys."""
         myself = self._state.myself
         self._state.stale_slots |= slots
         self._reassign(slots, owner)
@@ -120,8 +120,8 @@ class Ownership:
         self._machine.now = now
         self._machine.manual_failover.reset()
         if self._machine.shard.is_active:
-            # Always take a new epoch. The epoch from when this node was last a master may equal its
-            # current master's.
+            # Take a new epoch even if this node already has the largest one. That epoch dates from
+            # when this node was last a master, and its current master may have the same one.
             self.take_epoch()
         else:
             self.bump_epoch()
@@ -201,7 +201,10 @@ class Ownership:
         return True
 
     def bump_epoch_past_next(self) -> None:
-        """Take a new config epoch, skipping one that another node may have taken unnoticed."""
+        """Take a new config epoch, two above the largest known epoch.
+
+        Another node may have taken the epoch in between without this node's knowledge.
+        """
         self._state.current_epoch = self._state.max_epoch + 1
         self.take_epoch()
         self._machine.schedule_pong_broadcast()
@@ -224,8 +227,9 @@ class Ownership:
         state = self._state
         if sender.is_master and packet.config_epoch < sender.config_epoch:
             return  # outdated: a ping and a pong may arrive in the wrong order
-        # The config epoch is learned here and not from other packets, so that no slot gets an epoch
-        # in which its owner has not claimed it. (Redis learns it from all packets.)
+        # Learn the config epoch only here, together with the sender's slots. Learning it from other
+        # packets too, as Redis does, could give a slot an epoch in which its owner has not claimed
+        # it.
         is_new = packet.config_epoch > sender.config_epoch
         if is_new:
             sender.config_epoch = packet.config_epoch

@@ -33,7 +33,7 @@ class ReplicaMigration:
         return can_spare and self._find_orphan() is not None
 
     def migrate_if_needed(self) -> None:
-        """Migrate to an orphaned master, if there is one and this replica is the candidate."""
+        """Migrate to a master without working replicas, if this replica is the one to move."""
         machine = self._machine
         state = self._state
         settings = machine.settings

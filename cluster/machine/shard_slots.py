@@ -70,8 +70,8 @@ class PendingAssignment:
 class ShardDriver:
     """The interface to synchronous replication, implemented by `cluster.mode.shard_log.ShardLog`.
 
-    This base class stands for a node without synchronous replication. Such a node is in no record,
-    so it never reaches the methods that raise NotImplementedError.
+    This base class stands for a node without synchronous replication. The sentinels store no record
+    for such a node's shard, so the methods that raise NotImplementedError are never called.
     """
 
     def membership(self) -> Membership:
@@ -79,11 +79,11 @@ class ShardDriver:
         return Membership.NONE
 
     def shard_id(self) -> str:
-        """Return the ID of the shard in the record, or ""."""
+        """Return the shard's ID according to the sentinels' record of the shard, or ""."""
         return ""
 
     def master_epoch(self) -> int:
-        """Return the epoch of the record that promoted this node, or 0 if it is not a master."""
+        """Return the epoch in which the sentinels made this node the master, or else 0."""
         return 0
 
     def list_sentinels(self) -> tuple[str, ...]:
@@ -95,7 +95,7 @@ class ShardDriver:
         raise NotImplementedError
 
     def voters(self) -> tuple[str, ...]:
-        """Return the IDs of the sentinels that store this master's record."""
+        """Return the IDs of the sentinels that store the record of this master's shard."""
         raise NotImplementedError
 
     def trusts_sentinels(self) -> bool:
@@ -103,7 +103,7 @@ class ShardDriver:
         raise NotImplementedError
 
     def data_continuity(self) -> DataContinuity:
-        """Return how complete this node's data were when it became the recorded master."""
+        """Return how complete this node's data were when the sentinels made it the master."""
         raise NotImplementedError
 
     def append(self, entry: bytes) -> None:
@@ -119,7 +119,10 @@ class ShardDriver:
         raise NotImplementedError
 
     def confirmed_offset(self) -> int:
-        """Return the log offset that :meth:`confirm` has seen committed in this term, or -1."""
+        """Return the log offset that :meth:`confirm` has seen committed since the promotion.
+
+        Return -1 if there is none.
+        """
         raise NotImplementedError
 
     def is_writable(self) -> bool:
@@ -135,7 +138,7 @@ class ShardDriver:
         raise NotImplementedError
 
     def poll_record(self) -> None:
-        """Ask the sentinels for the record now."""
+        """Ask the sentinels now for the shard's record, which names its master and in-sync set."""
         raise NotImplementedError
 
     def is_redundant(self) -> bool:
@@ -191,7 +194,11 @@ class ShardSlots:
 
     @property
     def is_frozen(self) -> bool:
-        """Whether data and slots must not change, because this node is not the recorded master."""
+        """Whether data and slots must not change, because this node is not the shard's master.
+
+        Only the master that the sentinels have recorded may change them. The result is always False
+        without synchronous replication.
+        """
         return not self.is_serving and self.is_active
 
     @property
@@ -238,7 +245,7 @@ class ShardSlots:
 
     @property
     def is_overdue(self) -> bool:
-        """Whether requests for the withheld slots have waited so long that they are refused."""
+        """Whether requests for the :attr:`withheld` slots have waited too long, and are refused."""
         return 0 < self._withheld_since < self._machine.now - MAX_GRANT_PAUSE_MS
 
     @property
@@ -249,7 +256,7 @@ class ShardSlots:
         return entry if entry and (entry.master, entry.master_epoch) == promotion else None
 
     def leads(self, shard: str) -> bool:
-        """Return whether this node is the recorded master of a shard."""
+        """Return whether the sentinels have recorded this node as the master of ``shard``."""
         return shard == self.driver.shard_id() and self.driver.membership() is Membership.MASTER
 
     def find_protected_slots(self) -> int:
@@ -274,7 +281,7 @@ class ShardSlots:
         self._machine.catalog.note_promotion()
 
     def end(self) -> None:
-        """Note that this node is no longer the recorded master."""
+        """Note that this node is no longer its shard's master according to the sentinels."""
         self.is_serving = self.is_registered = self.is_decided = self._is_unverified = False
         self.assignments.clear()
         self._withheld_since = 0
@@ -355,7 +362,10 @@ class ShardSlots:
         machine.schedule_pong_broadcast()
 
     def _reconcile(self, table: SlotTable) -> None:
-        """Merge a possibly stale slot table into the cluster state, until the catalog decides."""
+        """Merge a possibly stale slot table into the cluster state.
+
+        The result is provisional, until the sentinels' catalog decides which slots the shard owns.
+        """
         state = self._state
         myself = state.myself
         for node in state.masters():
@@ -393,7 +403,8 @@ class ShardSlots:
     def assign(self, slots: int, node: ClusterNode | None) -> PendingAssignment:
         """Ask the catalog to give slots, as bits, to a node's shard, or to unassign them.
 
-        This master must be registered. It may take any slots, but give away only its own.
+        The catalog must already list this node's promotion (``is_registered``). This master may
+        take any slots, but give away only its own.
         """
         assert self.is_registered
         for earlier in self.assignments:
@@ -523,7 +534,8 @@ class ShardSlots:
     def may_follow(self, master: ClusterNode) -> bool:
         """Return whether gossip may make this node a replica of ``master`` now.
 
-        If the shard still needs this node, :meth:`review` makes it a replica later.
+        If ``master`` is in another shard and the current shard still needs this node, the change is
+        postponed, and :meth:`review` makes it later.
         """
         is_master = self.driver.membership() is Membership.MASTER
         if self.is_sibling(master):
@@ -571,8 +583,9 @@ class ShardSlots:
             if rival.config_epoch > self._rival_epoch:
                 self._rival_epoch = rival.config_epoch
                 self.driver.poll_record()
-        # Other nodes unassign a demoted master's slots, so wait until the new owner has claimed its
-        # slots before becoming its replica.
+        # Become a replica of the slots' new owner only after that owner has claimed them on the
+        # bus. Otherwise the other nodes would see this master demoted, and mark the slots as
+        # unassigned.
         owner = self.next_master if self._check_next_master() else None
         is_announced = owner is not None and not slot_bits(owner.slots) & ~slot_bits(
             owner.claims or b""
@@ -629,8 +642,8 @@ class ShardSlots:
     def advance(self) -> None:
         """Request a promotion if the master is unreachable and has no slots. Called in each tick.
 
-        The sentinels monitor only shards with slots, so they start no failover here. A shard that
-        is importing its first slot still needs one, because it has data.
+        The sentinels monitor only shards with slots, so they start no failover here. But a shard
+        that is importing its first slot has data, and so needs a failover.
         """
         machine = self._machine
         master = machine.myself.master

@@ -37,7 +37,7 @@ def check_state(machine: Machine, inherited_offer: int) -> None:
         assert not shard.assignments, "a deposed master assigns slots"
         return
     for move in moves.list_prepared():
-        # Catches the model's TAKE_BEFORE_COMMIT bug.
+        # Catches the TAKE_BEFORE_COMMIT bug of `tests/models/catalog.pml`.
         assert not move.is_export, "a source proposes to take its own slots"
         assert _is_confirmed(machine, move), "the target proposes before it has committed the keys"
     if machine.myself.is_replica or machine.driver.is_busy():
@@ -52,14 +52,15 @@ def check_state(machine: Machine, inherited_offer: int) -> None:
             assert not assignment.slots & table.owned, "served slots are given away"
     if machine.catalog.is_binding:
         assert not table.owned & moves.granted, "a successor would serve granted slots"
-        # Catches the model's NO_FENCE bug.
+        # Catches the NO_FENCE bug of `tests/models/catalog.pml`.
         assert not _find_served(machine) & inherited_offer, "a predecessor's grant is still valid"
 
 
 def check_adoption(machine: Machine, entry: ShardEntry) -> None:
     """Assert that the catalog entry is from this master's term, and that it was applied."""
     shard = machine.shard
-    # Catches the model's NO_FENCE bug. Recording a promotion fences off earlier masters.
+    # Catches the NO_FENCE bug of `tests/models/catalog.pml`. Recording a promotion fences off
+    # earlier masters.
     assert entry.master == machine.myself.name, "a master follows its predecessor's entry"
     assert entry.master_epoch == shard.driver.master_epoch(), "a master follows an earlier term"
     foreign = machine.catalog.view.topology.slots & ~entry.slots
@@ -73,7 +74,7 @@ def check_grant(machine: Machine, move: SlotMove) -> None:
     assert move.is_requested, "slots are granted before the target has their keys"
     assert not move.slots & _find_served(machine), "the source serves slots that it grants"
     if shard.is_serving and machine.catalog.is_binding:
-        # Catches the model's GRANT_BEFORE_COMMIT bug.
+        # Catches the GRANT_BEFORE_COMMIT bug of `tests/models/catalog.pml`.
         assert shard.table is not None
         assert not move.slots & shard.table.owned, "the source's log has the slots that it grants"
         assert _is_confirmed(machine, move), "the source grants slots before it has committed that"

@@ -96,7 +96,8 @@ class SlotMove:
     """One slot migration, as its source or its target sees it.
 
     ``ranges`` are inclusive (first, last) pairs. Times are Unix milliseconds. ``state`` is one of
-    the constants above, whose values CLUSTER GETSLOTMIGRATIONS shows.
+    this module's state constants, such as ``CONNECTING``. CLUSTER GETSLOTMIGRATIONS shows its
+    value.
     """
 
     def __init__(
@@ -153,7 +154,11 @@ class SlotMove:
 
 
 def is_grant_valid(move: SlotMove, topology: CatalogTopology) -> bool:
-    """Return whether a catalog allows the target of a granted import to take the slots."""
+    """Return whether the catalog lets the target take the slots that the source has granted.
+
+    The source's shard must still own the slots, and must not have revoked the grant by setting its
+    ``fence`` to a later epoch.
+    """
     source = topology.shards.get(move.peer_shard)
     return (
         source is not None and source.fence <= move.grant_epoch and not move.slots & ~source.slots
@@ -198,7 +203,10 @@ class MigrationDriver:
         """Pause writes to ``slots``, as bits, and to no other slots. 0 ends the pause."""
 
     def withhold(self, granted: int, refused: int) -> None:
-        """Postpone all requests for the ``granted`` slots, but refuse those for ``refused``."""
+        """Postpone all requests for the ``granted`` slots, and refuse those for ``refused``.
+
+        Both are sets of slots, as bits. Unlike :meth:`pause`, this also applies to reads.
+        """
 
     def is_empty(self, move: SlotMove) -> bool:
         """Return whether the slots have no leftover keys from when this node last owned them.
@@ -214,7 +222,7 @@ class MigrationDriver:
         """
 
     def hide_keys(self, move: SlotMove) -> None:
-        """Hide the keys of the slots from clients, from now on."""
+        """Hide the keys of the slots that are being imported from clients."""
 
     def unhide_keys(self, move: SlotMove) -> None:
         """Let clients see the keys of the slots again."""
@@ -223,7 +231,7 @@ class MigrationDriver:
         """Tell this node's replicas, and its append-only file, how an import has ended."""
 
     def discard(self, move: SlotMove) -> None:
-        """Delete the hidden keys. Calls :meth:`SlotMoves.discarded` when that is done."""
+        """Delete the keys of a failed import, and then call :meth:`SlotMoves.discarded`."""
 
     def is_loading(self) -> bool:
         """Return whether the dataset is still being loaded."""
@@ -262,12 +270,12 @@ class SlotMoves:
 
     @property
     def any_granted(self) -> bool:
-        """Whether an export is granted, so that its target may take the slots at any moment."""
+        """Whether any export is in the GRANTED state, in which its target may take the slots."""
         return any(move.is_export and move.state == GRANTED for move in self.all)
 
     @property
     def granted(self) -> int:
-        """The slots, as bits, of granted exports. Their target may already have taken them."""
+        """The slots, as bits, that an export's target is allowed to take, and may have taken."""
         slots = 0
         for move in self.all:
             if move.is_export and move.state == GRANTED:
@@ -290,11 +298,14 @@ class SlotMoves:
 
     @property
     def any_observed(self) -> bool:
-        """Whether an import that this node knows only from a replication stream or file is open."""
+        """Whether an import that this node knows only from its master or a file is unfinished."""
         return any(move.state == OBSERVED for move in self.all)
 
     def list_overdue(self) -> list[SlotMove]:
-        """Return the exports whose grants are to be revoked in the catalog."""
+        """Return the exports whose permission to take the slots must be revoked in the catalog.
+
+        Their target has disconnected, or has not taken the slots in time.
+        """
         now = self._machine.now
         return [
             move
@@ -411,7 +422,10 @@ class SlotMoves:
         self.driver.hide_keys(move)
 
     def observe_end(self, name: str, state: str, message: str, now: int) -> None:
-        """Note how an observed import has ended. If it failed, its keys are already deleted."""
+        """Note how an import tracked by :meth:`observe` has ended.
+
+        If the import failed, its keys are already deleted.
+        """
         self._machine.now = now
         for move in self.all:
             if move.name == name and move.state == OBSERVED:
@@ -420,7 +434,7 @@ class SlotMoves:
                 self.driver.unhide_keys(move)
 
     def forget_observed(self) -> None:
-        """End all observed imports, because a snapshot has replaced the data."""
+        """End all imports tracked by :meth:`observe`, because a snapshot has replaced the data."""
         for move in self.active():
             if move.state == OBSERVED:
                 self._end_flushed_import(move)
@@ -576,7 +590,7 @@ class SlotMoves:
         self.driver.pause(slots & ~refused)
 
     def _take_over(self, move: SlotMove) -> None:
-        """Take the slots after the grant. The new ownership is announced once it is on disk."""
+        """Take the slots after FAILOVER-GRANTED. The change is announced once it is on disk."""
         if self.prevents_failover:
             return
         machine = self._machine
@@ -752,7 +766,7 @@ class SlotMoves:
             self.fail(move, FLUSHED)
 
     def _resolve_grant(self, move: SlotMove) -> None:
-        """Keep the slots of an expired grant, if the target has not taken them.
+        """Keep the slots if the target has let FAILOVER-GRANTED expire without taking them.
 
         The target has certainly not taken them if it answers a ping sent after the grant expired,
         and does not claim them. The same is assumed if the target is unreachable while this node
@@ -772,7 +786,7 @@ class SlotMoves:
             self._keep_slots(move)
 
     def _keep_slots(self, move: SlotMove) -> None:
-        """End a granted export, and serve its slots again."""
+        """End an export whose target has not taken the slots, and serve the slots again."""
         self._machine.log(
             "warning",
             f"The target of slot migration {move.title} has not claimed the slots in time. This "
@@ -792,7 +806,7 @@ class SlotMoves:
         self.driver.disconnect(move)
 
     def leave_to_successor(self) -> None:
-        """Leave moves to the next master, because this node is no longer the recorded master."""
+        """Leave the slot moves to the shard's next master, because this node has been deposed."""
         if not self._machine.shard.is_active:
             self.continue_without_catalog()
             return
@@ -813,7 +827,7 @@ class SlotMoves:
                 self._claim(move)
 
     def abandon_grants(self) -> None:
-        """End the granted exports of an earlier term as master.
+        """End the exports that were left in the GRANTED state when this node was last a master.
 
         The slots stay listed as ``offered`` in the slot table, so the catalog still decides who
         owns them.

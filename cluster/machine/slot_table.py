@@ -53,11 +53,11 @@ class SlotTable:
         return bool(self.owned or self.offered or self.importing)
 
     def encode(self) -> bytes:
-        """Return an entry with the whole table."""
+        """Return a log entry with the whole table."""
         return _dump({"shard": self.shard, **self._list_changes(SlotTable(self.shard))})
 
     def encode_changes(self, old: SlotTable) -> bytes:
-        """Return an entry that turns ``old`` into this table."""
+        """Return a log entry that turns ``old`` into this table."""
         return _dump(self._list_changes(old))
 
     def _list_changes(self, old: SlotTable) -> dict[str, object]:

@@ -123,8 +123,8 @@ class ClusterNode:
         # before the first claim. If a slot is in `slots` but not here, it has moved to a master
         # that is still unknown (see State.unclaimed), or the claim is outdated.
         self.claims: bytes | None = None
-        # Slots, as bits, that CLUSTER SETSLOT has assigned to the node here, and that the node has
-        # not claimed since.
+        # Slots, as bits, that a CLUSTER SETSLOT on the local node has assigned to this node, and
+        # that this node has not claimed since.
         self.unconfirmed_slots = 0
         # Slots, as bits, that CLUSTER SETSLOT or a migration has moved from the node to the local
         # node, and that the node has kept claiming in every packet since. `transferred_at` is when
@@ -156,7 +156,7 @@ class ClusterNode:
         self.reports: dict[ClusterNode, int] = {}
 
         # The link that this node opened, and the one that the other node opened. Either may be
-        # None, and `link` may still be connecting (Link.open is False).
+        # None, and `link` may still be connecting (ClusterLink.open is False).
         self.link: ClusterLink | None = None
         self.inbound: ClusterLink | None = None
 
@@ -271,7 +271,7 @@ class State:
 
         # Slots, as bits, that this master has lost to another node. Any keys that it still has in
         # these slots, even from an old file, are stale and must be deleted. A bit is cleared when
-        # the node gets the slot back or imports it again. A promoted replica does not know which
+        # this master gets the slot back or imports it again. A promoted replica does not know which
         # keys are stale, so it deletes none.
         self.stale_slots = 0
 
@@ -483,7 +483,7 @@ class State:
             self.unassign(slot)
 
     def close_all_slots(self) -> None:
-        """End all migrations and imports of slots."""
+        """Clear the MIGRATING and IMPORTING states (CLUSTER SETSLOT) of all slots."""
         self.migrating.clear()
         self.importing.clear()
 

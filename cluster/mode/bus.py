@@ -227,7 +227,10 @@ class Bus:
             self._handle_loss(link)
 
     async def _dial(self, link: BusLink, host: str, port: int) -> tuple[trio.abc.Stream, bytes]:
-        """Return an authenticated stream, and what has been read ahead. Raises OSError."""
+        """Connect to a node, and authenticate if a `cluster-secret` is set. Raises OSError.
+
+        Return the stream, and any plaintext that was read during the handshake.
+        """
         stream = await self._network.connect(
             host, port, self.source_address, CONNECT_TIMEOUT_SECONDS
         )
@@ -243,7 +246,7 @@ class Bus:
         ), b""
 
     async def _authenticate(self, link: BusLink, stream: trio.abc.Stream) -> bytes:
-        """Run the handshake, and return what has been read ahead.
+        """Run the `cluster-secret` handshake, and return any plaintext that was read during it.
 
         On failure, close the stream and raise OSError.
         """

@@ -98,7 +98,7 @@ class BusAuthenticator:
         return tls, tls.decrypt(b"")
 
     def note_failure(self, peer: str, reason: str) -> None:
-        """Count a failure, and log it unless it has been logged within the last minute."""
+        """Count an authentication failure, and log it. The warnings are rate-limited."""
         self.failures += 1
         if self._now() >= self._interval_end:
             self._interval_end = self._now() + WARNING_INTERVAL_MS

@@ -72,15 +72,16 @@ class CompletionLog(Component):
         # Table entries that cannot be logged yet, because of a pause or a script. The table does
         # not depend on their order.
         self._unlogged: list[bytes] = []
-        # The streams whose latest acknowledgement (their floor) is not logged yet.
+        # The streams (router connections) whose latest acknowledgement of replies is not logged
+        # yet.
         self._acknowledged: dict[RecordedStream, None] = {}
         self._serial = 0
         # Streams with serial numbers up to this one were opened at earlier masters.
         self._inherited_serial = 0
         self._secrets = 0
-        # The key from which stream secrets are made. It is derived from the state of the server's
-        # random generator, so it is reproducible in a seeded simulation, and leaves that
-        # generator's sequence unchanged.
+        # The key from which the secret parts of stream IDs are made. It is derived from the state
+        # of the server's random generator, so it is reproducible in a seeded simulation, and leaves
+        # that generator's sequence unchanged.
         self._key = sha256(repr(self.engine.keyspace.random.getstate()).encode()).digest()
         self.engine.keyspace.logged_states[COMPLETIONS] = self
         self.engine.recorder.make_entry = self._make_entry
@@ -164,14 +165,14 @@ class CompletionLog(Component):
     # Streams.
 
     def open(self, session: Session) -> None:
-        """Turn a connection into a stream, and reply with the stream's ID.
+        """Make a router's connection a *stream*, whose replies are recorded, and send its ID.
 
         The stream's first reply is the one after the ID.
 
-        Without synchronous replication, the ID is empty. A node that is not the recorded master
-        replies null, and refuses all data requests on that connection. A user who cannot write also
-        gets an empty ID. Such a user needs no records, and could otherwise fill the table and the
-        log by opening streams.
+        Without synchronous replication, the ID is empty. A node that is not its shard's master
+        according to the sentinels replies null, and refuses all data requests on that connection. A
+        user who cannot write also gets an empty ID. Such a user needs no records, and could
+        otherwise fill the table and the log by opening streams.
         """
         name = stream_id = b""
         is_recording = self._is_serving and self.table.epoch != b""
@@ -209,11 +210,11 @@ class CompletionLog(Component):
             self._add(stream)
 
     def is_open(self, session: Session) -> bool:
-        """Return whether a connection has been made a stream."""
+        """Return whether a connection is already a stream (see :meth:`open`)."""
         return session in self._streams
 
     def acknowledge(self, stream: RecordedStream, count: int) -> None:
-        """Forget the first ``count`` replies of a stream."""
+        """Forget the first ``count`` recorded replies of a stream. The router has received them."""
         stream.acknowledge(count)
         records = self.table.open.get(stream.name)
         if records is not None and records.chunks and not stream.is_ended:
@@ -234,9 +235,11 @@ class CompletionLog(Component):
             self._closed_ns[stream.name] = self.engine.ended_ns
 
     def fetch(self, session: Session, stream_id: bytes, start: int) -> Reply:
-        """End a stream, and return ``[FOUND, floor, index, reply, ...]`` from index ``start`` on.
+        """Close a router's earlier connection, and return its recorded replies from ``start`` on.
 
-        Otherwise return ``[UNKNOWN]``, ``[ELSEWHERE]`` or ``[LATER]``. Raises ValueError.
+        The result is ``[FOUND, floor, index, reply, ...]``. Replies with an index below ``floor``
+        may have been dropped. If the replies are not available, the result is ``[UNKNOWN]``,
+        ``[ELSEWHERE]`` or ``[LATER]``. Raises ValueError.
         """
         shard, epoch, name = stream_id.split(b":")
         sync = self._sync

@@ -238,7 +238,8 @@ class ClusterMode(Component, ClusterDriver):
         """Let the state machine act on recent events, and schedule a save if its state changed."""
         machine = self.machine
         machine.settle(self.now())
-        # Some decisions cannot be made while a script runs, so settle again when it ends.
+        # The state machine postpones pauses and role changes while a script runs, so settle again
+        # when it ends.
         self.engine.suspension.defer_if_active(self.settle)
         self.saver.hold_packets()
         self.describe_shard()
@@ -363,7 +364,8 @@ class ClusterMode(Component, ClusterDriver):
                 nursery.start_soon(self.saver.run)
                 nursery.start_soon(self._delete_lost_keys)
         finally:
-            # Unlock the file explicitly, because this process may go on to start the node again.
+            # Unlock `nodes.conf` explicitly, because this process may go on to start the node
+            # again.
             self.file.close()
 
     def tick(self, now_ns: int) -> None:
@@ -503,7 +505,7 @@ class ClusterMode(Component, ClusterDriver):
         return self._replication.restart.is_withholding and not self._replication.is_replica
 
     def accept_resync(self) -> None:
-        """Let the master's data replace this replica's data, even if the master's is older."""
+        """Let the master's data replace this replica's data, even if the master's are older."""
         self._replication.link.safeguard.allow_resync()
 
     def pause_writes(self, until: int) -> None:

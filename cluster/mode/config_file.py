@@ -390,7 +390,11 @@ class ClusterConfigFile:
         self._update_copy(content)
 
     def _update_copy(self, content: bytes) -> None:
-        """Write the file's copy if the content names a catalog. Otherwise remove the copy."""
+        """Write the file's backup copy if the cluster has a catalog, or else remove the copy.
+
+        Only a node whose cluster is described by the sentinels' catalog can safely start from a
+        copy that may be outdated.
+        """
         self.has_copy = False
         try:
             if f" {CATALOG_VAR} ".encode() in content.rpartition(b"\nvars ")[2]:

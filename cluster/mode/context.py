@@ -34,4 +34,7 @@ class ClusterContext(Protocol):
         """Let the state machine make its pending decisions. Call this after each of its events."""
 
     def describe_shard(self) -> None:
-        """Tell synchronous replication the shard's ID, and whether the shard needs a record."""
+        """Tell synchronous replication the shard's ID, and whether the shard needs a record.
+
+        The record is the sentinels' entry that names a shard's master and its in-sync replicas.
+        """

@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 
 MAX_HELD_BYTES: Final = 64 * 1024 * 1024  # further messages reach only this node's subscribers
 MESSAGE_OVERHEAD_BYTES: Final = 128
-# Marks a replica's message, which needs no commit and only waits for earlier messages.
+# Marks a message that was published on a replica. Such a message needs no commit, and waits only
+# for earlier messages.
 NO_COMMIT: Final = object()
 
 

@@ -100,7 +100,7 @@ class Redirector:
         # Whether another node has asked for the messages of a channel.
         self.is_wanted_elsewhere: Callable[[bytes], bool] = bool
         # The bit mask of the slots whose atomic migration is about to end. While it is 0, requests
-        # skip `is_granted`, which is interpreted.
+        # skip the call of `is_granted`, which is slow because it is not compiled.
         self.leaving = 0
         # Whether the target of an atomic migration may have taken a slot by now.
         self.is_granted: Callable[[int], bool] = lambda _: False
@@ -217,7 +217,7 @@ class Redirector:
         return True
 
     def _has_patterns(self, argv: list[bytes]) -> bool:
-        """Return whether this node has all keys that the patterns of a SORT may name."""
+        """Return whether this node has all keys that a SORT's BY and GET patterns may name."""
         slot = key_slot(argv[1])
         is_open = slot in self.state.migrating or slot in self.state.importing
         for pattern in find_patterns(argv):
@@ -295,7 +295,8 @@ class Redirector:
             owner = state.owners[slot]
             if owner is not state.myself:
                 # A cluster client may watch keys at a replica of the owner, or at an importing node
-                # after ASK. A router does neither, so its slot has moved away.
+                # after ASK. A router does neither, so for a router the key's slot must have moved
+                # away.
                 is_copy = owner is not None and owner is state.myself.master
                 if serves_router(session) or not (is_copy or slot in state.importing):
                     return False
@@ -365,7 +366,8 @@ class Redirector:
             return None
         if is_migrate and kind != TRANSACTION and slot in self.finished_slots:
             if not any(key in session.db.table for key in keys):
-                # MIGRATE replies NOKEY, so a resharding tool continues. MOVED would stop the tool.
+                # This node has already finished the slot's migration. Let MIGRATE run and reply
+                # NOKEY, so that a resharding tool continues. MOVED would stop the tool.
                 return None
         if owner is state.myself.master and not flags & WRITE:
             if session.modes.read_only or kind == CHANNELS:
@@ -490,8 +492,8 @@ class Redirector:
     def redirect_waiting(self) -> None:
         """Unblock clients whose keys are in slots that this node no longer serves.
 
-        While the cluster is down, all clients are unblocked, even if reads are allowed, because no
-        write could serve them (``clusterRedirectBlockedClientIfNeeded``).
+        While the cluster is down, all clients that are blocked on keys are unblocked, even if reads
+        are allowed, because no write could serve them (``clusterRedirectBlockedClientIfNeeded``).
         """
         state = self.state
         blocking = self._engine.blocking
@@ -531,7 +533,7 @@ def _spans_databases(command: Command, argv: list[bytes], db: Database) -> bool:
 def _ends_asking(session: Session, command: Command) -> bool:
     """Return whether this command clears ASKING, which lasts for one command or transaction.
 
-    During a script the flag stays set, and is cleared when the script ends.
+    For EVAL and FCALL the flag stays set, and is cleared when the script ends.
     """
     name = command.name
     if session.transaction is None:

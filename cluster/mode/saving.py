@@ -49,7 +49,7 @@ class Saver:
         settle: Callable[[], None],
         urgent: set[object],
     ) -> None:
-        """``urgent`` is the set of components whose tasks the hub runs ahead of clients."""
+        """``urgent`` is the set of components whose tasks the event loop runs ahead of clients."""
         self._file = file
         self._machine = machine
         self._bus = bus
@@ -125,7 +125,7 @@ class Saver:
             self._wanted.set()
 
     def hold_packets(self) -> None:
-        """If the cluster state has changed, schedule a save, and hold later packets for it."""
+        """If the cluster state has changed, schedule a save, and hold later bus packets for it."""
         machine = self._machine
         if machine.unsaved:
             machine.unsaved = False

@@ -35,7 +35,10 @@ NOT_RECORDED: Final = (
 
 
 class ShardLog(TaskComponent, ShardDriver):
-    """The driver of :class:`ShardSlots`. It also logs the slot table, as a :class:`LoggedState`."""
+    """Connects :class:`ShardSlots` with synchronous replication and the sentinels.
+
+    It also stores the shard's :class:`SlotTable` in the replicated log, as a :class:`LoggedState`.
+    """
 
     def __init__(self, server: Server, cluster: ClusterContext, node: NodeComponents) -> None:
         super().__init__(server.engine)

@@ -68,7 +68,7 @@ class SlotContents:
                         yield db, keys
 
     def delete_now(self, slots: Sequence[int], announce: bool = False) -> None:
-        """Delete the keys of these slots within a command, however many there are.
+        """Delete all keys of these slots at once, without letting other tasks run.
 
         The deletions are logged. See :meth:`delete` for ``announce``.
         """
@@ -102,7 +102,8 @@ class SlotContents:
 def _delete_keys(db: Database, keys: list[bytes], emit_events: bool) -> None:
     """Delete existing ``keys``, and log this as one request.
 
-    Watches fail and caches are invalidated. Events are emitted only with ``emit_events``.
+    Transactions that WATCH the keys fail, and client-side caches are invalidated. Keyspace events
+    are emitted only with ``emit_events``.
     """
     # Undo the uncommitted writes of open transactions first. Undoing them later would bring deleted
     # keys back.

@@ -219,9 +219,10 @@ class SlotIndex(KeyIndex):
         return [key for key in keys if not bitmap[(slot := key_slot(key)) >> 3] >> (slot & 7) & 1]
 
     def _find_unlisted(self) -> int:
-        """Return the nonempty slots whose keys must not be listed, since another node lists them.
+        """Return the nonempty slots whose keys commands such as SCAN must leave out.
 
-        A slot's former owner and its replicas have such keys until they have deleted them.
+        Another node lists these keys: the slots are still being imported, or belong to another
+        shard. A slot's former owner and its replicas have such keys until they have deleted them.
         """
         used = self.used()
         return used & self._hidden_slots.bits | self._select_foreign(used)

@@ -107,7 +107,7 @@ class SlotStats:
         self.sent[slot] += receivers * request_size([b"smessage", channel, message])
 
     def count_stream(self, wire: bytes) -> None:
-        """Count the bytes replicated for the last command. Called by the command log."""
+        """Add the bytes that the last command sends to replicas to the costs of its slot."""
         slot = self._logging
         self._logging = -1
         if slot >= 0:

@@ -38,7 +38,8 @@ class AnnouncedSubscriptions(Component):
         # receivers already has the same subscription itself.
         self._repeated: dict[Topic, set[Session]] = {}
         self._links = cluster.machine.catalog.links
-        # Held replies to SUBSCRIBE that wait for other nodes to link to this one.
+        # Callbacks that release held replies to SUBSCRIBE. They wait until the other nodes have
+        # opened cluster bus links to this one.
         self._unlinked: list[Callable[[], None]] = []
         self._changed = trio.Event()
         pubsub.on_change.append(self._note)
@@ -63,9 +64,9 @@ class AnnouncedSubscriptions(Component):
         """
         if serves_router(session):
             # A router forwards a client's subscriptions one at a time, so holding each reply would
-            # build up a backlog. Celery subscribes to each task's result without waiting for the
-            # reply, and would miss results published meanwhile. So ask the other nodes for all
-            # messages, and confirm the next subscriptions at once.
+            # build up a backlog. Clients that do not wait for the reply, such as Celery, would miss
+            # the messages published meanwhile. So ask the other nodes to forward all messages for a
+            # while, and confirm the next subscriptions at once.
             self._announcer.expect_more(self._now())
         if self._announcer.has_subscribers:
             self._links.link_to_all(self._now())

@@ -67,5 +67,8 @@ def find_slot(command: Command, argv: list[bytes]) -> int:
 
 
 def is_local(command: Command) -> bool:
-    """Return whether the router's own engine executes a command, unless it has a handler."""
+    """Return whether the router executes a command itself, instead of forwarding it.
+
+    A subcommand with a routing handler, such as CLIENT LIST, goes to that handler regardless.
+    """
     return (command.container or command).name in LOCAL

@@ -42,7 +42,10 @@ class ClientTracker:
         raise NotImplementedError
 
     def recover(self, is_loss: bool) -> None:
-        """Handle a lost connection or a moved slot, after which invalidations may be missed."""
+        """Handle a lost connection (``is_loss``) or a moved slot.
+
+        After either event, the client may miss invalidation messages.
+        """
 
     def invalidate_keys(self, keys: list[bytes]) -> None:
         """Invalidate keys that the client has read in a way that no node tracks."""
@@ -134,9 +137,9 @@ class Client(Sender):
         self.pop_depth = 1
         self.skipped_attempts = 0
         self.is_admitted = False
-        # All clients of all routers have the same home slot, so that publishers and subscribers
-        # meet at one node. A message then needs no hop on the cluster bus, and PUBLISH counts its
-        # receivers exactly.
+        # The owner of this slot executes keyless requests. All clients of all routers use the same
+        # slot, so that publishers and subscribers meet at one node. A message then needs no hop on
+        # the cluster bus, and PUBLISH counts its receivers exactly.
         self.home_slot = 0
         self.pubsub_pool: Pool | None = None
         self.pubsub_node: UpstreamNode | None = None
@@ -176,10 +179,11 @@ class Client(Sender):
         self.pool_is_current = False  # keeps the next request off the fast path
 
     def note_failure(self, command: Command, wire: bytes) -> None:
-        """Disconnect the client after the reply ``wire`` if an outage failed a STATEFUL command.
+        """Disconnect the client if a command such as SELECT or AUTH failed because of an outage.
 
-        The client may have pipelined more requests. Without the failed command, those requests
-        would run in the wrong database, as the wrong user, or outside their transaction.
+        The encoded reply ``wire`` is still sent first. The client may have pipelined more requests.
+        Without the failed command, those requests would run in the wrong database, as the wrong
+        user, or outside their transaction.
         """
         if command.name in STATEFUL and wire.startswith(CLUSTER_FAULTS):
             self.session.closing = True
@@ -245,7 +249,7 @@ class Client(Sender):
     # Forwarding requests to nodes.
 
     def forward(self, call: Call, slot: int) -> Reply:
-        """Send a request to the owner of a slot, reserve its reply's place, and return NO_REPLY.
+        """Send a request to the owner of a slot. Return NO_REPLY, since the reply comes later.
 
         With NO_SLOT, any node can execute the request. With MULTI_SLOT, it runs as a distributed
         transaction.
@@ -303,7 +307,8 @@ class Client(Sender):
     def wait_for_window(self, call: Call) -> Reply:
         """Postpone a request until all earlier ones are answered. Return NO_REPLY.
 
-        The client's window is then resized according to the size of those replies.
+        The client's ``window`` (the maximum number of its requests in flight) is then adapted to
+        the size of those replies.
         """
         count, received = self.count, self.received
         postponed = self.postpone(call)

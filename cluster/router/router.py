@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
     from sentrio.node.services.clients.connection import Connections
 
-MIN_POOL_LIMIT: Final = 16  # shared pools allowed before unused ones are closed
+MIN_POOL_LIMIT: Final = 16  # shared connection pools allowed before unused ones are closed
 
 
 class Router(Component):
@@ -65,7 +65,7 @@ class Router(Component):
         super().__init__(server.engine)
         config = server.config
         self._nursery: trio.Nursery | None = None
-        self._delayed = trio.Event()  # set when a request has been delayed
+        self._delayed = trio.Event()  # set when a request is waiting to be retried
         self._pool_limit = MIN_POOL_LIMIT  # above this many shared pools, unused ones are closed
         # The number of connections to nodes, and their memory use. Both are computed in each tick,
         # to keep INFO cheap.
@@ -200,7 +200,7 @@ class Router(Component):
             self._close_unused()
 
     def _close_unused(self) -> None:
-        """Close the shared pools whose identity no client uses any more."""
+        """Close the shared pools whose login, protocol and database no client uses any more."""
         dispatcher = self.dispatcher
         used = {client.pool.identity.key for client in self._list_clients()}
         for key, pool in list(dispatcher.shared.items()):
@@ -226,7 +226,7 @@ class Router(Component):
             session.promises.last = None  # break the reference cycle between request and client
 
     def session_reset(self, session: Session) -> None:
-        """Close the client's own connections."""
+        """End the client's subscriptions and MONITOR, and release its private node connections."""
         client = session.promises
         if isinstance(client, Client):
             self._subscriptions.forget(client)
@@ -268,7 +268,8 @@ class Router(Component):
             try:
                 await self._keep_retrying()
             finally:
-                self._nursery = None  # the hub may still call `_start` while the nursery closes
+                # Network callbacks may still call `_start` while the nursery closes.
+                self._nursery = None
 
     async def _keep_retrying(self) -> None:
         while True:
@@ -283,7 +284,11 @@ class Router(Component):
         await self._peers.identify(master for _, master in self.dispatcher.masters())
 
     def _retry(self) -> bool:
-        """Continue the recoveries, and resend what is due. Return whether anything is left."""
+        """Resend the requests that are due for a retry. Return whether any work is left.
+
+        This also advances the :class:`Recoveries`, which find out whether the requests on a broken
+        connection were executed.
+        """
         is_recovering = self.recoveries.poll()
         return self.dispatcher.release_due() or is_recovering
 

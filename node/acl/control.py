@@ -20,8 +20,9 @@ NEEDS_CLUSTER_SECRET: Final = (
     b"NOPERM %b is reserved for operators. Log in with the cluster secret as the password."
 )
 
-# The administrative commands and containers that remain subject to the ACL alone. The handlers of
-# CONFIG GET, CONFIG SET, CLIENT KILL, CLIENT UNBLOCK and CLUSTER ROUTERS restrict their arguments.
+# The administrative commands that do not need the cluster secret, and are subject to the ACL alone.
+# A container such as `acl` stands for all its subcommands. The handlers of CONFIG GET, CONFIG SET,
+# CLIENT KILL, CLIENT UNBLOCK and CLUSTER ROUTERS restrict their arguments.
 UNRESERVED: Final = frozenset(
     (
         *(b"acl", b"config", b"commandlog", b"hotkeys", b"latency", b"slowlog"),
@@ -36,7 +37,7 @@ UNRESERVED: Final = frozenset(
         b"sentinel|sync-sets",
     )
 )
-# Commands for slot migration, which are reserved although Redis does not flag them as
+# Commands for slot migration. They need the cluster secret although Redis does not flag them as
 # administrative. MIGRATE also makes the node connect to any address and wait for it.
 SLOT_MOVE_COMMANDS: Final = (b"migrate", b"restore-asking", b"trimslots")
 # Commands with which a user can cause a failover. Every ACL user that a sentinel logs in as is

@@ -30,11 +30,12 @@ MAX_DATABASE: Final = 2**31 - 1
 COMPLETIONS: Final = b"cluster|completions"
 COVERAGE: Final = b"cluster|coverage"
 RESUBSCRIBED: Final = b"cluster|resubscribed"
-# A node sends this command as its replication user. If the command were denied, the slots of an
-# undecided transaction would stay locked.
+# A node sends this command as its replication user, to learn the outcome of a cross-shard
+# transaction. If the command were denied, the transaction's slots would stay locked.
 TRANSACTION_STATUS: Final = b"cluster|transaction_status"
-# A node sends this command as its replication user after a power cut. The command can change keys,
-# so it is implied only by the right to import slots (CLUSTER SYNCSLOTS).
+# A node sends this command as its replication user after a power cut, to roll back incomplete
+# cross-shard transactions. The command can change keys, so it is implied only by the right to
+# import slots (CLUSTER SYNCSLOTS).
 TRANSACTION_RECOVERY: Final = b"cluster|transaction_recovery"
 # The commands that count or list all keys. A router sends COVERAGE before them.
 KEY_REPORTS: Final = (b"dbsize", b"info", b"keys", b"randomkey")

@@ -259,7 +259,7 @@ class User:
         return True
 
     def _choose_strategy(self, command: Command) -> int:
-        """Return the cheapest strategy that is sufficient for a command."""
+        """Return the cheapest sufficient way to check a command, encoded as described at _EACH."""
         first = self.selectors[0]
         if self.unlimited:
             return _ALWAYS
@@ -273,8 +273,8 @@ class User:
         if len(keys) != 1 or not _begins_request(keys[0], command.spec.key_finder is not None):
             return _FULL_CHECK
         only = keys[0]
-        # If the flags depend on the arguments, the key spec has all possible flags. So a request
-        # that passes the check with all these flags is certainly allowed.
+        # If a key's access flags depend on the arguments, the key spec has all possible flags. So a
+        # request that passes the check with all these flags is certainly allowed.
         access = find_access(only.flags)
         if only.last == 0:
             return access
@@ -377,7 +377,7 @@ def digest_password(password: bytes) -> bytes:
 
 
 def _read_password(rule: bytes, plain: bytes) -> bytes:
-    """Return the digest in a password rule. A rule that starts with ``plain`` is cleartext."""
+    """Return the password hash for a rule. The prefix ``plain`` marks a cleartext password."""
     if rule[:1] == plain:
         return digest_password(rule[1:])
     digest = rule[1:]

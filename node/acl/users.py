@@ -37,7 +37,8 @@ class Users:
         self.operator = self.default.copy()
         self._secrets: Sequence[bytes] = ()
         self.set_secrets([])
-        # The key with which routers sign login tokens if they do not know `cluster-secret`.
+        # The key with which routers sign login tokens (:mod:`.tokens`) if they do not know
+        # `cluster-secret`.
         self.requirepass = b""
         # The names of deleted users. Each name maps to the hashes of all passwords that a recreated
         # user of that name has had, so that the login tokens of the deleted user's clients are not
@@ -68,7 +69,7 @@ class Users:
         return self.named.get(name)
 
     def set_secrets(self, secrets: Sequence[bytes]) -> None:
-        """Replace the operator's passwords. With none, no client can log in as the operator."""
+        """Set the cluster secrets, which log a client in as ``operator``. There may be none."""
         self._secrets = secrets
         self.operator.apply(b"resetpass", {})
         for secret in secrets:
@@ -84,7 +85,7 @@ class Users:
         return self._find_by_token(name, password) if password.startswith(PREFIX) else None
 
     def _find_by_token(self, name: bytes, token: bytes) -> User | None:
-        """Return the user that a router's login token is for, or None if the token is invalid.
+        """Return the user for a router's login token (:mod:`.tokens`), or None if it is invalid.
 
         A token grants no more rights than its signing key would grant as a password.
         """

@@ -70,7 +70,7 @@ class NodeLine:
 
     @property
     def address(self) -> Address:
-        """The address for clients. See :attr:`has_address`."""
+        """The address for clients. It is usable only if :attr:`has_address` is true."""
         return Address(self.host, self.port)
 
     @property
@@ -232,7 +232,7 @@ def _parse_address(line: NodeLine, text: str) -> None:
 
 
 def _parse_claims(line: NodeLine, words: list[str]) -> None:
-    """Parse slots and ranges of slots, and open slots: ``[7->-id]`` and ``[7-<-id]``."""
+    """Parse slots, ranges, and migrating (``[7->-id]``) or importing (``[7-<-id]``) ones."""
     slots = count = 0
     migrating: dict[int, str] = {}
     importing: dict[int, str] = {}

@@ -63,9 +63,11 @@ class CredentialChange:
         return {*self.replaced, *self.retired, hash_value(self.new)}
 
     def renew(self, value: str) -> str:
-        """Return the credential to log in with at this stage, given the configured ``value``.
+        """Return the credential to log in with at this stage of the rotation.
 
-        The result may be ``value`` itself.
+        ``value`` is the configured credential. In the stage ADD, a value retired by an earlier
+        rotation becomes ``old``. In the later stages, any former value becomes ``new``. Any other
+        value is returned unchanged.
         """
         digest = hash_value(value)
         if self.stage == ADD:

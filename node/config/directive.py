@@ -254,7 +254,10 @@ class Octal(Integer):
 
 
 class Memory(Integer):
-    """A size in bytes, such as `100mb`. With `percent` also a percentage: `5%` is held as -5."""
+    """A size in bytes, such as `100mb`.
+
+    With `percent`, the value may also be a percentage: `5%` is stored as -5.
+    """
 
     __slots__ = ("percent",)
 
@@ -355,7 +358,7 @@ class Enum(Directive):
 class Flags(Directive):
     """A combination of several words, held as a tuple in the order of `choices`.
 
-    `none` is the word for the empty set; beside other words it has no effect.
+    `none` is the word for the empty set. It is ignored if other words are given, too.
     """
 
     __slots__ = ("check", "choices", "none")

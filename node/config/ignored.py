@@ -2,7 +2,7 @@
 
 They are accepted, checked against their bounds, stored, returned by CONFIG GET and written by
 CONFIG REWRITE, so that existing config files and tools keep working. At startup the server logs
-which of these directives the configuration sets. When a component implements a directive, the
+which of these directives differ from their defaults. When a component implements a directive, the
 directive moves from this table to the component's table.
 """
 

@@ -143,7 +143,8 @@ def merge(
 
     A line's subject names what it sets (see `Line`). `subject_of` returns the subject of a line
     that is not a directive, given its words. If it returns "", the line is kept. `earlier` is the
-    ``lines`` of a previous call, whose subjects are known without parsing them again.
+    ``lines`` argument of a previous call. The subjects of those lines are known, so the lines are
+    not parsed again.
     """
     draft = _Draft()
     draft.read(config, content, subject_of, {line: subject for subject, line, _ in earlier})

@@ -105,8 +105,8 @@ class Config:
 
     - ``directory``: where relative paths start until a `dir` directive is read. By default, the
       working directory of the process.
-    - ``statement_checks``: called with each statement as it is read. A check may raise ConfigError
-      to reject the statement.
+    - ``statement_checks``: called with each :class:`Statement` (a line that is not a directive) as
+      it is read. A check may raise ConfigError to reject the statement.
     - ``file``: the absolute path of the file that CONFIG REWRITE writes, or empty.
     - ``loaded``: the names of the directives that were set explicitly.
 
@@ -136,9 +136,9 @@ class Config:
         # For each directive: the origin of the last line that set it, and the number of statements
         # that were read before that line.
         self._locations: dict[str, tuple[str, int]] = {}
-        # For each statement name, a function that returns (line, force) pairs for CONFIG REWRITE.
-        # With `force`, the line is appended if the file lacks it. Statements without such a
-        # function stay in the file unchanged.
+        # For each kind of statement, such as `user`, a function that returns (line, force) pairs
+        # for CONFIG REWRITE. With `force`, the line is appended if the file lacks it. Statements
+        # without such a function stay in the file unchanged.
         self.statement_sources: dict[str, Callable[[], Sequence[tuple[bytes, bool]]]] = {}
         self.undeclared: list[Statement] = []  # directives of modules that are not loaded yet
 
@@ -150,7 +150,7 @@ class Config:
             self._log_warning(line)
 
     def log_warnings(self, log_warning: Callable[[str], None]) -> None:
-        """Pass past and future warnings to the log. It opens only after the config file is read."""
+        """Pass past and future warnings to the log, which opens after the config file is read."""
         self._log_warning = log_warning
         for line in self._early_warnings:
             log_warning(line)
@@ -465,7 +465,7 @@ class Config:
                 raise ConfigFileError(NO_SENTINELS)
 
     def statements(self, name: str) -> list[Statement]:
-        """Return the statements with this name, in order, for the component that executes them."""
+        """Return the config lines that have this name and are not directives, such as `user`."""
         return [statement for statement in self._statements if statement.name == name]
 
     def overrides(self, name: str, statement: Statement) -> bool:

@@ -72,8 +72,8 @@ def passes_acl_fast_path(session: Session, command: Command, argv: list[bytes]) 
 def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
     """Check whether a well-formed request may run now. Return None if so.
 
-    Otherwise return the reply: an error, QUEUED inside MULTI, or NO_REPLY if a guard has
-    postponed the request.
+    Otherwise return the reply: an error, QUEUED inside MULTI, or NO_REPLY if a component's guard
+    (:mod:`.guards`) has postponed the request.
     """
     engine = session.engine
     gate = session.gate
@@ -133,7 +133,7 @@ def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
 def check_rights(
     session: Session, command: Command, argv: list[bytes], context: bytes
 ) -> Denial | None:
-    """Check a request against the user's ACL. Report and return the denial, or None."""
+    """Check a request against the user's ACL. Return None, or report and return the denial."""
     denial = session.user.check(command, argv, find_database(session))
     if denial is not None:
         for observer in session.engine.observers.denials:

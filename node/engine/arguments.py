@@ -133,10 +133,10 @@ def random_count(ctx: Session, argument: bytes) -> int:
 
 
 def prepare_draws(ctx: Session, value: Collection, count: int) -> bool:
-    """Prepare to draw ``count`` random elements of ``value``, offloading the read if it is slow.
+    """Prepare to draw ``count`` random elements of ``value``, in a forked child if that is slow.
 
-    ``count`` comes from :func:`random_count`. Return False if it is so large that the reply would
-    exceed the client's output limit whichever elements are drawn.
+    ``count`` comes from :func:`random_count`. Return False if it asks for so many repetitions that
+    the reply would exceed the client's output limit whichever elements are drawn.
     """
     if -count >= max_reply_items(ctx):
         return False

@@ -77,7 +77,7 @@ class Wait:
         self.timeout_reply = timeout_reply
         self.serial = serial  # increases with every wait
         self.on_end: Callable[[Wait], None] | None = None  # called when the wait ends in any way
-        # If set, the alarm calls this function instead of running the command again.
+        # If set, this function is called at the time `alarm`, and the command does not run again.
         self.on_alarm: Callable[[], None] | None = None
         # Whether CLIENT UNBLOCK can end the wait. False for a postponed request, for example.
         self.unblockable = True
@@ -242,7 +242,8 @@ class Blocking:
         """Postpone a request if ``applies_to`` is true for it and the client can block.
 
         Inside MULTI, commands are still queued, and EXEC is postponed if ``applies_to`` is true for
-        any of them. Return a guard's result: NO_REPLY if postponed, otherwise None.
+        any of them. Return NO_REPLY if the request was postponed and otherwise None, as a guard
+        does (:mod:`.guards`).
         """
         if session.wake is None or session.gate & GATE_NO_KEYSPACE:
             return None
@@ -320,7 +321,7 @@ class Blocking:
 
     @property
     def next_deadline(self) -> int:
-        """The earliest deadline or alarm in monotonic nanoseconds, or 0 if there is none."""
+        """The earliest timeout or :meth:`resume_after` time in monotonic nanoseconds, or 0."""
         deadline = self._deadlines[0][0] if self._deadlines else 0
         if self._alarms and (not deadline or self._alarms[0][0] < deadline):
             return self._alarms[0][0]
@@ -329,7 +330,8 @@ class Blocking:
     def expire(self, now: int) -> None:
         """Handle all alarms and timeouts that are due at ``now`` (monotonic nanoseconds).
 
-        Alarms are handled first, so that their commands can still succeed.
+        An alarm is a timer set by :meth:`resume_after`. Alarms are handled first, so that their
+        commands can still succeed.
         """
         alarms = self._alarms
         while alarms and alarms[0][0] <= now:

@@ -453,7 +453,8 @@ class Command:
     def needs_stream(self) -> bool:
         """True if the command reads or changes data, or publishes a message.
 
-        A router may send such a command only while its request stream is open (:mod:`.recording`).
+        If the node records the replies on a router's connection, it accepts such a command only
+        until that recording ends (:mod:`.recording`).
         """
         return self.access != 0 or self.flags & MAY_REPLICATE != 0
 

@@ -50,7 +50,7 @@ class CommandLog:
 
     def __init__(self) -> None:
         self.readers: list[Reader] = []  # functions that take the encoded commands
-        self.message_readers: list[Reader] = []  # the subset of `readers` that also gets messages
+        self.message_readers: list[Reader] = []  # the subset of `readers` that also gets PUBLISH
         # The database that the log has last selected. -1: the next command needs a SELECT.
         self.selected = -1
         # While `is_held` is set, commands accumulate in `held` until :meth:`release` logs them.
@@ -68,7 +68,7 @@ class CommandLog:
         return sum(measure() for measure in self.file_buffers)
 
     def measure_backlog(self) -> tuple[int, int]:
-        """Return the size of the backlog and of the data kept beyond it for slow replicas."""
+        """Return the size of the replication backlog, and of older data kept for slow replicas."""
         within = beyond = 0
         for measure in self.backlogs:
             size, excess = measure()
@@ -79,7 +79,7 @@ class CommandLog:
     def attach(self, reader: Reader, *, messages: bool = False) -> None:
         """Pass all further changes to ``reader``, starting with a SELECT.
 
-        With ``messages``, pass messages as well.
+        With ``messages``, pass published messages (PUBLISH) as well.
         """
         self.readers.append(reader)
         if messages:
@@ -118,11 +118,11 @@ class CommandLog:
             self._write(commands, atomic)
 
     def describe_held(self) -> bytes:
-        """Describe how the held commands are grouped into the requests that logged them.
+        """Describe how the commands in ``held`` are grouped into the requests that logged them.
 
         The result is a line of numbers: the number of commands, and then the start and the end of
-        each group. A command outside all groups is a request of its own. Messages are not counted.
-        Return b"" if all held commands may be treated as one group.
+        each group. A command outside all groups is a request of its own. Published messages are not
+        counted. Return b"" if all held commands may be treated as one group.
         """
         held, groups = self.held, self._groups
         if len(held) < 2 or (len(groups) == 2 and groups[1] - groups[0] == len(held)):
@@ -135,7 +135,7 @@ class CommandLog:
         return b" ".join([b"%d" % counts[at] for at in [len(held), *groups]])
 
     def release(self) -> None:
-        """Log the held commands as one transaction."""
+        """Log the commands that have accumulated in ``held`` as one transaction."""
         held = self.held
         self.held = []
         if self._groups:

@@ -102,7 +102,7 @@ class CommandTable:
     def find_used(self) -> list[Command]:
         """Return the commands that have been called or refused since CONFIG RESETSTAT.
 
-        INFO shows only these. Usually they are few.
+        INFO shows statistics only for these commands, which are usually few.
         """
         return [
             command

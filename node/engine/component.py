@@ -111,8 +111,9 @@ class Component:
     async def run(self) -> None:
         """Run the component's background task, if it has one. It is cancelled at shutdown.
 
-        An exception ends the server. After each ``await``, a script may be suspended mid-run, so
-        the task must await ``wait_for_script`` before it accesses the data.
+        An exception ends the server. Whenever the task resumes from an ``await``, a long script may
+        be suspended mid-run (:mod:`.suspension`). So the task must await ``wait_for_script`` before
+        it accesses the data.
         """
 
 

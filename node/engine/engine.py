@@ -171,14 +171,14 @@ class Engine:
 
         # Time, in monotonic nanoseconds.
         self.started_ns = clock.monotonic_ns()  # when the server started
-        # When the last command ended, or the current batch began. The next command's duration is
-        # measured from here.
+        # When the last command ended, or the current batch of requests began. The next command's
+        # duration is measured from here.
         self.ended_ns = self.started_ns
         self._refresh_ns = 0  # when the keyspace's time must be updated
         self._next_warning_ns = 0  # when the warning about HTTP requests may be logged again
 
         # Whether replies that depend on the data are marked, so that synchronous replication can
-        # hold them (:mod:`.reply_marks`).
+        # delay them until the replicas have that data (:mod:`.reply_marks`).
         self.marks_replies = False
         # Memory is exhausted, and no more keys can be evicted (maxmemory).
         self.is_full = False
@@ -360,7 +360,7 @@ class Engine:
             )
 
     def _execute_recorded(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        """Run a router's request, and log its reply together with its changes."""
+        """Run a router's request, and log its reply with its changes (:mod:`.recording`)."""
         self.recorder.begin_request(command)
         try:
             self._execute_gated(session, command, argv)
@@ -449,7 +449,8 @@ class Engine:
     def _offload(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Finish :meth:`call` for a handler that has raised SlowRead. Return the reply.
 
-        The offloader counts the call later, with :meth:`count_call`.
+        The read is passed to the :class:`Offloader`, which runs it in a forked child and counts the
+        call later, with :meth:`count_call`. If the fork fails, the read runs in this process.
         """
         offloading = self.offloading
         reply = offloading.start(session, command, argv)
@@ -491,7 +492,7 @@ class Engine:
             self.statistics.count_error(reply.text)
 
     def resume(self, wait: Wait) -> None:
-        """Run a blocked command again, because one of its keys is ready or its alarm is due.
+        """Run a blocked command again, because one of its keys is ready or its timer is due.
 
         All checks are repeated, as in Redis 7.2. For example, memory may have run out meanwhile.
         """

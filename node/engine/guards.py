@@ -24,7 +24,7 @@ from sentrio.node.protocol.resp import (
 # The stages in which guards are called, in the order of the checks in Redis's processCommand.
 STAGE_SHUTDOWN: Final = 0
 STAGE_ACL: Final = 10
-STAGE_ROUTER_PAUSE: Final = 16  # router stages come early: forwarded requests skip later stages
+STAGE_ROUTER_PAUSE: Final = 16  # before STAGE_ROUTE, as forwarded requests skip later stages
 STAGE_ROUTER_MONITOR: Final = 18
 STAGE_ROUTE: Final = 20
 STAGE_MEMORY: Final = 30

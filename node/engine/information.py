@@ -119,8 +119,8 @@ class Section:
 class LineGroup:
     """Consecutive lines of a merged section that come from the same :class:`Section`.
 
-    Lines are cached together with the pairs that they were made from, because most values stay the
-    same between two INFOs.
+    Lines are cached together with the (field, value) pairs that they were made from, because most
+    values stay the same between two INFOs.
 
     section   the index of that section in the merged section
     text      all lines
@@ -140,7 +140,7 @@ class LineGroup:
         self._lines: list[bytes] = []
 
     def add(self, index: int, pair: object) -> None:
-        """Append a line for ``pair``, which the section collects at ``index``."""
+        """Append a line for a (field, value) pair, which is at ``index`` in its section's list."""
         field, value = cast("tuple[str, object]", pair)
         self._indexes.append(index)
         self._pairs.append(pair)
@@ -187,7 +187,7 @@ class MergedSection:
         self.module = sections[0].module
         self._sections = sections
         self._title = f"# {self.name}\r\n".encode()
-        self._period = -1  # the cache period of the last INFO, see ``InfoFormatter.print``
+        self._period = -1  # the time of the last INFO, in units of INFO_CACHE_NS
         # For each section: the last value of its ``watch``, the collected pairs, and whether they
         # were collected for the current INFO.
         self._watched: list[object] = [None] * len(sections)

@@ -5,8 +5,8 @@ There are two ways to receive sizes:
 - :meth:`SizeMeter.observe` measures every command, which slows each of them down.
 - ``on_large_request`` and ``on_large_reply`` are called for sizes above a threshold. With
   thresholds of at least MIN_LARGE_REQUEST_BYTES and MIN_LARGE_REPLY_BYTES, small commands cost
-    nothing. The hub sets GATE_LARGE on a session whose request spans several socket reads, and the
-    engine measures only those requests, and the replies that miss its fast path.
+  nothing. The :class:`Hub` sets GATE_LARGE on a session whose request spans several socket reads.
+  The engine measures only those requests, and the replies that miss its fast path.
 
 Sizes are those that Redis and Valkey report: bytes on the wire. So a suppressed reply has size 0,
 as does the request of a command that a script calls. A command in a transaction has the size of
@@ -30,7 +30,8 @@ from sentrio.node.protocol.resp import Encoded, Error, Map, Push, Reply, SetRepl
 
 NO_LIMIT: Final = (1 << 62) - 1  # a limit that no size exceeds
 
-# The lowest thresholds, in bytes, at which small requests and replies need not be measured.
+# With thresholds of at least this many bytes, large requests and replies can be detected without
+# measuring every command.
 MIN_LARGE_REQUEST_BYTES: Final = 64 * 1024
 MIN_LARGE_REPLY_BYTES: Final = 4096
 # A query buffer of at most this size cannot hold a large request.
@@ -41,7 +42,7 @@ MAX_HEADER_BYTES: Final = 16  # more than the bytes that RESP adds to a string b
 
 # A placeholder for a reply that exceeds `OutputLimits.find_reply_limit`. A handler may return it
 # instead of completing such a reply. The engine then disconnects an ordinary client, but sends this
-# error to a proxy, whose connection is shared by many clients.
+# error to a proxy (a router), whose connection is shared by many clients.
 OVERSIZED: Final = Error(refusals.REPLY_OVER_NODE_LIMIT)
 
 # Called with each command, its duration in nanoseconds, and the sizes of its request and reply.
@@ -67,7 +68,7 @@ class SizeMeter:
     def __init__(self, engine_observers: EngineObservers) -> None:
         self._engine_observers = engine_observers
         self._observers: list[MeterObserver] = []
-        # Called after each EXEC while there are observers.
+        # Called after each EXEC, or other SKIP_SLOWLOG command, while there are observers.
         self.on_exec: list[Callable[[Session], None]] = []
         self.spent_ns = 0  # total time spent in the observers
         # The sizes in bytes above which a request or a reply is large.
@@ -91,7 +92,9 @@ class SizeMeter:
     def _measure(
         self, session: Session, command: Command, argv: list[bytes], duration_ns: int, reply: Reply
     ) -> None:
-        if command.flags & SKIP_SLOWLOG:  # this is EXEC; its commands are already measured
+        # Skip EXEC, because its commands are already measured. Some cluster commands have this
+        # flag, too.
+        if command.flags & SKIP_SLOWLOG:
             for notify in self.on_exec:
                 notify(session)
             return

@@ -40,7 +40,7 @@ SORT_NS: Final = 1000  # an element that is sorted, or becomes a nested reply
 BATCH_BYTES: Final = 256 * 1024
 ITEMS_PER_BATCH: Final = 256  # the batch size when the items' sizes are unknown
 UNKNOWN_COUNT: Final = -1
-# A placeholder for a reply that has already been queued in chunks.
+# A placeholder for a slow read's reply that has already been queued in chunks.
 STREAMED: Final = Encoded(b"")
 
 
@@ -49,7 +49,7 @@ class SlowRead(Exception):
 
 
 class BatchedArray:
-    """A reply that a child encodes and sends one batch at a time.
+    """A slow read's reply that a forked child encodes and sends one batch at a time.
 
     batches   lists of items, or encoded arrays of them
     count     the number of all items. With UNKNOWN_COUNT, nothing is sent before the last batch.
@@ -69,7 +69,7 @@ class Offloader(Protocol):
     """The component that forks and supervises the children for slow reads."""
 
     def accepts(self, session: Session, cost_ns: int) -> bool:
-        """Return whether a read that is above the threshold should be offloaded."""
+        """Return whether a read above `slow-read-threshold` should run in a forked child."""
         ...
 
     def is_worthwhile(self, cost_ns: int) -> bool:
@@ -77,7 +77,7 @@ class Offloader(Protocol):
         ...
 
     def has_room(self) -> bool:
-        """Return whether :meth:`compute` may be called now."""
+        """Return whether :meth:`compute` may fork another child now."""
         ...
 
     def compute(
@@ -108,10 +108,10 @@ class Offloader(Protocol):
         argv: list[bytes],
         read: Callable[[], Reply],
     ) -> Reply:
-        """Fork a child that calls ``read``, one step of a proxy's request.
+        """Fork a child that calls ``read``, one step of a router's read of several slots.
 
-        Return a ticket with which the proxy claims the result later, CROWDED if too many children
-        are running, or None on failure.
+        ``proxy`` is the router's connection. Return a ticket with which the router claims the
+        result later, CROWDED if too many children are running, or None on failure.
         """
         ...
 
@@ -145,9 +145,10 @@ class Offloading:
         self.counted = None
 
     def decide(self, session: Session, cost_ns: int) -> bool:
-        """Decide whether to offload a read whose cost has reached the threshold.
+        """Decide whether a forked child runs a read whose cost has reached ``threshold_ns``.
 
-        Raises SlowRead to offload it. Return True in a child, and False if the read must run here.
+        Raises SlowRead to offload it. Return True if this process is that child, and False if the
+        read must run in the server's own process.
         """
         if self.is_child:
             if self.counted is None:
@@ -173,11 +174,12 @@ class Offloading:
         read: Callable[[], Reply],
         may_fork: bool,
     ) -> Reply:
-        """Run ``read``, one step of a proxy's request, in ``session``, and return its result.
+        """Run ``read``, one step of a router's read of several slots, and return its result.
 
-        ``read`` must change nothing. If it is slow, a forked child calls it again, and the slow log
-        shows ``command`` with ``argv``. This method then returns a ticket with which the proxy
-        claims the result later, or CROWDED if no child is free or ``may_fork`` is false.
+        ``proxy`` is the router's connection, and ``session`` executes the step. ``read`` must
+        change nothing. If it is slow, a forked child calls it again, and the slow log shows
+        ``command`` with ``argv``. This method then returns a ticket with which the router claims
+        the result later, or CROWDED if no child is free or ``may_fork`` is false.
         """
         self._proxy = proxy
         try:

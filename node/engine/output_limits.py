@@ -115,8 +115,9 @@ class OutputLimits:
     def check_after_reply(self, session: Session) -> None:
         """Disconnect the client if the reply just queued brings its output to the hard limit.
 
-        All its queued replies are discarded, and its further requests are not executed. A proxy is
-        marked as congested instead.
+        All its queued replies are discarded, and its further requests are not executed. A proxy's
+        shared connection is not closed. Instead, it is marked as congested while it has much unsent
+        output, so that its further requests wait.
         """
         promises = session.promises
         if is_shared(session):
@@ -137,7 +138,8 @@ class OutputLimits:
     def reaches_hard_limit(self, session: Session, size: int) -> bool:
         """Return whether ``size`` more bytes of unsent output would reach the hard limit.
 
-        Always False for replicas, because the replication feed limits what it sends to them.
+        Always False for replicas, because the replication feed limits what it sends to them. Also
+        always False for a proxy's shared connection (:mod:`.proxies`).
         """
         hard = self.find_hard_limit(session)
         size += session.out_size

@@ -2,8 +2,8 @@
 
 A forwarded request leaves a *promise* in ``Session.out``: an empty placeholder, which is fulfilled
 when the reply arrives. Later requests are executed at once, but their replies wait behind the
-placeholder. The hub calls :meth:`Promises.settle` before sending, which leaves only the replies in
-``Session.out`` that are ready to be sent.
+placeholder. The :class:`Hub` calls :meth:`Promises.settle` before sending. That call leaves only
+the replies in ``Session.out`` that are ready to be sent.
 
 Synchronous replication holds replies in the same way, until they are confirmed.
 """
@@ -95,14 +95,14 @@ class Promises:
     def __init__(self, session: Session, is_routed: bool = False) -> None:
         self.session = session
         self.is_routed = is_routed  # whether a router forwards the client's requests
-        self.count = 0  # the number of unfulfilled promises
-        self.request_size = 0  # bytes that the hub has read since `count` was last 0
+        self.count = 0  # the number of reserved replies that have not arrived yet
+        self.request_size = 0  # bytes read from the client since `count` was last 0
         self.reply_size = 0  # bytes of the fulfilled replies in all batches
         self.received = 0  # total bytes of all replies ever fulfilled
         self.on_all_fulfilled: Callable[[], None] | None = None  # called when `count` has become 0
-        # Batches that have an unfulfilled promise, or follow a batch that has one.
+        # The batches that still lack a reply, or that follow such a batch.
         self.batches: deque[ReplyBatch] = deque()
-        # The batch whose list of replies is ``session.out``, if that contains a promise.
+        # The batch whose list of replies is ``session.out``, if that list is waiting for a reply.
         self._current: ReplyBatch | None = None
 
     def add(self) -> tuple[ReplyBatch, int]:

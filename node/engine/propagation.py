@@ -52,10 +52,10 @@ class Propagation(KeyspaceObserver):
         self._suspension = suspension
         self._keyspace = keyspace
         self._log = log
-        self._dirty_seen = 0  # ``keyspace.dirty`` when changes were last settled
+        self._dirty_seen = 0  # ``keyspace.dirty`` when changes were last logged
         # Changes to log before the running command, as (database index, request): deletions of
-        # expired and evicted keys, messages, and entries of :meth:`log_entry`. Empty between two
-        # commands.
+        # expired and evicted keys, published messages, and entries of :meth:`log_entry`. Empty
+        # between two commands.
         self._deletions: list[tuple[int, list[bytes]]] = []
         # The changes of the running transaction, which are logged together at its end. None: no
         # transaction is running.
@@ -102,7 +102,7 @@ class Propagation(KeyspaceObserver):
             self._unit.extend(changes)
             return
         if changes:
-            # The expired keys that SCAN and RANDOMKEY delete do not form a transaction.
+            # Do not wrap the deletions of expired keys by SCAN or RANDOMKEY in MULTI/EXEC.
             command = session.running
             atomic = command is None or not command.flags & TOUCHES_ARBITRARY_KEYS
             self._log.append(changes, atomic=atomic)

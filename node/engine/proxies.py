@@ -1,4 +1,4 @@
-"""Connections of proxies, which carry the pipelined requests of many clients.
+"""Connections of proxies (routers), which carry the pipelined requests of many clients.
 
 A proxy retries a request that was refused temporarily, with LOADING or CLUSTERDOWN for example. But
 that condition may clear in the middle of the pipeline, and later requests would then overtake the
@@ -9,8 +9,8 @@ A proxy's request may use any slots that the node serves. If the request needs a
 changes nothing and is refused with DISTRIBUTED (:mod:`.tentative`).
 
 Disconnecting a proxy would fail the requests of all its clients. So `client-output-buffer-limit`
-applies to each reply separately, and an oversized reply is replaced by an error. The hub executes
-no further requests while many replies are unsent.
+applies to each reply separately, and an oversized reply is replaced by an error. The node executes
+no further requests of the proxy while many replies are unsent.
 
 A slow read (:mod:`.offloading`) would hold up all replies behind it. So the node forks the child
 when it reaches the read, and replies ``-DEFERRED <ticket>`` at once. The proxy claims the real
@@ -73,7 +73,7 @@ def is_internal_name(name: bytes) -> bool:
 
 
 def may_be_sentinel(session: Session) -> bool:
-    """Return whether a client has a sentinel's rights. Access to all channels is not enough."""
+    """Return whether a client has a sentinel's rights, that is, may cause a failover."""
     if session.is_application:
         return False
     return session.is_replaying or session.engine.users.may_cause_failover(session.user)
@@ -106,9 +106,10 @@ def is_internal(session: Session) -> bool:
 
 
 def is_shared(session: Session) -> bool:
-    """Return whether a connection is a proxy's, and carries only replies from this server.
+    """Return whether a connection is a router's (HELLO PROXY), with only this server's replies.
 
-    False if it also gets pushed messages, or if its requests are forwarded.
+    Many clients share such a connection. Return False if the connection also gets pushed messages,
+    or if this server forwards its requests.
     """
     if not session.is_proxy or session.is_routed:
         return False

@@ -31,14 +31,14 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
 
 MAX_RECORD_BYTES: Final = 1024 * 1024
-# When a stream's unacknowledged replies exceed this size, it keeps only short new replies. At twice
-# this size, it drops all replies.
+# When the recorded replies that a router has not acknowledged on one connection exceed this size,
+# only short new replies are kept. At twice this size, all replies are dropped.
 MAX_UNACKNOWLEDGED_BYTES: Final = 8 * 1024 * 1024
 MAX_WANTED: Final = 1024 * 1024  # the maximum number of replies that wait to be logged
 SHORT_REPLY_BYTES: Final = 256
 REPLY_OVERHEAD_BYTES: Final = 48
 INDEX_BYTES: Final = 40  # the memory of one reply index: an int and its list slot
-# The record of a request that was executed, but whose reply is not kept.
+# Recorded in place of the reply if a request was executed, but its reply is not kept.
 NOT_KEPT: Final = b""
 MINUS: Final = 45
 
@@ -46,15 +46,20 @@ STREAM_ENDED: Final = Error(b"TRYAGAIN The node's role has changed. Open a new c
 
 
 def tag_stream(name: bytes) -> int:
-    """Return a positive number that identifies the named stream when a stall is reported."""
+    """Return a positive hash of a :class:`RecordedStream`'s name.
+
+    If a request blocks the server for too long, this number identifies the request's connection.
+    """
     return crc32(name) + 1
 
 
 class RecordedStream:
     """The replies on one router connection that the router has not acknowledged yet.
 
-    - ``name``: the stream's ID in the shard. Empty if the node does not record the stream.
-    - ``tag``: a positive hash of the name, which identifies the stream when a stall is reported.
+    - ``name``: the ID in the shard of this stream, that is, of the connection's sequence of
+      replies. Empty if the node does not record the stream.
+    - ``tag``: a positive hash of the name, which identifies the stream if one of its requests
+      blocks the server for too long.
     - ``is_ended``: the node's role has changed since the stream was opened, so its requests are
       refused.
     - ``is_read_only``: the stream is not recorded, because its user could not write when it was
@@ -86,8 +91,7 @@ class RecordedStream:
         self.size = 0
         self._replies: list[bytes] = []
         self._wanted: list[int] = []  # indices of the replies for the next log entry
-        # The completion record of a request whose reply has not been queued yet
-        # (:meth:`add_early`).
+        # The reply to log for a request whose reply has not been queued yet (:meth:`add_early`).
         self._early: bytes | None = None
 
     @property
@@ -106,7 +110,7 @@ class RecordedStream:
         return self.size + INDEX_BYTES * len(self._wanted)
 
     def refuses(self, command: Command) -> bool:
-        """Return whether to refuse a request because this stream could not record its reply."""
+        """Return whether to refuse a request because its reply could not be recorded."""
         if not self.is_ended and not self.is_read_only:
             return False
         transaction = self.session.transaction
@@ -148,7 +152,7 @@ class RecordedStream:
             self._wanted = [index for index in self._wanted if index >= self.floor]
 
     def encode_records(self) -> bytes:
-        """Return the records that are not logged yet, each as ``<index> <length> <reply>``."""
+        """Return the replies that wait to be logged, each as ``<index> <length> <reply>``."""
         end = self.next_index
         parts: list[bytes] = []
         wanted = self._wanted
@@ -173,10 +177,11 @@ class RecordedStream:
 class Recorder:
     """Holds back the command log while a router's requests run, and adds their replies to it.
 
-    Calls of :meth:`begin` and :meth:`end` nest, because a write may serve another stream's blocked
-    request. The outermost :meth:`end` writes the held commands to the log.
+    Calls of :meth:`begin` and :meth:`end` nest, because a write may serve a blocked request of
+    another router connection (a stream). The outermost :meth:`end` writes the held commands to the
+    log.
 
-    - ``make_entry``: returns the request that logs a stream's new completion records, and the index
+    - ``make_entry``: returns the request that logs a stream's newly recorded replies, and the index
       of its first unacknowledged reply.
     - ``joins_requests``: whether consecutive requests may share a log entry.
     - ``mark``: tells the server's stall watchdog which request is running, as (stream tag, index).
@@ -199,28 +204,28 @@ class Recorder:
         self.mark: Callable[[int, int], None] = _mark_nothing
         self._log = log
         self._depth = 0
-        # The streams that may have written since the log was last released.
+        # The router connections that may have written since the held commands were last logged.
         self._writers: list[RecordedStream] = []
-        self._is_due = False  # records must be logged even if the data have not changed
+        self._is_due = False  # replies must be logged even if the data have not changed
         self._joins: dict[Command, bool] = {}  # cache of _may_join()
 
     def begin(self) -> None:
-        """Hold the log until the matching :meth:`end`."""
+        """Buffer new commands instead of logging them, until the matching :meth:`end`."""
         self._depth += 1
         self._log.is_held = True
 
     def mark_running(self, stream: RecordedStream) -> None:
-        """Tell the stall watchdog, which notices a stuck server, that a stream's next request runs.
+        """Tell the watchdog that detects a stuck server which router request is about to run.
 
-        The outermost :meth:`end` tells it that no request is running any more.
+        The outermost :meth:`end` tells the watchdog that no request is running any more.
         """
         self.mark(stream.tag, stream.next_index)
 
     def begin_request(self, command: Command) -> None:
-        """Hold the log for a request, as :meth:`begin` does.
+        """Start buffering a request's changes instead of logging them, as :meth:`begin` does.
 
-        First write out the commands that are already held, if this command could notice that the
-        log lags behind the data.
+        First log the changes that are already buffered, if this command could notice that the log
+        lags behind the data.
         """
         if self._writers or self._log.held:
             joins = self._joins.get(command)
@@ -229,8 +234,8 @@ class Recorder:
             if not joins or not self.joins_requests:
                 self._release()
         self._depth += 1
-        # Hold the log only for data commands and transactions. Other commands may take snapshots or
-        # read replication offsets, and so need their own entries to be logged at once.
+        # Buffer changes only for data commands and transactions. Other commands may take snapshots
+        # or read replication offsets, and so need their changes to be logged at once.
         self._log.is_held = command.needs_stream or command.name in (b"exec", b"multi")
 
     def end(self) -> None:
@@ -281,7 +286,7 @@ class Recorder:
             self.note_early_reply(session, NO_REPLY)
 
     def note_early_reply(self, session: Session, reply: Reply) -> None:
-        """Record a request before its reply is queued. NO_REPLY: the reply is not known."""
+        """Record a request's reply before it is queued. Pass NO_REPLY if the reply is unknown."""
         stream = session.stream
         if stream is not None and (self._log.held or self._is_due):
             protocol = session.protocol

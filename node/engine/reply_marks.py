@@ -1,7 +1,7 @@
 """Marks on the replies that depend on the data, so that they can be held until it is replicated.
 
 Under synchronous replication (``Engine.marks_replies``), the engine marks each reply that has read
-or written data. Before the hub sends marked replies, it has them confirmed
+or written data. Before marked replies are sent, replication must confirm them
 (:class:`sentrio.node.server.confirmer.Confirmer`). If that fails, the marks tell which replies to
 replace by errors. Replies to PING, INFO and the like are never marked.
 """
@@ -15,7 +15,7 @@ from typing import Final
 ACCESS_READ: Final = 1 << 0
 ACCESS_WRITE: Final = 1 << 1  # the reply's command may have changed data
 ACCESS_MESSAGE: Final = 1 << 2  # a pushed message, which may reveal a change
-ACCESS_UNCONFIRMED: Final = 1 << 3  # replication can no longer confirm the reply
+ACCESS_UNCONFIRMED: Final = 1 << 3  # the replicas can no longer confirm the reply's data
 
 
 class ReplyMarks:

@@ -1,7 +1,7 @@
 """A client's state between its requests.
 
-A session has no socket. The connection's owner (the hub, or the link to a master) passes requests
-to the engine and takes the replies from ``Session.out``.
+A session has no socket. The connection's owner (the :class:`Hub`, or the link to a master) passes
+requests to the engine and takes the replies from ``Session.out``.
 """
 
 # Compiled by mypyc.
@@ -160,7 +160,7 @@ class Session:
     )
 
     def __init__(self, engine: Engine, id: int, db: Database) -> None:
-        # Execution. The hub must hold back further requests while `blocked` is set.
+        # Execution. The connection's owner must hold back further requests while `blocked` is set.
         self.engine = engine
         self.db = db  # the selected database
         self.id = id  # unique; 0 for internal sessions
@@ -181,16 +181,17 @@ class Session:
         # reply has to wait.
         self.promises: Promises | None = None
         self.marks = ReplyMarks()
-        self.stream: RecordedStream | None = None  # not None exactly if GATE_STREAM is set
+        # The replies that are recorded for a router. Not None exactly if GATE_STREAM is set.
+        self.stream: RecordedStream | None = None
         # Messages that the running command has caused for this client. They follow its reply.
         self.deferred: list[bytes] = []
         self.defers_messages = False  # defer messages while a forked child runs the client's read
         self.reply_mode = REPLY_ON  # GATE_REPLY is set unless this is REPLY_ON
 
-        # The connection. The hub sets these fields when a client connects. The link to a master
-        # sets only `close` and `socket`.
+        # The connection. The `Hub`, which does all client I/O, sets these fields when a client
+        # connects. The link to a master sets only `close` and `socket`.
         self.socket = ClientSocket()
-        # Tells the hub to serve this client, after a message was queued or a wait has ended.
+        # Tells the `Hub` to serve this client, after a message was queued or a wait has ended.
         self.wake: Callable[[], None] | None = None
         self.close: Callable[[], None] | None = None  # disconnects the client at once
         # Executes a postponed request once no command is running, ahead of the client's later
@@ -237,7 +238,7 @@ class Session:
         self.active = 0  # the last traffic in either direction, in Unix milliseconds
         self.last_read_ms = 0  # when the client last sent anything, in Unix milliseconds
 
-        # Limits and accounting. The hub keeps the sizes up to date.
+        # Limits and accounting. The `Hub` keeps the sizes up to date.
         self.query_size = 0  # bytes of requests that are incomplete or held back
         self.query_reserved = 0  # bytes allocated for the rest of a large argument
         self.out_size = 0  # bytes of replies that the connection has taken but not sent
@@ -267,7 +268,10 @@ class Session:
 
     @property
     def is_application(self) -> bool:
-        """True if `protected-control` is on and treats the client as a non-operator."""
+        """True if `protected-control` is on, and the client lacks the cluster secret.
+
+        Sessions that replay a master's commands or the append-only file are exempt.
+        """
         users = self.engine.users
         return users.is_control_protected and not (self.user is users.operator or self.is_replaying)
 
@@ -286,7 +290,7 @@ class Session:
 
     @property
     def no_pending_replies(self) -> bool:
-        """True if no reply is waiting for another server or a confirmation (:mod:`.promises`).
+        """True if no reply waits for another server or for replication (:mod:`.promises`).
 
         A reply that has just arrived or been confirmed is still pending until it is moved to
         ``out``.

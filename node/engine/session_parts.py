@@ -72,7 +72,8 @@ class ClientAccount:
     __slots__ = ("counted", "counted_as", "soft_limit_since")
 
     def __init__(self) -> None:
-        # The size in bytes and the kind last recorded for the client in :mod:`.client_stats`.
+        # The client's size in bytes and its kind (client, master or replica), as last counted by
+        # :mod:`.client_stats`.
         self.counted = 0
         self.counted_as = -1
         # When the client's output reached the soft limit, in Unix seconds. 0 while it is below the

@@ -200,7 +200,7 @@ class Suspension:
         keyspace.now, keyspace.touches_keys, engine.gated = now, touches_keys, gated
 
     def resume(self) -> None:
-        """Continue the suspended handler until it pauses or ends. Then reply to its client."""
+        """Continue the suspended handler until it pauses or ends. If it ends, send its reply."""
         wait = self._wait
         assert wait is not None
         engine = self.engine
@@ -216,8 +216,9 @@ class Suspension:
             engine.recorder.mark_running(session.stream)
         outcome = self._enter()
         if session.stream is not None:
-            # Record the reply before it is queued, so that the handler's changes are logged now.
-            # The calls in `_deferred` run before the reply is queued, and need them in the log.
+            # Record the reply for the router before it is queued, so that the handler's changes are
+            # logged now. The calls in `_deferred` run before the reply is queued, and need those
+            # changes in the log.
             if outcome is not _PAUSED:
                 reply = NO_REPLY if type(outcome) is _Failed else outcome
                 engine.recorder.note_early_reply(session, reply)
@@ -234,7 +235,7 @@ class Suspension:
         self.is_refusing = self.is_refusing_sentinels = False
         engine.guards.remove(self.guard)
         # Allow the deferred calls to end this wait with an error. If this master was replaced while
-        # the handler ran, one of them fails all blocked clients, because the node must not
+        # the handler ran, one of these calls fails all blocked clients, because the node must not
         # acknowledge writes that it is about to discard.
         wait.unblockable = True
         deferred, self._deferred = self._deferred, {}

@@ -123,7 +123,7 @@ class ArgumentSyntax:
 
 
 class _Word:
-    """A value or a token, without its ``@version``."""
+    """A value or a token of the notation. Its ``@version`` suffix is kept in ``since``."""
 
     __slots__ = ("text", "since")
 

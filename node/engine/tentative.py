@@ -66,7 +66,7 @@ class Tentative:
         self._undo = UndoLog(keyspace)
 
     def begin(self, session: Session, has_digests: bool = False) -> None:
-        """Begin a tentative run if the client is a router and the request might not finish here.
+        """Start an undo log if the client is a router and the request might not finish here.
 
         The request might not finish here if this node does not serve all keys, or if
         ``has_digests`` is true: the request uses EVALSHA, and the script may be unknown here.
@@ -81,7 +81,11 @@ class Tentative:
             self._undo.resume()
 
     def end(self, session: Session, reply: Reply) -> Reply:
-        """Commit the run, if there is one, and return ``reply``. Roll back a failed run instead."""
+        """Commit the changes since :meth:`begin`, and return ``reply``.
+
+        If the request has needed a key that is unavailable on this node, roll the changes back
+        instead, and return DISTRIBUTED.
+        """
         if not self.is_open:
             return reply
         self.is_open = False

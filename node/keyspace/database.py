@@ -154,10 +154,10 @@ class Database:
         return self._count_read(key, self.table.find(key, keyspace.boxed_now, touch))
 
     def view(self, key: bytes) -> Value | None:
-        """Like :meth:`find`, but faster for small collections, which stay packed.
+        """Like :meth:`find`, but faster, because a packed collection stays packed.
 
-        The result may be a copy. The caller must neither change nor store it, nor rely on its
-        ``memory``.
+        Small collections may be stored packed into one string of bytes, so the result may be a
+        copy. The caller must neither change nor store it, nor rely on its ``memory``.
         """
         keyspace = self.keyspace
         touch = keyspace.touches_keys and keyspace.lru
@@ -219,7 +219,8 @@ class Database:
     def touch(self, key: bytes) -> bool:
         """Return whether :meth:`find_for_write` would find ``key``, with the same effects.
 
-        For commands that change only the deadline. The value stays packed.
+        For commands that change only the deadline. A packed value (:mod:`.key_table`) is not
+        unpacked.
         """
         keyspace = self.keyspace
         touch = keyspace.touches_keys and keyspace.lru
@@ -376,8 +377,9 @@ class Database:
     ) -> int:
         """Store the elements ``words[2:]`` as a packed collection, if the key ``words[1]`` is new.
 
-        Return the number of elements, or 0 if the caller must build the collection itself (see
-        ``KeyTable.create``). The caller must call :meth:`changed` afterwards.
+        A packed collection is stored as one string of bytes. Return the number of elements, or 0 if
+        the caller must build the collection itself (see ``KeyTable.create``). The caller must call
+        :meth:`changed` afterwards.
         """
         keyspace = self.keyspace
         if keyspace.undo_log is not None:
@@ -470,7 +472,8 @@ class Database:
     def take(self, key: bytes, keep: bool = True) -> Value | None:
         """Remove ``key``, without calling :meth:`changed`. Return its value, for use elsewhere.
 
-        If ``keep`` is false, the result may only be passed to :meth:`Trash.discard`.
+        If ``keep`` is false, the caller does not need the value, and may only pass the result to
+        :meth:`Trash.discard`.
         """
         self.keep(key)
         entry = None if self.key_index is None else self.table.get_entry(key)
@@ -549,7 +552,7 @@ class Database:
         return True
 
     def grow(self, size: int) -> None:
-        """Account for a string changed in place that has grown by ``size`` bytes."""
+        """Account for the memory of a string that has grown in place by ``size`` bytes."""
         self.value_memory += size
 
     # Access clocks.

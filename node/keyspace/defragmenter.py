@@ -73,8 +73,8 @@ class Defragmenter:
         self._keyspace = keyspace
         self._db = 0
         self._slot = 0
-        # A stack of the objects whose parts are yet to be moved, and the cursor at which to resume
-        # each.
+        # A stack of the objects whose attributes or items are yet to be moved, and the cursor at
+        # which to resume each object.
         self._owners: list[object] = []
         self._cursors: list[int] = []
         self._budget = 0
@@ -161,8 +161,8 @@ class Defragmenter:
             else:
                 self._push(value, 0)
             new[bytes(memoryview(key)) if type(key) is bytes else key] = value
-        # Move the new dict's header too: Python reuses the header of the last freed dict, which may
-        # lie in a sparse slab.
+        # Move the new dict's header too: Python reuses the header of the last freed dict, and that
+        # header may lie in a sparsely used slab of memory.
         cell = [new]
         new = {}
         return heap.move_part(cell, 0)

@@ -20,7 +20,7 @@ class KeptKey:
     """The state of a key before its first change under an undo log.
 
     - ``value``: None if the key did not exist. A collection is the original object if there is a
-      ``journal``, and otherwise a copy.
+      ``journal``, which records how to undo the changes in place. Otherwise it is a copy.
     - ``namesake``: the record of the key with the same name in another database, if any.
     """
 
@@ -104,7 +104,7 @@ class KeptString:
                 self.pages[page] = self.value[at : min(at + PAGE_BYTES, self.length)]
 
     def restore(self) -> None:
-        """Restore the string. No key may hold it meanwhile, because its memory may change."""
+        """Restore the string. No key may hold it meanwhile, because its size may change."""
         del self.value[self.length :]
         for page, old in self.pages.items():
             at = page * PAGE_BYTES
@@ -151,8 +151,8 @@ class KeptKeys:
     def restore(self) -> None:
         """Restore all keys."""
         # A value may have moved to another key, so all keys are deleted before any is restored.
-        # Deletion does not free a value that has a journal attached. So first reattach each
-        # journal, which a journal created after a later flush or swap may have replaced.
+        # Deletion does not free a value that has its undo journal attached. So first reattach each
+        # journal, because a newer journal may have replaced it after a flush or a swap.
         for kept in self.keys:
             if kept.journal is not None:
                 assert isinstance(kept.value, Collection)

@@ -64,7 +64,7 @@ class KeyIndex:
         return []
 
     def list_staged(self) -> list[bytes]:
-        """Return the temporary keys of transactions (STAGED_PREFIX) that are not hidden."""
+        """Return the keys in which transactions build large values, except for hidden keys."""
         return []
 
     def select_listed(self, keys: list[bytes]) -> list[bytes]:

@@ -282,7 +282,7 @@ def _string_memory(value: Value) -> int:
 
 
 def _ignore_shared(is_shared: bool) -> None:
-    """Do nothing: Python objects cannot avoid copy-on-write, since even reads write to them."""
+    """Do nothing: Python objects cannot avoid copy-on-write, as reads change their refcounts."""
 
 
 def _sum_memory(tables: list[KeyTable]) -> int:

@@ -157,8 +157,8 @@ class Keyspace:
         self.active_expiry = True  # expire keys in the background (DEBUG SET-ACTIVE-EXPIRE)
         # Returns whether a key must neither expire nor be evicted now. None: no key is pinned.
         self.is_pinned: Callable[[bytes], bool] | None = None
-        # Undoes the in-place changes of open transactions. Code that reads keys without checking
-        # their locks, as a snapshot does, must call this function first.
+        # Undoes the in-place changes of uncommitted cross-shard transactions. Code that reads keys
+        # without checking their locks, as a snapshot does, must call this function first.
         self.hide_uncommitted: Callable[[], object] = bool
         self.expire_command = b"DEL"  # what an expiration is logged as: DEL or UNLINK
         self.evict_command = b"DEL"  # what an eviction is logged as: DEL or UNLINK
@@ -321,7 +321,10 @@ class Keyspace:
             observer.erased()
 
     def sibling(self, is_indexed: bool = True) -> Keyspace:
-        """Return an empty keyspace with the same databases and indexes, to load data into."""
+        """Return an empty keyspace with the same number of databases, to load data into.
+
+        With ``is_indexed``, each database gets an empty key index of the same kind as it has here.
+        """
         other = Keyspace(len(self.databases), self.types, self.limits)
         set_tables_shared(self.is_shared)
         other.lfu = self.lfu
@@ -342,7 +345,7 @@ class Keyspace:
         self.report_swap(one, other)
 
     def report_swap(self, one: Database, other: Database) -> None:
-        """Report that two databases have exchanged their data."""
+        """Tell the observers that two databases have exchanged their data."""
         for observer in self.observers:
             observer.swapped(one, other)
 

@@ -44,7 +44,7 @@ def count_listed(db: Database) -> int:
 def count_listed_volatile(db: Database) -> int:
     """Return how many of the keys that clients can list have a deadline.
 
-    The result is an estimate if more than MAX_SAMPLES keys are unlisted.
+    The result is an estimate if there are more than MAX_SAMPLES keys that clients cannot list.
     """
     index = db.key_index
     if index is None or not db.volatile:

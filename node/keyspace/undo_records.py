@@ -69,7 +69,7 @@ class UndoLog:
     needs the same for all keys. The caller must also hold back the command log and published
     messages itself.
 
-    Every deletion of a key is recorded while the log is resumed, including expiry and eviction.
+    While this log is recording, it records every deletion of a key, including expiry and eviction.
     After a rollback, the caller must therefore drop the deletions from the command log as well.
     """
 
@@ -110,7 +110,7 @@ class UndoLog:
 
     @property
     def size(self) -> int:
-        """The approximate memory of the undo log in bytes. Takes time linear in the keys."""
+        """The approximate memory of the undo log in bytes. Computing it visits every saved key."""
         size = self.kept.measure() + (len(self._events) + len(self._on_commit)) * RECORD_BYTES
         for kept, replacement in self._earlier:
             size += kept.measure() + replacement.memory

@@ -95,10 +95,11 @@ class WatchedKeys:
 
 
 def report_to_watches(db: Database, key: bytes, existed: bool, exists: bool, expired: bool) -> None:
-    """Fail the transactions that watch ``key``, which has changed. An undo log postpones this.
+    """Fail the transactions that watch ``key``, which has changed.
 
     ``existed`` and ``exists`` say whether the key was stored before and after the change.
-    ``expired`` says that the key which is stored now has expired.
+    ``expired`` says that the key which is stored now has expired. Under an undo log, the failure is
+    postponed until the commit.
     """
     undo_log = db.keyspace.undo_log
     if undo_log is not None:

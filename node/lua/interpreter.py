@@ -41,8 +41,8 @@ class Interpreter:
     ) -> None:
         """Create the Lua state.
 
-        ``functions`` (with their kinds) and ``constants`` form the table ``redis``, which is also
-        called ``server``. ``pause`` is called periodically once a script has run past
+        ``functions`` (each with flags such as RAISING) and ``constants`` form the table ``redis``,
+        which is also called ``server``. ``pause`` is called periodically once a script has run past
         ``machine.pause_at``. If it returns a message, the script ends with that error. ``make``
         creates the replies that are neither strings, numbers nor arrays
         (``conversion.make_reply``). ``library`` lists the fields of ``redis`` that remain visible
@@ -56,7 +56,8 @@ class Interpreter:
         # `machine.run` takes a script's number, keys, arguments, and whether the script gets these
         # as parameters instead of globals. It returns the reply or a failure. These attributes of
         # the machine apply to the running script, or else to the next one:
-        # - `pause_at`: when to call `pause`, by `time.monotonic_ns`; 0: before any other function
+        # - `pause_at`: when to call `pause`, by `time.monotonic_ns`. With 0, `pause` is called
+        #   before the script calls any other Python function.
         # - `limit`: the bytes that Lua may use while a script runs; 0: no limit. The same limit
         #   applies separately to the copy of one call's arguments, and to the copy of the result.
         # - `used`: the bytes that Lua uses

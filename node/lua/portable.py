@@ -117,7 +117,7 @@ class PortableMachine:
         return value
 
     def _from_lua_argument(self, value: Any, kind: int, depth: int) -> object:
-        """Convert a Lua argument to the Python value that :data:`.interpreter.Function` gets."""
+        """Convert a Lua argument to the Python value that :data:`.conversion.Function` gets."""
         if isinstance(value, (bytes, bool)):
             return value
         if isinstance(value, (int, float)):

@@ -36,7 +36,8 @@ from sentrio.node.structures.collection import Collection, Value
 
 # The approximate size of one batch of requests.
 BATCH_BYTES: Final = 64 * 1024
-# Larger collections, and strings longer than BATCH_BYTES, are serialized in steps.
+# Collections with more elements than this, and strings longer than BATCH_BYTES, are serialized in
+# steps, between which clients are served.
 MAX_INLINE_ELEMENTS: Final = 512
 # The number of chunks of a large value that are serialized in one step. A chunk has a few hundred
 # elements.
@@ -123,7 +124,7 @@ class KeyTransfer:
         self.target_db = target_db
         # The arguments of AUTH. The list is empty if no AUTH is to be sent.
         self.credentials = credentials
-        self.client_name = b""  # for CLIENT SETNAME, if any
+        self.client_name = b""  # the argument of CLIENT SETNAME; empty if none is to be sent
         self.is_uncertain = False  # the target may have keys that it has not confirmed
         # The constant beginning and end of a RESTORE request.
         words = 5 if replace else 4
@@ -144,7 +145,7 @@ class KeyTransfer:
         self.moved: list[SentKey] = []
         # True when the target has answered the RESTORE of any key.
         self.answered = False
-        # Bytes of unanswered requests.
+        # The total size of the unanswered RESTORE requests, in bytes.
         self.in_flight = 0
         self._queue = self.keys
         self._at = 0  # position of the next key to send in `_queue`
@@ -156,9 +157,9 @@ class KeyTransfer:
             self._preamble.append(encode_request([b"CLIENT", b"SETNAME", self.client_name]))
         if selected != self.target_db:
             self._preamble.append(encode_request([b"SELECT", b"%d" % self.target_db]))
-        # The number of preamble requests that the target has not answered yet.
+        # The number of setup requests that the target has not answered yet.
         self._preamble_left = len(self._preamble)
-        self._denied = False  # a preamble request, such as AUTH or SELECT, has failed
+        self._denied = False  # a setup request, such as AUTH or SELECT, has failed
         # The keys that have been sent, with the size of their requests in bytes. The first
         # ``_received`` of them have been answered.
         self._pending: list[tuple[SentKey, int]] = []
@@ -202,7 +203,7 @@ class KeyTransfer:
     # Requests.
 
     def next_batch(self) -> list[bytes]:
-        """Return the next chunks to send: about BATCH_BYTES, or one large value.
+        """Return the next chunks to send: about BATCH_BYTES of requests, or one large request.
 
         The result is empty while a large value is being serialized. The caller then serves clients
         and calls again.

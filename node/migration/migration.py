@@ -76,9 +76,9 @@ NOT_COMMITTED: Final = Error(
 )
 
 DEFAULT_TIMEOUT_MS: Final = 1000  # used if the given timeout is not positive
-# Unacknowledged bytes beyond which the task waits for replies before it sends more.
+# If the unanswered requests exceed this size, a migration waits for replies before it sends more.
 MAX_IN_FLIGHT_BYTES: Final = 1 << 20
-# Bytes written at a time. The timeout applies to each such write.
+# The maximum size of one write to the target. MIGRATE's timeout applies to each write.
 WRITE_CHUNK_BYTES: Final = 64 * 1024
 READ_CHUNK_BYTES: Final = 64 * 1024
 
@@ -112,10 +112,10 @@ class TransferLog(Protocol):
         """Return whether :meth:`begin` must be called and committed before any key is sent."""
 
     def begin(self, transfer: KeyTransfer) -> None:
-        """Note that keys are about to be sent, and will be deleted here."""
+        """Record that keys are about to be sent, and will then be deleted on this server."""
 
     def end(self, transfer: KeyTransfer) -> None:
-        """Note that a transfer has ended, and that the moved keys have been deleted here."""
+        """Record that a transfer has ended, and that the moved keys have been deleted locally."""
 
 
 class TargetError(Exception):
@@ -305,8 +305,9 @@ class MigrateJob:
         self.connection: TargetConnection | None = None
         self.unsent: list[bytes] = []
         self.attempts_left = 2
-        # This master's in-sync set when the job began, or None. If the object differs later,
-        # another node has replaced this master in the meantime.
+        # This master's in-sync set when the job began, or None without synchronous replication. If
+        # `SyncReplication.in_sync` is a different object later, another node has replaced this
+        # master in the meantime.
         self.in_sync: object = None
         if wait is not None:
             wait.unblockable = False
@@ -336,9 +337,8 @@ class Migration(Component):
         # Migrations that cannot finish until the current client pause ends.
         self._paused_jobs: list[MigrateJob] = []
         self._migrating_keys: dict[bytes, None] = {}  # keys being moved, in any database
-        self._idle: dict[
-            tuple[str, int], list[TargetConnection]
-        ] = {}  # cached connections by address
+        # The cached connections, by the target's address.
+        self._idle: dict[tuple[str, int], list[TargetConnection]] = {}
         self._idle_count = 0
 
     def groups(self) -> Sequence[Group]:
@@ -477,7 +477,7 @@ class Migration(Component):
     def _finish_inline(
         self, ctx: Session, options: MigrateOptions, transfer: KeyTransfer, reply: Reply
     ) -> Reply:
-        """Delete the moved keys of a migration that needed no task, and return the reply.
+        """Delete the moved keys of a migration that ended within its command. Return ``reply``.
 
         Raises ReplyError if the reply is an error.
         """
@@ -506,7 +506,10 @@ class Migration(Component):
     # The end of a migration.
 
     def _finish_job(self, job: MigrateJob) -> None:
-        """Delete the moved keys, reply to the client, and resume postponed requests."""
+        """Delete the moved keys, reply to the client, and resume postponed requests.
+
+        During a client pause, the job is only queued, and :meth:`tick` finishes it later.
+        """
         engine = self.engine
         inhibitors = engine.keyspace.expiry_inhibitors
         if inhibitors & CLIENTS_PAUSED:
@@ -643,7 +646,8 @@ class Migration(Component):
         while not transfer.complete:
             await self._send(connection, transfer)
             began = trio.current_time()
-            # The outer loop repeats if a reply asks for a key to be resent in the other format.
+            # If the target rejects a payload's format (Redis's or Valkey's), the outer loop repeats
+            # and resends the key in the other format.
             while transfer.sent and not transfer.complete:
                 await self._receive(connection, transfer)
             connection.is_fast = (
@@ -754,7 +758,7 @@ class Migration(Component):
 
 
 def _connect_error(error: Exception) -> Error:
-    """Return the client's error if the connection fails.
+    """Return the error reply for a failed attempt to connect to the target.
 
     A refused connection gets the error for a failed write, as in Redis, which connects
     asynchronously and so notices the refusal only when it writes.
@@ -764,7 +768,7 @@ def _connect_error(error: Exception) -> Error:
 
 
 def _split(chunk: bytes) -> list[bytes | memoryview]:
-    """Split ``chunk`` into parts, each of which has to be written within the timeout."""
+    """Split ``chunk`` into parts, so that MIGRATE's timeout can apply to each part's write."""
     if len(chunk) <= WRITE_CHUNK_BYTES:
         return [chunk]
     whole = memoryview(chunk)

@@ -14,7 +14,7 @@ What runs it:
 - :mod:`.invocation`: checks what a call does. :mod:`.changes` replicates it.
 - :mod:`.coroutines`: commands that wait, for example for other shards.
 - :mod:`.background`: timers and long work.
-- :mod:`.metadata`: definitions that are stored beside the keys.
+- :mod:`.metadata`: definitions, such as search schemas, that are stored beside the keys.
 """
 
 from sentrio.node.engine.cursor import ArgumentCursor as Arguments

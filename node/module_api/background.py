@@ -55,7 +55,8 @@ class Background(Component):
     therefore decide whether it may run, as they do for a client's request.
 
     ``timers`` maps each timer to its interval and its next due time, in monotonic nanoseconds.
-    ``tasks`` holds the tasks in the order of their next steps. Tasks must not raise exceptions.
+    ``tasks`` holds the tasks in the order of their next steps. A task is an iterator, and must not
+    raise exceptions.
     """
 
     def __init__(self, server: Server) -> None:
@@ -95,7 +96,7 @@ class Background(Component):
         return min(max(0, due_ns - self.engine.clock.monotonic_ns()) / 1e9, MAX_IDLE_SECONDS)
 
     def _fire(self, command: Command) -> None:
-        """Run a timer, unless a client's request would now be refused or postponed."""
+        """Run a timer's command, unless the server would now refuse or postpone it for a client."""
         engine = self.engine
         engine.refresh()
         session = Session(engine, TIMER_SESSION_ID, engine.keyspace.databases[0])

@@ -39,7 +39,7 @@ class OpenValue:
     event       the keyspace event to emit for a change
     saved       the serialized content as the replicas have it; None if the replicas lack the key,
                 or if it is not known what they have
-    is_edited   the command has announced that it changes the value
+    is_edited   the command has announced a change, through :meth:`Context.edit` or ``set``
     is_set      the command has stored the value, which is a change even if the content is equal
     """
 
@@ -72,7 +72,9 @@ class OpenValue:
             data = methods.save(value)
             if data == self.saved and not self.is_set:
                 return
-            session.db.keep(self.key)  # the module may not have announced its change
+            # Prepare the key for a rollback here too, because the module may have changed the value
+            # without announcing it through `Context.edit`.
+            session.db.keep(self.key)
             keep_content(value, methods, self.saved)
             self._loaded = [methods.wrap(methods.load(data), value.limits).content]
             if session.engine.command_log.readers:
@@ -96,11 +98,17 @@ class OpenValue:
             session.db.changed(self.key, None, EVENT_MODULE, b"del")
 
     def close(self) -> None:
-        """Replace the content by the copy that was logged, to which the module has no reference."""
+        """Replace the content by the reloaded copy from :meth:`replicate`, if there is one.
+
+        The module has no reference to that copy, so it cannot change the value after the command.
+        """
         if self._loaded:
             self.value.content = self._loaded.pop()
 
     def detach(self) -> None:
-        """Keep the module's later changes from reaching the value, for example after a RENAME."""
+        """Replace the content by a copy from ``saved``, to which the module has no reference.
+
+        The module's later changes then cannot reach the value, for example after a RENAME.
+        """
         if self.saved is not None:
             self.value.content = self.methods.load(self.saved)

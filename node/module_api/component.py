@@ -223,9 +223,10 @@ class Modules(Component):
         ]
 
     def list_features(self) -> list[str]:
-        """Return the releases of the modules that are not bundled, and the formats that they read.
+        """Return the releases of the non-bundled modules, and the value formats that they can read.
 
-        For example: ``["shop@2/5f3a09c1", "shop-cart#0", "shop-cart#1"]``.
+        A release is written ``name@version/checksum``, and a format ``type#version``. For example:
+        ``["shop@2/5f3a09c1", "shop-cart#0", "shop-cart#1"]``.
         """
         declared = [each.module._declared for each in self.loaded.values() if each.source]
         return sorted(feature for each in declared for feature in (each.release, *each.readable))
@@ -239,7 +240,9 @@ class Modules(Component):
         `Router`.
         """
         sections = [Section("Modules", self._list_fields, watch=int)]
-        if not self._runs:  # on a router, the Modules section describes the masters
+        # A router's Modules section describes the modules of the masters, so the router lists its
+        # own modules in the Router section.
+        if not self._runs:
             sections.append(Section("Router", self._list_releases))
         for module, server, _ in self.loaded.values() if self._runs else ():
             for name, collect in module._declared.sections.items():
@@ -302,7 +305,7 @@ class Modules(Component):
         syntax="path configs=[CONFIG name value [CONFIG name value ...]] [ARGS args [args ...]]",
     )
     def load_configured(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Load a module with directives. Raises ReplyError for bad syntax or a failed load."""
+        """Load a module and set its directives. Raises ReplyError for bad syntax or a failure."""
         args = ArgumentCursor(argv, 3)
         settings = []
         while args.accept(b"config"):
@@ -351,7 +354,7 @@ class Modules(Component):
         doc_flags=("syscmd",),
     )
     def restore_metadata(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Merge a serialized revision into the metadata of all shards.
+        """Merge a serialized :class:`Revision` into the module metadata on all shards.
 
         Raises ReplyError if the revision is malformed or too large, or if a shard refuses it.
         """

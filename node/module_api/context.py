@@ -234,8 +234,8 @@ class Context:
         """Call a shard function on each shard's master, and return the list of results.
 
         If a call raises an error, that error is raised here. A call is retried if its node fails.
-        While slots move, a shard may contribute several results if the function uses
-        :meth:`find_exclusions`.
+        While slots move between shards, one shard may contribute several results if the function
+        uses :meth:`find_exclusions`.
 
         Raises ReplyError if a shard stays unavailable, if the function writes but the command is
         read-only, or if other shards are needed in a transaction or a script. Raises RuntimeError
@@ -269,8 +269,8 @@ class Context:
         """Return the slots and the keys that a shard function must leave out of its result.
 
         While slots move, two shards can store the same key. The excluded slots and keys are stored
-        here, but another call of the shard function covers them. The result is valid only until the
-        shard function's next `await`, so the function must read its keys before then.
+        on this node, but another call of the shard function covers them. The result is valid only
+        until the shard function's next `await`, so the function must read its keys before then.
 
         Example::
 

@@ -51,7 +51,8 @@ class Coroutines(Component):
         self._hub = server.hub
         self._suspended: dict[Session, AsyncExecution] = {}
         self._nursery: trio.Nursery | None = None
-        self._turn = trio.Lock()  # serializes steps, so that clients are served between any two
+        # Lets only one command at a time take a step, so that clients are served between steps.
+        self._turn = trio.Lock()
 
     def execute(self, session: Session, invocation: Invocation, begin: Begin) -> Reply:
         """Start an async command, or resume the session's suspended command."""
@@ -111,7 +112,9 @@ class Coroutines(Component):
                     if refusal is not None:
                         self._interrupt(execution, wait, refusal)
                         break
-                    execution.job = None  # so that the loop ends if `proceed` never runs the step
+                    # Clear the job first, so that the loop ends if `proceed` does not run the next
+                    # step.
+                    execution.job = None
                     self.engine.proceed(wait)
         finally:
             execution.close()
@@ -119,7 +122,10 @@ class Coroutines(Component):
                 del self._suspended[wait.session]
 
     async def _await_admission(self, wait: Wait) -> Error | None:
-        """Return None when the next step may run, or the error that a new request would get."""
+        """Wait until an async command's next step may run, and return None.
+
+        If a new request for the command would be refused instead, return that error.
+        """
         while True:
             async with self._turn:
                 await wait_for_script(self.engine)
@@ -130,7 +136,7 @@ class Coroutines(Component):
             await trio.sleep(PAUSE_POLL_SECONDS)
 
     def _ask_guards(self, wait: Wait) -> Reply:
-        """Return the guards' refusal of the next step, or None if the step may run.
+        """Return the engine guards' refusal of an async command's next step, or None if it may run.
 
         The routing and memory guards are skipped. Keys are routed when they are used, and
         `maxmemory` must not stop a command halfway.

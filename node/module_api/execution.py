@@ -76,7 +76,7 @@ class AsyncExecution:
         self._metadata = metadata
         self._begin = begin
         self._coroutine = begin()
-        self._outcome: object = None  # the last job's result or exception
+        self._outcome: object = None  # the result or exception of the last awaited `job`
         self._has_written = False  # true after a write in an earlier step, or on another node
         self._dirty = 0  # the keyspace's count of changes when this step began
 
@@ -88,7 +88,7 @@ class AsyncExecution:
         return self._has_written or self._engine.keyspace.dirty != self._dirty
 
     def note_write(self) -> None:
-        """Record that another node has been asked for a change."""
+        """Record that this command has asked another node to write, so it must not be repeated."""
         self._has_written = True
 
     def step(self) -> Reply:
@@ -134,7 +134,7 @@ class AsyncExecution:
         return job
 
     async def await_job(self, job: AwaitedOperation) -> None:
-        """Await a job, and store its result or exception for the next step."""
+        """Await the operation, and store its result or exception for the coroutine's next step."""
         try:
             self._outcome = await job.run()
         except (Exception, StartOver) as error:

@@ -20,7 +20,8 @@ from sentrio.node.protocol.resp import Reply, ReplyError
 if TYPE_CHECKING:
     from sentrio.node.module_api.server import Server
 
-# Passed to the stall watchdog in place of a router stream's tag, for a request that no router sent.
+# The stall watchdog identifies a running request by the tag of the router stream on which it
+# arrived. This value replaces the tag for a request that no router sent.
 NO_STREAM: Final = -1
 
 
@@ -30,11 +31,11 @@ class Binding:
     def __init__(self, server: Server, pool: SessionPool) -> None:
         self.server = server
         self.pool = pool
-        # Whether even deterministic commands are replicated by value. This is necessary while a
-        # replica runs another release of the module.
+        # Whether even deterministic commands are replicated by their resulting values instead of
+        # their requests. This is necessary while a replica runs another release of the module.
         self.logs_results = False
-        # If not empty, the module must not write, because a replica cannot read its values. This is
-        # the text of the error, without an error code.
+        # The error text, without an error code, with which the module's writes are refused while a
+        # replica cannot read the module's values. It is empty if writes are allowed.
         self.refusal = b""
 
 
@@ -52,14 +53,14 @@ class Handler:
     def execute(self, binding: Binding, session: Session, argv: list[bytes]) -> Reply:
         """Run the command, and return its reply.
 
-        Raises ReplyError for invalid arguments, and for a write that a replica could not read. The
-        function's own exceptions propagate. The engine turns an unexpected exception into an error
-        reply and a log entry.
+        Raises ReplyError for invalid arguments, and for a write while a replica cannot read the
+        module's values. The function's own exceptions propagate. The engine turns an unexpected
+        exception into an error reply and a log entry.
         """
         command = session.running
         assert command is not None
-        # A guard has already checked `binding.refusal` for clients' requests, but not for timers or
-        # for commands that modules call.
+        # Refuse writes while a replica cannot read the module's values. A guard has already done so
+        # for clients' requests, but not for timers or for commands that modules call.
         if binding.refusal and command.flags & WRITE and not session.is_replaying:
             if session.socket.address == MODULE_ADDRESS:
                 raise ReplyError(refusals.MODULE_MUST_WAIT % binding.refusal)
@@ -74,9 +75,10 @@ class Handler:
         return self._call(ctx, invocation)
 
     def _call_tentatively(self, ctx: Context, invocation: Invocation) -> Reply:
-        """Call a function without declared keys for a router, and roll back if a key is remote.
+        """Execute a router's request for a command that does not declare its keys.
 
-        After a rollback, the router repeats the request as a transaction over several shards.
+        If the command uses a key that this node does not serve, its changes are rolled back. The
+        router then repeats the request as a transaction over several shards.
         """
         session = invocation.session
         engine = session.engine

@@ -57,7 +57,7 @@ def _checksum(code: ModuleType) -> int:
 
 
 def describe_failure(error: BaseException) -> str:
-    """Return an exception's text, followed by the last place in the module's own code."""
+    """Return an exception's text, and the innermost line of its traceback in a module's code."""
     text = f"{type(error).__name__}: {error}"
     for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
         package = frame.f_globals.get("__name__", "sentrio").partition(".")[0]

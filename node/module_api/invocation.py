@@ -51,8 +51,8 @@ class SessionPool:
             raise ReplyError(TOO_DEEP % MAX_CALL_DEPTH)
         self._depth += 1
         session = self._idle.pop() if self._idle else _make_session(caller.engine)
-        # A transaction over several slots runs in separate `Engine` objects, so a pooled session
-        # may still refer to another engine than the caller's.
+        # A pooled session may still refer to the engine of its previous caller. That engine can
+        # differ, because transactions over several slots run in separate `Engine` objects.
         session.engine = caller.engine
         session.caller = caller.caller or caller
         session.db = caller.db
@@ -82,10 +82,11 @@ def _make_session(engine: Engine) -> Session:
 
 @mypyc_attr(free_list_len=1)
 class Invocation:
-    """The engine's side of a :class:`Context`. Call :meth:`finish` after the module's code.
+    """Checks and records what one call of a module's function does with its :class:`Context`.
 
-    ``by_request`` is true as long as logging ``argv`` would replicate all changes
-    (:mod:`.changes`). The data can be accessed only while ``is_running`` is true.
+    Call :meth:`finish` after the function has run. ``by_request`` is true as long as logging
+    ``argv`` would replicate all changes (:mod:`.changes`). The data can be accessed only while
+    ``is_running`` is true.
     """
 
     def __init__(
@@ -204,8 +205,8 @@ class Invocation:
         if is_write:
             self._check_key(key, False)  # an edit also needs permission to read
         value = self._find(key, methods, is_write)
-        # With replication by value, also track values that a write command only reads. This catches
-        # changes that the module has not announced.
+        # If values are replicated instead of the request, also track those that a write command
+        # only reads. This catches changes that the module makes without calling `Context.edit`.
         if value is not None and (is_write or (self.command.flags & WRITE and not self.by_request)):
             opened = self._track(key, value, methods, False)
             opened.event = event or opened.event
@@ -329,7 +330,7 @@ class Invocation:
             self._owns_unit = True
 
     def _replicate_values(self) -> None:
-        """Log all changes so far by value.
+        """Log all changes so far as RESTORE and DEL commands, instead of logging the request.
 
         If a value cannot be logged, the other values are logged before the exception is raised.
         """
@@ -357,7 +358,8 @@ class Invocation:
             for opened in self._open.values():
                 opened.report(self.session)
         except Exception:
-            # Log the values instead of the request, because the request would fail on replicas too.
+            # The module's `measure` has failed. Log the values instead of the request, because the
+            # request would fail on replicas too.
             self._replicate_values()
             raise
 

@@ -150,7 +150,7 @@ class Metadata(KeyspaceObserver):
     def _erase_everywhere(self, session: Session, databases: list[Database]) -> None:
         """Record a client's flush of database 0 on a shard as a new, empty revision.
 
-        Otherwise the other shards would restore the old metadata.
+        Without a newer revision, the other shards would bring back the flushed metadata.
         """
         cluster = self._engine.cluster
         if cluster is None or session.is_replaying or databases[0].index:

@@ -159,7 +159,7 @@ class Module:
         return declare
 
     def _reserve(self, words: list[str], since: str) -> None:
-        """Check that a command's name is free, and declare its container if it needs one."""
+        """Check that a command's name is free. For a subcommand, declare its parent if needed."""
         group = self._declared.group
         specs = {spec.name: spec for spec in group.specs}
         container = specs.get(words[0])

@@ -85,7 +85,7 @@ class Parser:
     """The parser for the arguments of one command.
 
     ``options`` maps each lower-case keyword to its keyword-only parameter. ``min_length`` is the
-    length of the shortest request, including the command's name.
+    number of words in the shortest valid request, including the command's name.
     """
 
     def __init__(

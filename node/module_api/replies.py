@@ -21,7 +21,8 @@ from sentrio.node.protocol.resp import (
     Verbatim,
 )
 
-MAX_REPLY_DEPTH: Final = 200  # compiled code would overflow its stack on a circular reply
+# Without this limit, a reply that contains itself would overflow the stack of the compiled code.
+MAX_REPLY_DEPTH: Final = 200
 
 
 def make_word(argument: object) -> bytes:
@@ -46,7 +47,8 @@ def _format_integer(number: int) -> bytes:
 def make_reply(result: Any, depth: int = 0) -> Reply:
     """Return the reply for a function's result. Raises TypeError if RESP cannot express it.
 
-    Containers are copied: EXEC encodes its replies after later commands may have changed them.
+    Containers are copied, because a later command of a transaction could change them before EXEC
+    encodes the replies.
     """
     kind = type(result)
     if kind is bytes or result is None or result is OK or kind is bool or kind is float:

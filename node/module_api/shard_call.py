@@ -89,5 +89,6 @@ def _run_through(execution: AsyncExecution, call: BoundShardFunction) -> bytes:
     except StopIteration as end:
         return bytes(end.value)
     finally:
-        execution.can_suspend = True  # in tests, a simulated fork shares its parent's memory
+        # Restore the flag, because in tests a simulated child shares its parent's memory.
+        execution.can_suspend = True
     raise TypeError(FOREIGN_AWAIT)

@@ -31,7 +31,10 @@ class Shards(Protocol):
         """Call a shard function on all shards. Together, the results cover each key once."""
 
     async def update_metadata(self, execution: AsyncExecution, changes: Changes) -> None:
-        """Change the metadata on all shards. Raises StartOver if the command saw an old version."""
+        """Change the module metadata on all shards.
+
+        Raises StartOver if the command has seen an outdated version of the metadata.
+        """
 
 
 async def gather(ctx: Context, function: ShardFunction, request: bytes) -> list[bytes]:

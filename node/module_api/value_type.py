@@ -142,10 +142,10 @@ class TypeMethods:
             return []
         try:
             saved = self.save(value)
-        except Exception:  # the next snapshot will report the failure
+        except Exception:  # ignored here, because the next snapshot will report the failure
             return []
         if len(saved) > MAX_PART_BYTES:
             return [b"%d" % len(saved)]
-        # Sort the bytes, because a module may save the elements of a Python set, whose order
-        # differs between processes.
+        # Sort the bytes so that their order does not affect the comparison. A module may save the
+        # elements of a Python set, whose order differs between processes.
         return [bytes(sorted(saved))]

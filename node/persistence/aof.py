@@ -70,8 +70,8 @@ MAX_REWRITE_DELAY_MINUTES: Final = 60
 TIMESTAMP_DIRECTIVES: Final = ("aof-timestamp-enabled", "sync-replication")
 """If any of these directives is enabled, the batches in the AOF get timestamps."""
 
-# How long `delay_base` may postpone the installation of a new base. An automatic rewrite gets more
-# time, because no operator is waiting for it to finish.
+# How long the hook `AppendOnlyFile.delay_base` may postpone the installation of a rewritten base
+# file. An automatic rewrite gets more time, because no operator is waiting for it to finish.
 MAX_BASE_DELAY_SECONDS: Final = 5.0
 MAX_AUTOMATIC_BASE_DELAY_SECONDS: Final = 600.0
 
@@ -131,8 +131,8 @@ class AppendOnlyFile(Component):
         self.was_missing = False  # the AOF was enabled at startup, but no AOF existed on disk
         self.engine.command_log.file_buffers.append(lambda: self.writer.buffered)
         # Callbacks that run after loading at startup, if the AOF records its replication position.
-        # Each callback gets the replication ID, the offset, and the number of the master's commands
-        # that had failed.
+        # Each callback gets the replication ID, the offset, and the number of replicated commands
+        # that had failed on this server.
         self.on_position: list[Callable[[bytes, int, int], None]] = []
         # An optional hook that can postpone the installation of a new base. It gets a time limit in
         # seconds and a function that installs the base. If the old files are still needed, the hook
@@ -141,7 +141,7 @@ class AppendOnlyFile(Component):
         # A finished rewrite whose base `delay_base` is holding back.
         self._delayed: ChildExit | None = None
         self._max_base_delay = MAX_BASE_DELAY_SECONDS
-        # Exits the process at once, so that no pending reply is sent.
+        # A function that exits the process at once, without sending pending replies.
         self.end = end
         self.scheduled = False  # a rewrite starts as soon as no child is running
         self.rewrites = 0  # rewrites started since CONFIG RESETSTAT
@@ -154,9 +154,9 @@ class AppendOnlyFile(Component):
         self.base_size = 0
         self._snapshot_base = True  # whether the child writes the base as RDB instead of commands
         self._fork_position = self.writer.mark()  # The writer's position when the child was forked.
-        self._discards_result = (
-            False  # set while the child is being killed: its result is discarded
-        )
+        # True while a rewrite is being cancelled. Its base is then not installed, even if the child
+        # has succeeded.
+        self._discards_result = False
         self._delay_minutes = 0  # the backoff after repeated failed rewrites; doubles each time
         self._next_try_ns = 0  # monotonic time at which the backoff ends; 0: no backoff
         # The command log's callback for each change. Attached only while the AOF is being written.
@@ -209,7 +209,8 @@ class AppendOnlyFile(Component):
     def set_group_commit(self, is_wanted: bool) -> None:
         """Set whether group commit is used even if ``appendfsync`` is not ``always``.
 
-        This is for callers that sync each batch themselves.
+        With group commit, the changes of several clients share one sync. Synchronous replication
+        uses this method, because it syncs the AOF itself.
         """
         self._wants_group_commit = is_wanted
         if self.state == ON:
@@ -344,7 +345,7 @@ class AppendOnlyFile(Component):
             self.scheduled = True
 
     def _rewrite_after_recovery(self) -> None:
-        """Schedule a rewrite after the disk has recovered, and reset the backoff."""
+        """Schedule a rewrite, without backoff, when syncs work again after a failed sync."""
         self.failures = 0
         self.schedule()
 
@@ -363,7 +364,7 @@ class AppendOnlyFile(Component):
         if self.state != OFF:
             self.writer.flush(force=True)
             if self.state == WAIT_REWRITE:
-                self.writer.drop()  # the new base will include the buffered changes
+                self.writer.drop()  # the new base file will include the buffered changes
             if self.writer.buffer:
                 # The flush has failed. If the rewrite went ahead, the buffered changes would end up
                 # in both the new base and the new incremental file, and be loaded twice.
@@ -390,7 +391,8 @@ class AppendOnlyFile(Component):
         self._fork_position = self.writer.mark()
         self._log.notice(f"Background append only file rewriting started by pid {pid}")
         self.scheduled = False
-        # The new base has the data as of the fork, so every later change must be logged.
+        # The new base file has the data as of the fork, so every later change must be logged.
+        # Resetting `selected` makes the new incremental file begin with a SELECT.
         if self.state != OFF:
             self._attach()
             self.engine.command_log.selected = -1
@@ -420,8 +422,8 @@ class AppendOnlyFile(Component):
             return False
         log.notice(f"Creating AOF incr file {name} on background rewrite")
         if manifest is not None:
-            # Only the last file of an AOF may be truncated, so the current file must be complete on
-            # disk before the manifest lists a newer file.
+            # Loading tolerates an incomplete end only in the AOF's last file, so the current file
+            # must be complete on disk before the manifest lists a newer file.
             if self._config.boolean("sync-replication"):
                 self.writer.make_durable()  # unlike `sync_now`, this records a failed sync
             self.writer.sync_now()
@@ -431,8 +433,9 @@ class AppendOnlyFile(Component):
         self.writer.open(descriptor, 0)
         self._open_path = self.directory.path_of(name)
         if manifest is not None and self._config.boolean("sync-replication"):
-            # The new base will not record the replication offset, so write it to the new file.
-            # After a crash, that offset shows which of the shard's nodes has the most data.
+            # The new base file will not record the replication offset, so write it to the new
+            # incremental file. After a crash, that offset shows which of the shard's nodes has the
+            # most data.
             self.writer.annotate()
             self.writer.make_durable()
         return True
@@ -445,7 +448,7 @@ class AppendOnlyFile(Component):
         return f"temp-rewriteaof-bg-{pid}.aof"
 
     def _run_in_child(self) -> None:
-        """Write the new base. Runs in the child."""
+        """Write the AOF's new base file. Runs in the forked child."""
         name = self._temporary_base(os.getpid())
         if not self._write_base(
             self.directory.path_in_parent(name), self._snapshot_base, self._child.report
@@ -487,7 +490,7 @@ class AppendOnlyFile(Component):
             self._discards_result = False
 
     def _end_rewrite(self, end: ChildExit) -> None:
-        """Install the new base if the child succeeded."""
+        """Log the outcome of a rewrite, and install the new base file if the child succeeded."""
         log = self._log
         if end.ok and self._discards_result:
             log.notice("Background AOF rewrite ended before it was killed; its result is discarded")
@@ -513,7 +516,8 @@ class AppendOnlyFile(Component):
         self.directory.remove(self.directory.path_in_parent(self._temporary_base(end.pid)))
         self.last_cow = end.cow
         self.last_seconds = int(end.seconds)
-        # After a failed sync, nothing counts as durable until a rewrite has succeeded.
+        # Schedule another rewrite if the AOF still has no base file, or if a sync has failed. After
+        # a failed sync, nothing counts as durable until a rewrite has succeeded.
         if self.state == WAIT_REWRITE or (self.state == ON and not self.writer.is_reliable):
             self.scheduled = True
         self._rewrite_done.set()
@@ -633,8 +637,8 @@ class AppendOnlyFile(Component):
         self._discard_delayed()
         if self._child.kind == KIND_REWRITE:
             self._log.notice(f"Killing running AOF rewrite child: {self._child.pid}")
-            # The child may have succeeded just before the kill. Its base must not be installed,
-            # because the base lacks the changes since the fork.
+            # The child may have succeeded just before the kill. Its base file must not be
+            # installed, because that file lacks the changes since the fork.
             self._discards_result = True
             self._child.kill()
             self._discards_result = False

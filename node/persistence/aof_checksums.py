@@ -22,7 +22,7 @@ from zlib import crc32
 
 BATCH_TAG: Final = b"#CRC:"
 MAX_COMMENT_BYTES: Final = 1024
-"""Redis reads comments into a buffer of this size."""
+"""The maximum length of a comment line. Redis reads comments into a buffer of this size."""
 
 BAD_HEADER: Final = "The header of a batch is damaged"
 BAD_CHECKSUM: Final = "A batch of commands does not match its checksum"

@@ -134,8 +134,8 @@ class AofDirectory:
                 self._log_manifest_error(path, error)
         else:
             if not COMMENT_SEAL.is_on(found):
-                # The manifest has no checksum, so another server or a person has changed the AOF,
-                # and the recorded lengths no longer apply.
+                # Sentrio writes manifests with a checksum, and this one has none. So another server
+                # or a person has changed the AOF, and the recorded synced lengths no longer apply.
                 self.synced = {}
             return
         if copy is None:
@@ -162,9 +162,9 @@ class AofDirectory:
         """Return the sequence number of each AOF file, by file name.
 
         The result has the files of ``manifest``, and all files in the directory that are named like
-        AOF files. Without ``with_first_base``, an unlisted first base is left out. That base is
-        written before any manifest, so its presence alone does not show that a manifest has been
-        lost.
+        AOF files. Without ``with_first_base``, the base file with sequence number 1 is left out
+        unless ``manifest`` lists it. That file is written before any manifest, so its presence
+        alone does not show that a manifest has been lost.
         """
         found = {file.name: file.sequence for file in manifest.files} if manifest else {}
         pattern = re.compile(rf"{re.escape(self.name)}\.([0-9]+)\.(base|incr)\.(rdb|aof)")

@@ -109,7 +109,8 @@ class SyncedLengths:
         except OSError as error:
             self._warn(f"Can't write {path}: {explain(error)}")
             with contextlib.suppress(OSError):
-                files.remove(path)  # the outdated copy must never replace the new manifest
+                # Remove the outdated copy, so that it is never used in place of the new manifest.
+                files.remove(path)
 
     def note(self, path: str, length: int, *, is_final: bool = False) -> None:
         """Record that a file is synced up to ``length``. Pass ``is_final`` at shutdown."""

@@ -52,7 +52,7 @@ class AofLoader:
         # The command that repairs the log, for error messages.
         self._repair_command = f"redis-check-aof --fix {self._path(manifest_name(directory.name))}"
         # The replication position of the data loaded so far: the replication ID, the offset, and
-        # the number of the master's commands that had failed. None if unknown.
+        # the number of replicated commands that had failed on this server. None if unknown.
         self.position: tuple[bytes, int, int] | None = None
         self._loaded_bytes = 0  # bytes of the files that have been loaded completely
         # Each file's size in bytes, by name; None: it is missing.
@@ -86,7 +86,7 @@ class AofLoader:
         return DamagedFile(self._path(name), offset, reason, lost)
 
     async def load(self, truncate: bool) -> None:
-        """Load all files; ``truncate`` allows a torn tail in the last one.
+        """Load all files. With ``truncate``, cut off an incomplete write at the end of the AOF.
 
         Raises DamagedFile, or LoadFailed after logging the reason.
         """
@@ -198,7 +198,7 @@ class AofLoader:
         return parser.offset, fault
 
     def _resume_cut_batch(self, name: str, offset: int, total: int) -> bool:
-        """Make the batch at ``offset`` loadable if another program has truncated it.
+        """Make the checksummed batch at ``offset`` loadable if another program has truncated it.
 
         Overwrite the batch's header with a plain comment, and return whether that was done. The
         remaining commands then have no checksum, so a node with synchronous replication leaves the

@@ -47,11 +47,12 @@ def _take_no_batches(
 take_batches: Final[Callable[[bytes, int, list[list[bytes]], list[int], int], tuple[int, int]]] = (
     choose_version("take_batches", _take_no_batches)
 )
-"""Verify small batches from ``data[at]`` on, and append their requests and end offsets.
+"""Verify the checksums of small batches from ``data[at]`` on, and parse their requests.
 
-``offset`` is the file offset of ``data``. Return the position at which parsing stopped, which may
-be inside a verified batch, and the total size of the batch headers. :class:`AofParser` handles the
-remaining data. Without the C extension, no batches are taken.
+The arguments are ``data``, ``at``, the lists for the requests and for their end offsets, and the
+file offset of ``data``. Return the position at which parsing stopped, which may be inside a
+verified batch, and the total size of the batch headers. :class:`AofParser` handles the remaining
+data. Without the C extension, no batches are taken.
 """
 
 
@@ -92,9 +93,9 @@ class AofParser:
         # Set if an argument or a batch would extend beyond the end of the file. The caller then
         # stops feeding.
         self.is_truncated = False
-        # The replication ID, a base offset and the number of failed commands, from the last #REPL
-        # annotation; None if there was none. The replication offset at any later point is the base
-        # offset plus the file's bytes up to that point, not counting comments.
+        # The replication ID, a base offset and the number of failed replicated commands, from the
+        # last #REPL annotation; None if there was none. The replication offset at any later point
+        # is the base offset plus the file's bytes up to that point, not counting comments.
         self.position: tuple[bytes, int, int] | None = None
         # The total size of the comments so far. Comments do not count towards the replication
         # offset.
@@ -189,7 +190,7 @@ class AofParser:
         return after
 
     def _read_comment(self, data: bytes, at: int, base: int, requests: list[list[bytes]]) -> int:
-        """Read the comment at ``at``. With ``verify``, also read the batch after a header.
+        """Read the comment at ``at``. With ``verify``, also read the batch after a #CRC header.
 
         Return the position at which parsing continues, or -1 if the comment or batch is incomplete.
         """

@@ -42,7 +42,7 @@ class ReplicationPosition(Protocol):
 
     @property
     def failures(self) -> int:
-        """How many commands of the master have failed here."""
+        """How many commands replicated from the master have failed on this server."""
 
 
 class PositionAnnotator:
@@ -59,7 +59,7 @@ class PositionAnnotator:
 
     @property
     def is_outdated(self) -> bool:
-        """Return whether the file lacks the current replication ID or failure count."""
+        """Whether the file lacks the current replication ID or count of failed master commands."""
         replid = self._position.counted_id
         return replid != b"" and (replid != self._id or self._position.failures != self._failures)
 

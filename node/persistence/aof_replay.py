@@ -38,9 +38,8 @@ class AofReplay:
     __slots__ = ("valid_up_to", "_engine", "_session", "_transaction")
 
     def __init__(self, engine: Engine) -> None:
-        self.valid_up_to = (
-            0  # offset in the current file after the last executed command or transaction
-        )
+        # The offset in the current file after the last executed command or transaction.
+        self.valid_up_to = 0
         self._engine = engine
         # The session is not registered with the engine, so CLIENT LIST omits it.
         self._session = Session(engine, 0, engine.keyspace.databases[0])
@@ -66,7 +65,10 @@ class AofReplay:
         self._transaction = None
 
     def close(self) -> None:
-        """Release the session. An open transaction is discarded."""
+        """End the replay: keep its changes out of the command log, and serve blocked clients.
+
+        The commands of an open transaction are not executed.
+        """
         engine = self._engine
         self._session.propagate_nothing()
         engine.propagation.settle(self._session, [])

@@ -31,7 +31,7 @@ def write_commands(
     on_progress: Callable[[int], None],
     timestamp: int | None,
 ) -> None:
-    """Write all libraries and databases as commands, in batches with checksums.
+    """Write all function libraries and databases as commands, in batches with checksums.
 
     ``timestamp``, in Unix seconds, is written first unless it is None. ``on_progress`` is called
     with the number of keys written, every PROGRESS_INTERVAL_KEYS keys and at the end. Exceptions
@@ -75,7 +75,7 @@ def write_base(
     snapshot: bool,
     on_progress: Callable[[int], None],
 ) -> bool:
-    """Write a base to the file ``path``. On failure, log why, remove the file and return False.
+    """Write an AOF base to ``path``. On failure, log why, remove the file and return False.
 
     ``now`` is in Unix seconds. ``snapshot`` selects the RDB format instead of commands.
     ``on_progress`` is called as by :func:`write_commands`.

@@ -56,7 +56,9 @@ class LogPosition:
     def __init__(self, written: int, offset: int, generation: int) -> None:
         self.written = written  # bytes since the server started, across all files
         self.offset = offset  # the replication offset at that moment
-        self.generation = generation  # the position is stale if the writer's generation differs
+        # The writer's generation, which changes when a sync fails or the AOF is closed. A position
+        # from an earlier generation can no longer become durable.
+        self.generation = generation
 
 
 class AofWriter:
@@ -67,7 +69,7 @@ class AofWriter:
     exit_process   exits immediately with the given code; a test double may return
     position       the current replication ID and offset
     on_change      called when `error` may have changed
-    on_recovery    called when a sync succeeds after a failed one, which requires a rewrite
+    on_recovery    called when a sync succeeds after a failed one. A rewrite is then needed
     """
 
     __slots__ = (
@@ -131,9 +133,8 @@ class AofWriter:
         self.buffer: list[bytes] = []
         # ALWAYS, EVERY_SECOND or NEVER.
         self.policy = EVERY_SECOND
-        self.skip_sync_during_child = (
-            False  # no-appendfsync-on-rewrite: do not sync while a child is writing
-        )
+        # The directive `no-appendfsync-on-rewrite`: do not sync while a forked child is writing.
+        self.skip_sync_during_child = False
         # Whether the first batch of each second gets a #TS annotation.
         self.writes_timestamps = False
         self.size = 0  # the total size of all AOF files, in bytes
@@ -141,9 +142,11 @@ class AofWriter:
         # How many bytes of the open file are synced or being synced; -1 after a failed sync. A sync
         # is due while this number differs from `offset`.
         self.synced = 0
-        self.delayed = 0  # writes that stopped waiting for a sync (aof_delayed_fsync)
-        # The monotonic time at which changes were flushed. Set only while the field is 0, and reset
-        # to 0 by :class:`LossBound`.
+        # How often a postponed write went ahead although a sync was still running
+        # (`aof_delayed_fsync` in INFO).
+        self.delayed = 0
+        # The monotonic time of the first flush with changes since :class:`LossBound` last reset
+        # this field to 0.
         self.changed_ns = 0
         self.write_error = ""  # why the last write failed; empty after a success
         self.sync_error = ""  # why the last sync failed; empty after a success
@@ -173,12 +176,11 @@ class AofWriter:
         self._syncing_to = LogPosition(0, 0, 0)
         self._sync_began_ns = 0  # when the worker began its current sync; 0: there is none
         self._wakeup = trio.Event()  # set when the worker has something to do
-        # Files for the worker to close. A file with a position is synced first, which makes
-        # everything up to that position durable.
+        # File descriptors for the worker task to close. If an entry has a position, the file is
+        # synced first. That sync makes everything up to the position durable.
         self._retired: list[tuple[int, LogPosition | None]] = []
-        self._worker_running = (
-            False  # whether the worker task runs; if not, files are closed at once
-        )
+        # Whether the task `run_worker` is running. Without it, files are closed synchronously.
+        self._worker_running = False
         self._written = 0  # bytes written or dropped from the buffer since the server started
         self._sealed = 0  # how many items at the front of the buffer already have a batch header
         self._partial = 0  # bytes that a failed write left in the file; not counted in `_written`
@@ -197,7 +199,7 @@ class AofWriter:
 
     @property
     def pending_syncs(self) -> int:
-        """The number of syncs that the worker has not finished."""
+        """The number of background syncs that are queued or running."""
         return sum(position is not None for _, position in self._retired) + (self._syncing_fd >= 0)
 
     @property
@@ -207,7 +209,7 @@ class AofWriter:
         return self.policy == EVERY_SECOND and not is_suspended
 
     def measure_sync_ms(self) -> int:
-        """Return for how many milliseconds the worker's current sync has been running, or 0."""
+        """Return for how many milliseconds the current background sync has been running, or 0."""
         began = self._sync_began_ns
         return (self._clock.monotonic_ns() - began) // 1_000_000 if began else 0
 
@@ -264,7 +266,8 @@ class AofWriter:
         self.offset = self.synced = 0
         self.drop()
         self._postponed_ns = 0
-        # The next AOF begins with its own base, and may belong to another replication history.
+        # Invalidate the positions recorded so far. The next AOF begins with its own base file, and
+        # may belong to another replication history.
         self._generation += 1
         self._durable_offset = 0
 
@@ -356,7 +359,7 @@ class AofWriter:
             self.buffer.append(b"")
 
     def flush(self, force: bool = False) -> None:
-        """Write what is buffered, and sync as the policy demands.
+        """Write what is buffered, and sync as ``appendfsync`` demands.
 
         ``force``: write even if a sync is in progress or a retry is not due yet.
         """
@@ -484,7 +487,7 @@ class AofWriter:
     # Syncing.
 
     def _sync(self, now: int) -> None:
-        """Sync the open file, or have the worker do so, if the policy demands it now."""
+        """Sync the open file, at once or in the background, if ``appendfsync`` demands it now."""
         policy = self.policy
         if policy == NEVER and not self.sync_error:
             return
@@ -514,7 +517,7 @@ class AofWriter:
             self._last_sync_ns = now
 
     def sync_now(self) -> None:
-        """Sync the open file now, whatever the policy."""
+        """Sync the open file now, regardless of ``appendfsync``. A failure is only logged."""
         try:
             self._files.fdatasync(self.descriptor)
         except OSError as error:
@@ -525,7 +528,7 @@ class AofWriter:
         self._confirm(self.mark())
 
     def make_durable(self) -> bool:
-        """Write and sync all changes now, whatever the policy. Return whether they are durable.
+        """Write and sync all changes now, in any fsync mode. Return whether they are durable.
 
         After a failure, the periodic flush retries, and writes are refused until a retry succeeds.
         """

@@ -94,9 +94,8 @@ class ForkChild(Component):
         self._started_ns = 0
         self._pipe = -1  # the report pipe: its read end in the parent, its write end in the child
         self._partial_line = b""  # an incomplete line from the pipe
-        self._done: Callable[[ChildExit], None] | None = (
-            None  # called with the exit status of the running child
-        )
+        # The callback for the exit status of the running child.
+        self._done: Callable[[ChildExit], None] | None = None
         # The following fields are used only in the child.
         self._parent = 0
         self._report_ns = 0  # when the next report is due
@@ -232,9 +231,9 @@ class ForkChild(Component):
         log = self.engine.log
         try:
             gc.disable()
-            avoid_huge_pages()  # with huge pages, even a small buffer would take up a whole one
-            # The wakeup descriptor is shared with the parent, so a signal to the child would wake
-            # the parent's event loop.
+            avoid_huge_pages()  # otherwise even a small buffer would take up a whole huge page
+            # Unset the signal wakeup descriptor. It is shared with the parent, so a signal to the
+            # child would wake the parent's event loop.
             signal.set_wakeup_fd(-1)
             for number in (signal.SIGINT, signal.SIGTERM):
                 signal.signal(number, signal.SIG_IGN)
@@ -275,8 +274,8 @@ class ForkChild(Component):
     def check_parent(self) -> None:
         """Raise OSError if the parent has exited. Called by ``work``.
 
-        Another server may be running by now and may have saved newer data, which must not be
-        overwritten.
+        An orphaned child must stop, because a new server may have saved newer data by now, and the
+        child would overwrite them.
         """
         if os.getppid() != self._parent:
             raise OSError(errno.ESRCH, "The server process no longer exists")

@@ -86,7 +86,7 @@ def has_zero_tail(files: Files, path: str, offset: int) -> bool:
 
 
 def measure_cut_batch(files: Files, path: str, offset: int, total: int) -> int:
-    """Return the length of the header at ``offset`` if another program truncated its batch.
+    """Return the size of the #CRC header at ``offset`` if another program truncated its batch.
 
     Otherwise return 0. Redis and redis-check-aof truncate a file after a command, and Redis may
     then append more commands. So only whole commands follow such a header, up to the file's length

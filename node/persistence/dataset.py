@@ -59,9 +59,10 @@ def dump_logged_states(keyspace: Keyspace) -> dict[bytes, bytes]:
 def find_version(keyspace: Keyspace, valkey: bool = False) -> int:
     """Return the RDB version that a snapshot of all databases needs.
 
-    With ``valkey``, return Valkey's version if any hash field has an expiry. Streams with entries
-    released by XNACK are ignored: finding them would require a scan of all keys, and servers that
-    do not support their RDB type reject the file anyway.
+    With ``valkey``, return Valkey's version if any hash field has an expiry. Streams with pending
+    entries that XNACK has released have a newer RDB type, but do not raise the version. Finding
+    them would require a scan of all keys, and servers that do not support that type reject the file
+    anyway.
     """
     if valkey and has_expiring_fields(keyspace):
         return VALKEY_VERSION

@@ -161,7 +161,9 @@ def restore(ctx: Session, argv: list[bytes]) -> Reply:
     elif extra:
         ctx.propagate([*argv[:2], b"%d" % deadline, *argv[3:], *extra])
     db.changed(name, None, EVENT_GENERIC, b"restore")
-    _set_clock(ctx, name, options)  # last, because `changed` resets the key's clock under LRM
+    # Apply IDLETIME or FREQ last, because `changed` resets the key's clock under the LRM (least
+    # recently modified) eviction policies.
+    _set_clock(ctx, name, options)
     return OK
 
 

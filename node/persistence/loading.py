@@ -97,7 +97,8 @@ class Loading(Component):
         for source in self.sources:
             if await source():
                 break
-        # The directive applies to one start only, so CONFIG REWRITE must not persist it.
+        # Turn the directive off, so that CONFIG REWRITE does not persist it. It applies to one
+        # start only.
         self._config.adopt("accept-damaged-files", False)
         self.leave()
 
@@ -112,8 +113,8 @@ class Loading(Component):
         if not serving:
             self.engine.keyspace.inhibit_expiry(LOADING_DATA, True)
         self.engine.guards.add(STAGE_LOADING, self.guard)
-        # Make the hub poll its sockets without blocking, so that waiting for clients does not slow
-        # down loading.
+        # Make the connection loop (the hub) poll its sockets without blocking, so that waiting for
+        # clients does not slow down loading.
         self._server.hub.urgent.add(self)
         self.begin(0)
 
@@ -207,7 +208,9 @@ class Loading(Component):
             return None
         may_be_setting = isinstance(error, DatasetError) or "module" in error.message.lower()
         if may_be_setting and not self._config.boolean("rdbchecksum"):
-            return None  # without a checksum, a configuration mistake is more likely than damage
+            # Without a checksum, damage cannot be confirmed, and a configuration mistake is the
+            # more likely cause of such an error.
+            return None
         if isinstance(error, RdbError):
             return DamagedFile(path, error.offset, error.message)
         return DamagedFile(path, reader.offset, str(error))
@@ -236,7 +239,7 @@ class Loading(Component):
         return LoadFailed()
 
     def _log_expiry(self, db: int, key: bytes) -> None:
-        """Log the deletion of a key that the snapshot has, but that has expired since.
+        """Replicate the deletion of a key that is in the snapshot, but has expired since.
 
         Replicas that resume at the snapshot's offset still have the key.
         """

@@ -225,7 +225,7 @@ class Snapshots(Component):
             raise OSError
 
     def _on_child_exit(self, end: ChildExit) -> None:
-        """Record the result. Called when the child has exited."""
+        """Record the result of a background save. Called when the forked child has exited."""
         now = int(self._clock.wall())
         if end.ok:
             self._log.notice("Background saving terminated with success")
@@ -246,7 +246,7 @@ class Snapshots(Component):
         self._guard_writes()
 
     def _write(self, path: str, child: ForkChild | None, *, between_commands: bool = True) -> bool:
-        """Write the file; return False, and log why, if that failed."""
+        """Write a snapshot to ``path``; return False, and log why, if that failed."""
         files = self._files
         log = self._log
         temp_path = self._server.temp_file = f"temp-{os.getpid()}.rdb"
@@ -320,8 +320,9 @@ class Snapshots(Component):
         aux = make_aux_fields(
             keyspace, self._clock.wall(), base=False, has_checksum=config.boolean("rdbchecksum")
         )
-        # A snapshot omits keys that are still being imported. If there are such keys, the snapshot
-        # does not match the replication offset, so no offset is recorded.
+        # A snapshot omits keys whose slots are still being imported from another shard. If there
+        # are such keys, the snapshot does not match the replication offset, so no offset is
+        # recorded.
         between_commands = between_commands and not keyspace.has_hidden_keys
         replication_aux: dict[bytes, bytes] = {}
         if between_commands:

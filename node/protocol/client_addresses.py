@@ -29,7 +29,7 @@ _HOST_CHARACTERS: Final = frozenset(
     "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz.:-_%"
 )
 _MAPPED: Final = 0xFFFF  # the prefix of an IPv4-mapped IPv6 address
-# The maximum number of client addresses that an Audiences caches.
+# The maximum number of client IP addresses for which :class:`Audiences` caches its result.
 _MAX_CACHED_HOSTS: Final = 1000
 
 
@@ -98,7 +98,7 @@ class Route:
 
     @property
     def words(self) -> list[str]:
-        """The route as a directive's arguments."""
+        """The route as the words that :func:`parse_routes` reads."""
         words = [self.network.text, self.host or SAME, str(self.port or SAME)]
         return words if self.tls_port == self.port else [*words, str(self.tls_port or SAME)]
 
@@ -194,7 +194,7 @@ class ClientAddresses:
         return ";".join(words)
 
     def find_route(self, audience: Subnet) -> Route | None:
-        """Return the most specific route for an audience."""
+        """Return the most specific route for clients in the subnet ``audience``, or None."""
         for route in self.routes:
             if route.network.contains(audience):
                 return route
@@ -228,7 +228,10 @@ def parse_addresses(text: str) -> ClientAddresses:
 
 
 class Audiences:
-    """Finds the audience of a client, given the addresses that all servers announce."""
+    """Finds a client's audience: the subnet whose clients all get the same server addresses.
+
+    The candidates are the subnets for which any server announces a route.
+    """
 
     __slots__ = ("_networks", "_known")
 

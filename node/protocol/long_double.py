@@ -133,8 +133,8 @@ def _clamp(power: bytes | None) -> int:
 def _round(mantissa: int, exponent: int, sticky: bool) -> LongDouble:
     """Round mantissa * 2**exponent, for a mantissa >= 0, to the 80-bit format.
 
-    `sticky` means that the true value is slightly larger. The mantissa must then have more than 64
-    bits, or reach below MIN_EXPONENT.
+    `sticky` means that nonzero lower bits have been cut off, so the true value is slightly larger.
+    The mantissa must then have more than 64 bits, or reach below MIN_EXPONENT.
     """
     if mantissa == 0:
         return 0, 0

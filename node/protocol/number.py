@@ -19,7 +19,8 @@ MAX_INTEGER: Final = (1 << 63) - 1
 DIGITS: Final = [b"%d" % number for number in range(1000)]
 PADDED_DIGITS: Final = [b"%03d" % number for number in range(1000)]
 # Lookup tables for the digits after the decimal point, in groups of three. The first group includes
-# the point, and the last group has no trailing zeros. Both apply if there is only one group.
+# the point, and the last group has no trailing zeros. A group that is both first and last
+# (`_ONLY_DECIMALS`) has the point and no trailing zeros.
 _FIRST_DECIMALS: Final = [b"." + digits for digits in PADDED_DIGITS]
 _LAST_DECIMALS: Final = [digits.rstrip(b"0") for digits in PADDED_DIGITS]
 _ONLY_DECIMALS: Final = [b"." + digits for digits in _LAST_DECIMALS]
@@ -226,9 +227,9 @@ MAX_PLAIN_INTEGER: Final = 4611686018427387904.0
 MAX_SHORT_DECIMAL: Final = 4e9
 """The limit for a fast path that formats numbers with up to six decimal places.
 
-Below this value, adjacent doubles are less than a millionth apart. So at most one such number
-rounds to a given double, and that number is the double's shortest form.
-Prices and Unix times can thus be formatted without searching for the shortest digits.
+Below this value, adjacent doubles are less than a millionth apart. So at most one number with six
+decimal places rounds to a given double, and that number is the double's shortest form. Prices and
+Unix times can thus be formatted without searching for the shortest digits.
 """
 
 

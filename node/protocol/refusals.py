@@ -94,7 +94,8 @@ SHARD_LACKS_FORMAT: Final = (
     b"REFUSED A value cannot move to another shard, whose modules cannot read its format %b. "
     b"Nothing was changed. Load the same release of the module on all nodes."
 )
-# The error for a module's own write in a situation where a client would get TRYAGAIN.
+# The error for a write by a module's timer or nested call while a replica cannot read the module's
+# values. A client's own request gets TRYAGAIN in that situation.
 MODULE_MUST_WAIT: Final = b"REFUSED %b"
 SHARD_IS_FOREIGN: Final = (
     b"REFUSED The command needs all shards, but the master %b is no Sentrio node. Fail over to "

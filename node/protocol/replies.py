@@ -14,8 +14,8 @@ from mypy_extensions import i64
 PUSH: Final = 62  # b">"
 ERROR: Final = 45  # b"-"
 MAX_HEADER_BYTES: Final = 32  # the maximum length of a line that holds a length or a count
-# With `keeps_chunks`, a longer reply stays in chunks, because joining them would stall the router's
-# other clients.
+# With `ReplySplitter.keeps_chunks`, the chunks of a longer reply are not joined, because copying
+# them would stall the router's other clients.
 MAX_JOINED_REPLY_BYTES: Final = 1024 * 1024
 
 
@@ -105,8 +105,8 @@ class ReplySplitter:
             start: i64 = at + 1
             if kind == 43 or kind == 45 or kind == 44 or kind == 40:  # + - , (
                 # Fast path for "+OK": look for the line feed where that reply has it. If the line
-                # is shorter, this position is at the start of the next line, and so is no line
-                # feed.
+                # is shorter, this position is among the first bytes of the next line, where no line
+                # feed can be.
                 line: i64 = start + 3
                 if line >= end or data[line] != 10:
                     line = data.find(b"\n", start)

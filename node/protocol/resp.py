@@ -360,7 +360,9 @@ class PlainArgument:
         return used
 
     def advance(self, count: int) -> None:
-        raise NotImplementedError  # this class is not a buffer, so `Wire.can_fill` is false
+        # This is never called. Sockets cannot read directly into this class, because it is not a
+        # buffer (`Wire.can_fill` is false).
+        raise NotImplementedError
 
     def take(self) -> bytes:
         return b"".join(self._chunks)[: -len(CRLF)]

@@ -26,7 +26,8 @@ in size.
 class ValueReader:
     """Reads the elements of one value as they arrive.
 
-    Each element is read completely or not at all (a *step*, see :class:`RdbInput`).
+    Each element is read completely or not at all, so reading can resume when more input has arrived
+    (see :class:`RdbInput`).
     """
 
     __slots__ = ()

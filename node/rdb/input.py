@@ -54,7 +54,7 @@ class RdbInput:
         return self.data[at : at + size]
 
     def begin_step(self) -> None:
-        """Start a new step: after IncompleteInput, reading resumes at the current position."""
+        """Mark the current position as the one at which reading resumes after IncompleteInput."""
         self.mark = self.at
 
     def read_byte(self) -> int:

@@ -33,7 +33,7 @@ _SKIP_THRESHOLD: Final = 4096
 """After this many bytes without a match only every second byte is examined, after twice as many
 every third, and so on, so that incompressible data does not take long."""
 _MATCH_CREDIT: Final = 16
-"""Each matched byte reduces the count of bytes without a match by this much."""
+"""Each matched byte reduces the count of misses that is compared with _SKIP_THRESHOLD by this."""
 _MAX_SKIP_BYTES: Final = 64
 
 
@@ -117,7 +117,8 @@ def _compress(data: bytes, matches: _MatchTable) -> bytes | None:
         if max_length > MAX_MATCH_BYTES:
             max_length = MAX_MATCH_BYTES
         elif 16 < max_length < 19:
-            max_length = 19  # like liblzf, which compares sixteen bytes at once
+            # Match the output of liblzf, whose unrolled loop always compares 16 more bytes.
+            max_length = 19
         length: i64 = 3
         while length < max_length and data[candidate + length] == data[at + length]:
             length += 1
@@ -156,7 +157,7 @@ def _compress(data: bytes, matches: _MatchTable) -> bytes | None:
 
 
 def _write_literal(out: BytesWriter, data: bytes, start: i64, stop: i64) -> None:
-    """Write literal runs."""
+    """Write ``data[start:stop]`` uncompressed, as runs that each begin with a control byte."""
     while start < stop:
         end: i64 = start + MAX_LITERAL_BYTES
         if end > stop:

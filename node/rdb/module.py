@@ -83,7 +83,7 @@ def read_module_value(source: RdbInput) -> tuple[int, bytes]:
 
 
 def write_module_value(out: BytesWriter, header: bytes, data: bytes, compress: bool) -> None:
-    """Write a value. ``header`` is the encoded ID of its type."""
+    """Write a module's value as one string field. ``header`` is the encoded ID of its type."""
     out.write(header)
     write_length(out, STRING)
     write_string(out, data, compress)
@@ -91,7 +91,7 @@ def write_module_value(out: BytesWriter, header: bytes, data: bytes, compress: b
 
 
 class _ModuleEncoding:
-    """The functions of a module type's codec."""
+    """Adapts a module type's ``save`` and ``load`` functions to the :class:`Codec` interface."""
 
     __slots__ = ("_header", "_save", "_load")
 

@@ -56,7 +56,7 @@ def _write_integer(out: BytesWriter, number: i64) -> None:
 
 
 def encode_string(text: bytes, compress: bool) -> bytes:
-    """Return an encoded string."""
+    """Return a string in its RDB encoding (see :func:`write_string`)."""
     out = BytesWriter()
     write_string(out, text, compress)
     return out.getvalue()

@@ -28,7 +28,7 @@ _SMALL: Final = tuple(b"%d" % number for number in range(-1, 128))
 
 
 def encode_listpack(entries: Sequence[bytes]) -> bytes:
-    """Return a listpack of the entries, with integers in their short form; at most 4 GiB.
+    """Return a listpack of the entries, which must fit in 4 GiB. Integers are stored in binary.
 
     >>> decode_listpack(encode_listpack([b"name", b"42"]))
     [b'name', b'42']

@@ -227,7 +227,7 @@ class RdbReader:
                 key = source.read_string()
                 self._add(key, source.read_string())
             elif code < FIRST_OPCODE:
-                # Unknown value types take this branch too, so that the error names the key.
+                # Unknown value types take this branch too, so that the error can name their key.
                 code = translate_type(self.version, code)
                 self._key = source.read_string()
                 self._in_value = True
@@ -244,8 +244,8 @@ class RdbReader:
                 self._read_opcode(code)
 
     def _has_checksum(self) -> bool:
-        # Auxiliary fields were introduced after checksums. A file that has them therefore has a
-        # checksum, even if a damaged version number says otherwise.
+        # Auxiliary fields were added to the format later than checksums. So a file with auxiliary
+        # fields has a checksum, even if a damaged version number says otherwise.
         return self.version >= MIN_CHECKSUM_VERSION or bool(self.aux)
 
     def _is_at_record(self) -> bool:

@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from sentrio.node.replication.link import MasterLink
     from sentrio.node.replication.sync.replica_side import SyncReplicaSide
 
-# Interval between acknowledgements. Just under a second, because ticks may come early.
+# The interval between acknowledgements. It is just under a second, because the periodic tick that
+# checks it may come slightly early.
 ACK_INTERVAL_NS: Final = 950_000_000
 
 
@@ -48,7 +49,7 @@ class AckSender:
     def __init__(
         self, link: MasterLink, history: History, aof: AppendOnlyFile, membership: SyncReplicaSide
     ) -> None:
-        # The master supports only SYNC, and is sent no offsets.
+        # True if the master supports only SYNC, not PSYNC. Such a master is sent no offsets.
         self.is_pre_psync = False
         self._first_ack_due = False  # send the next acknowledgement even if `is_pre_psync`
         self._link = link
@@ -57,9 +58,9 @@ class AckSender:
         self._membership = membership
         self._due_ns = 0
         self._due = False  # whether the once-a-second acknowledgement is due
-        self._wanted = trio.Event()  # set when the task should send an acknowledgement
-        # True while the task is in the middle of a write, so that send_now() must not write to the
-        # socket.
+        self._wanted = trio.Event()  # wakes the background task (`run`) to send an ACK
+        # True while the background task is in the middle of a write. Meanwhile send_now() must not
+        # write to the socket.
         self._sending = False
         # The unsent part of an acknowledgement that send_now() could not send completely. The task
         # sends these bytes first.
@@ -101,8 +102,8 @@ class AckSender:
     def send_first_ack(self) -> None:
         """Send the first acknowledgement after a full resync.
 
-        A master that has streamed the snapshot starts the replication stream only after this
-        acknowledgement.
+        After a diskless transfer, the master starts the replication stream only when it has
+        received this acknowledgement.
         """
         self._first_ack_due = True
         self._wanted.set()
@@ -116,8 +117,8 @@ class AckSender:
         try:
             sent = sock.send(data)
         except OSError:
-            # The task retries, and handles a broken connection. After a partial write, TLS requires
-            # a retry with the same data.
+            # The background task retries, and handles a broken connection. It must send the same
+            # bytes, because TLS requires that after an incomplete write.
             self._unsent = data
             self._wanted.set()
             return

@@ -58,7 +58,7 @@ class WaitCondition:
         self.needs_fsync = False
         # For WAITAOF: this server's own append-only file must be synced too.
         self.local = False
-        self.logged = 0  # with `local`, how many bytes must be synced (see AofWriter.logged)
+        self.logged = 0  # with `local`, the value of AofWriter.logged that must be synced
 
 
 class Acknowledgements(Component):
@@ -150,7 +150,7 @@ class Acknowledgements(Component):
                 blocking.finish_counted(wait, wait.timeout_reply)
 
     def _count(self, condition: WaitCondition) -> int:
-        """Return how many replicas have acknowledged the position and have not diverged."""
+        """Return how many replicas have acknowledged ``condition.position``, and not diverged."""
         return sum(
             replica.streaming
             and not replica.has_diverged
@@ -160,7 +160,7 @@ class Acknowledgements(Component):
         )
 
     def _is_fsynced_locally(self, condition: WaitCondition) -> bool:
-        """Return whether this server's append-only file is synced up to the position."""
+        """Return whether this server's AOF is synced up to the writes that WAITAOF waits for."""
         aof = self._aof
         return aof.state == ON and aof.writer.durable >= condition.logged
 
@@ -238,8 +238,8 @@ class Acknowledgements(Component):
     def request_acks(self) -> None:
         """Send GETACK to the replicas, unless the offset is unchanged since the last GETACK.
 
-        Nothing is sent while clients are paused, because the offset must not change then. Replicas
-        acknowledge every second anyway.
+        Nothing is sent while clients are paused, because GETACK advances the offset, which must not
+        change during a pause. Replicas acknowledge every second anyway.
         """
         history = self._history
         if self.engine.keyspace.expiry_inhibitors & CLIENTS_PAUSED or not self._feed.replicas:
@@ -253,7 +253,7 @@ class Acknowledgements(Component):
 
 
 def _parse_timeout(argument: bytes, now: int) -> int:
-    """Return the timeout in milliseconds; 0: none. Raises ReplyError."""
+    """Parse a timeout in milliseconds, where 0 means no timeout. Raises ReplyError."""
     timeout = parse_integer(argument)
     if timeout is None:
         raise ReplyError(b"ERR timeout is not an integer or out of range")

@@ -64,7 +64,7 @@ class ChildStream:
     # Methods that run in the parent.
 
     def remove(self, replica: Replica) -> None:
-        """Detach a client."""
+        """Stop relaying to a client, and wake the relay in case it was waiting for that client."""
         self.replicas.remove(replica)
         self._drained.set()
 

@@ -23,8 +23,8 @@ _FORMAT: Final = re.compile(rb"([0-9a-f]{40}):([0-9]{1,19}):([01])")
 class Claim:
     """A replica's statement to its master that it has all changes up to ``position``.
 
-    ``is_recent`` means that the replica received its master's stream until a short time ago, so the
-    master cannot have newer data under a replication ID that the replica has never seen.
+    ``is_recent`` means that the replica's link to the master broke only a short time ago. The
+    master then cannot have newer data under a replication ID that the replica has never seen.
     """
 
     position: Position

@@ -16,7 +16,7 @@ class ReplicationControl(Protocol):
         """Become a replica of the master at this address."""
 
     def promote(self) -> None:
-        """Become a master. With synchronous replication, the sentinels must record it first."""
+        """Become a master. With synchronous replication, only once the sentinels agree."""
 
     def begin_history(self, *, is_forked: bool) -> None:
         """On a master, take a new replication ID, open a backlog, and make the replicas resync."""

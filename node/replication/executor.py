@@ -31,7 +31,8 @@ from sentrio.node.replication.stream import StreamParser
 from sentrio.node.replication.sync.frames import FRAME, SCRUB
 
 MULTI: Final = b"multi"
-# Values of `propagation-error-behavior`. Any other value makes the process exit.
+# Values of `propagation-error-behavior`. With any other value, the process exits when a command of
+# the master fails.
 IGNORE: Final = "ignore"
 RESYNC: Final = "resync"
 DISK_WARNING_INTERVAL_NS: Final = 10_000_000_000
@@ -84,8 +85,8 @@ class StreamExecutor:
         # Set when a command has failed or the data differ from the master's, so that nothing more
         # may be executed.
         self.halted = False
-        # The SYNCFRAME requests that have arrived. These frames do not count towards the
-        # replication offset.
+        # The SYNCFRAME requests that have arrived. They are the master's control messages
+        # (`sync/frames.py`), and do not count towards the replication offset.
         self.frames: list[list[bytes]] = []
         self._engine = engine
         self._end = end
@@ -139,7 +140,7 @@ class StreamExecutor:
         return self._advance(requests, self._parser.used)
 
     def take_frames(self) -> list[list[bytes]]:
-        """Remove and return the SYNCFRAME requests that have arrived."""
+        """Remove and return the control messages (SYNCFRAME) that the master has sent."""
         frames, self.frames = self.frames, []
         return frames
 
@@ -191,7 +192,7 @@ class StreamExecutor:
     def _handle_error(self, error: Error, name: bytes) -> None:
         """Log that a command failed, which means that the data probably differ from the master's.
 
-        Halts, or exits the process, if ``propagation-error-behavior`` demands it.
+        Stop executing the stream, or exit the process, if ``propagation-error-behavior`` says so.
         """
         self._engine.statistics.unexpected += 1
         self._on_failure()
@@ -237,7 +238,7 @@ class StreamExecutor:
         return applied
 
     def _cut_frames(self, requests: list[list[bytes]], end: int) -> bytes:
-        """Return the parser's data up to ``end``, without the SYNCFRAME requests."""
+        """Return the parser's data up to ``end``, without the control messages (SYNCFRAME)."""
         parser = self._parser
         parts: list[bytes] = []
         start = 0

@@ -46,9 +46,9 @@ class Feed:
         self._history = history
         # Whether append() is attached to the command log, as on a master that has a backlog.
         self._reading_log = False
-        # Data that the current batch has appended to the backlog, but that are not yet queued for
-        # the online replicas, and the position at which these data begin. `_pending` is always
-        # empty while no replica is online.
+        # `_pending` has the data that were appended to the backlog, but are not yet queued for the
+        # online replicas. It is empty while no replica is online. `_pending_start` is the offset at
+        # which these data begin.
         self._pending: list[bytes] = []
         self._pending_start = 0
         self._trim_threshold = 0  # the length at which the backlog is trimmed next
@@ -59,7 +59,7 @@ class Feed:
         engine.command_log.backlogs.append(self.measure)
 
     def follow_log(self) -> None:
-        """Attach to the command log on a master that has a backlog; otherwise detach."""
+        """Feed the stream from the command log if this is a master with a backlog, or else stop."""
         log = self._engine.command_log
         wanted = not self._role.is_replica and self._history.backlog is not None
         if wanted and not self._reading_log:
@@ -78,7 +78,7 @@ class Feed:
                 self._pending_start = backlog.end
                 session = self.online[0].session
                 if session.wake is not None:
-                    session.wake()  # make the hub start a batch, in which it calls flush()
+                    session.wake()  # make the hub (the event loop) run, so that it calls flush()
             self._pending.append(wire)
         backlog.append(wire)
         if backlog.end - backlog.start > self._trim_threshold:
@@ -112,8 +112,8 @@ class Feed:
                 self.output_bytes += len(data)
                 replica.push(data)
             elif replica.position < end:
-                # The replica came online during the batch, and already has the first part of the
-                # data.
+                # The replica came online after the first part of the data was appended, and has
+                # already been sent that part from the backlog.
                 self.send(replica, data[replica.position - start :])
             replica.position = end
 
@@ -151,7 +151,7 @@ class Feed:
         self._catch_up(replica)
 
     def serve_archiver(self, replica: Replica) -> None:
-        """Send an archiver the stream up to the current offset."""
+        """Send the stream up to the current offset to an archiver (a backup client)."""
         self.trim()  # otherwise the backlog would keep a burst of writes until the next burst
         replica.requested = self._history.offset
         if not replica.unsent:

@@ -39,8 +39,8 @@ from sentrio.node.replication.sync.introduction import ASYNC, OPTION
 from sentrio.node.replication.sync.machine.codec import decode
 from sentrio.node.replication.sync.machine.record import Record
 
-# Errors in reply to PING that do not abort the handshake. They are expected because AUTH has not
-# been sent yet, or because a restarted master is waiting for its replicas.
+# Errors in reply to PING that do not abort the handshake. The first three are expected because AUTH
+# has not been sent yet. BEHIND comes from a restarted master that lacks data of its replicas.
 _HARMLESS: Final = (
     *(b"-NOAUTH", b"-NOPERM", b"-ERR operation not permitted", b"-BEHIND"),
     b"-MISCONF",  # a master with a failing disk may soon be replaced, but can still send its data
@@ -75,7 +75,7 @@ class ReplicaInfo:
 class Continue:
     """A partial resync: the stream continues at the replica's offset.
 
-    ``id`` is the history's current replication ID.
+    ``id`` is the master's current replication ID, which may differ from the replica's.
     """
 
     id: bytes
@@ -83,7 +83,7 @@ class Continue:
 
 @dataclass(frozen=True, slots=True)
 class FullResync:
-    """A full resync: a snapshot follows, taken at ``offset`` in the history ``id``.
+    """A full resync: a snapshot follows, with the replication ID ``id`` and the ``offset``.
 
     After SYNC, the ID and the offset are unknown: ``id`` is empty and ``offset`` is -1.
     """
@@ -133,8 +133,8 @@ class ReplicaHandshake:
     ) -> None:
         # None until the handshake is over.
         self.outcome: Outcome | None = None
-        # True once PSYNC or the in-sync introduction has been sent. Either request can ask the
-        # other server to take over in a failover.
+        # True once PSYNC or REPLCONF in-sync has been sent. Either request can ask the other server
+        # to take over in a failover.
         self.psync_sent = False
         # The shard's record, which lists its master and in-sync replicas. Set only if the master
         # replicates synchronously.
@@ -202,7 +202,7 @@ class ReplicaHandshake:
             self.outcome = HandshakeFailure(f"Master replied with a malformed record: {error}")
         else:
             self.is_approved = True
-            self._failover = False  # the other server has already taken over
+            self._failover = False  # the server is the master already, so PSYNC needs no FAILOVER
 
     def _handle_error(self, request: str, line: bytes) -> None:
         if request == "AUTH":

@@ -106,8 +106,9 @@ class History:
         """The replication ID to store in files, or b"" if the data has no valid offset."""
         if self.backlog is None or self.lacks_data:
             return b""
-        # Store the loaded ID instead of a provisional one. The master does not know a provisional
-        # ID, so after another restart the master would seem to have lost that ID's data.
+        # A provisional ID was generated when this replica started, so its master does not know it.
+        # Store the ID from the loaded files instead. Otherwise, after the replica's next restart,
+        # the master would seem to have lost the data of the provisional ID.
         return self.loaded.id if self.is_provisional and self.loaded is not None else self.id
 
     @property
@@ -123,7 +124,7 @@ class History:
     def serve(self, size: int) -> None:
         """Create a backlog on a master, because a replica has asked to sync (``syncCommand``).
 
-        Without a backlog, changes have not advanced the offset, so a new history begins.
+        Without a backlog, changes have not advanced the offset, so the replication ID changes too.
         """
         if self.backlog is None:
             self.start_new_history()
@@ -138,8 +139,8 @@ class History:
     def drop_backlog(self) -> None:
         """Free the backlog (``repl-backlog-ttl``).
 
-        Changes no longer advance the offset. So a new history begins, and no replica can resume the
-        old history.
+        Changes no longer advance the offset. So the server takes a new replication ID, which rules
+        out a partial resync with the old ID.
         """
         if self.backlog is not None:
             self._offset = self.backlog.end
@@ -147,17 +148,17 @@ class History:
             self.start_new_history()
 
     def start_new_history(self) -> None:
-        """Begin a new history, which no other server shares."""
+        """Take a new replication ID and forget the previous one, so that replicas resync fully."""
         self._change_id(self._generate_id())
         self.forget_second()
 
     def forget_second(self) -> None:
-        """Forget the previous history, so that no replica can continue from it."""
+        """Forget the previous replication ID, so that no replica can resync partially with it."""
         self.second_id = NO_ID
         self.second_offset = -1
 
     def fork(self) -> None:
-        """On promotion: begin a new history that continues this one (``shiftReplicationId``)."""
+        """Take a new replication ID, and keep the old one as secondary (``shiftReplicationId``)."""
         self.second_id = self.id
         self.second_offset = self.offset
         self._change_id(self._generate_id())
@@ -183,7 +184,7 @@ class History:
         self.is_provisional = False
 
     def has_had(self, id: bytes) -> bool:
-        """Return whether ``id`` is the current, a recent, or the loaded replication ID."""
+        """Return whether ``id`` is a current or recent replication ID, or was loaded at startup."""
         if self.loaded is not None and id == self.loaded.id:
             return True
         return id == self.id or id in self._former

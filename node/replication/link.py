@@ -182,12 +182,11 @@ class MasterLink:
         self._scope = trio.CancelScope()  # covers the whole current connection
         self._timeout_scope = trio.CancelScope()  # cancelled when `repl-timeout` expires
         self._retry_at = -inf  # earliest start of the next attempt, in trio's time
-        # The backoff between the next connection attempt and the attempt after it.
+        # The delay in seconds that follows the next connection attempt. Each attempt doubles it.
         self._retry_after = MIN_RETRY_DELAY_SECONDS
-        # How long to wait before the full resync when the next command fails, and when the last
-        # command failed, in trio's time.
+        # How long to wait before a full resync, the next time that a command of the master fails.
         self._resync_delay = MIN_RESYNC_DELAY_SECONDS
-        self._failed_at = -inf
+        self._failed_at = -inf  # when a command of the master last failed, in trio's time
         self._last_read_ns = 0  # monotonic time at which data last arrived
         # The monotonic time from which incoming data extends the deadline of `_timeout_scope`
         # again. The deadline is extended at most every 100 ms, because doing so for each chunk
@@ -255,7 +254,7 @@ class MasterLink:
             fields.append(("master_lacks_history", 1))
         # Report priority 0 if this replica must not be promoted, because sentinels never promote a
         # replica of that priority. A replica that has never been connected keeps its priority,
-        # because sentinels already recognize that case from the fields above.
+        # because sentinels recognize that case by master_link_down_since_seconds being -1.
         is_unfit = (
             self._history.failures
             or (self._history.lacks_data and self.down_since)
@@ -661,9 +660,8 @@ class MasterLink:
         try:
             while True:
                 while reader.must_wait:
-                    self._timeout_scope.deadline = (
-                        inf  # the master must not time out while nothing is read
-                    )
+                    # The master must not time out while this replica reads nothing.
+                    self._timeout_scope.deadline = inf
                     await wait_for_script(self._engine)
                     if reader.must_wait:
                         await trio.sleep(PAUSE_POLL_SECONDS)
@@ -682,7 +680,7 @@ class MasterLink:
                     if reader.failure is not None:
                         raise reader.failure
         except Halted:
-            if not self.resumable:  # a SCRUB frame, for example, has revealed a difference
+            if not self.resumable:  # for example, the master's checksums (SCRUB) did not match
                 raise Diverged("The data differ from the master's.") from None
             raise Diverged("A command of the master has failed.") from None
         except StreamError as error:
@@ -695,7 +693,7 @@ class MasterLink:
             reader.end()
             reader.failure = None  # break the cycle between the reader and the traceback
             if sock is not None:
-                # A forked child may have a copy of the descriptor, so close() is not enough.
+                # close() would not end the connection if a forked child has the descriptor too.
                 with contextlib.suppress(OSError):
                     sock.shutdown(socket.SHUT_RDWR)
                 sock.close()
@@ -773,8 +771,8 @@ class MasterLink:
         """Resume the stream after a partial resync. Adopt ``id`` if the master's ID has changed."""
         history = self._history
         self._ack_sender.is_pre_psync = False
-        # The safeguard needs the offset of the last change to the data. A former master has not
-        # tracked that offset, so it passes its current offset instead.
+        # The safeguard refuses resyncs that would lose data, so it needs the offset of the last
+        # change to the data. A former master has not tracked that, and passes its current offset.
         safeguard = self.safeguard
         safeguard.protect(Position(id, safeguard.offset if safeguard.id else history.offset))
         if id != history.id:

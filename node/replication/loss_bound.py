@@ -44,7 +44,7 @@ STALLED: Final = (
 
 @dataclass(slots=True)
 class _Span:
-    """The writes between two ticks.
+    """A group of consecutive writes that are not known to be durable yet.
 
     ``began_ns`` is when the first of them was flushed. ``logged`` and ``offset`` are the positions
     after the last of them, in the AOF and in the replication stream.
@@ -73,9 +73,9 @@ class LossBound(Component):
         aof.writer.on_progress.append(self.review)
 
     def review(self) -> None:
-        """Forget the changes that have become durable, and resume writes if the bound permits."""
+        """Forget the changes that are now durable, and add or remove :meth:`guard` as needed."""
         if self.engine.suspension.is_active:
-            return  # a script is suspended; the next tick repeats the review
+            return  # a long script is in progress; the next tick repeats the review
         self._drop_durable()
         now = self.engine.clock.monotonic_ns()
         # Install the guard two ticks before the oldest unsynced write reaches MAX_AGE_NS, because
@@ -112,7 +112,7 @@ class LossBound(Component):
 
     def _measure_margin(self, now_ns: int) -> int:
         """Return the nanoseconds until the oldest unsynced change is MAX_AGE_NS old."""
-        # The bound does not apply after an AOF error, because writes then get MISCONF anyway.
+        # The limit does not apply after an AOF error, because writes then get MISCONF anyway.
         if not self._spans or self._role.is_replica or self._writer.error:
             return 2 * MAX_AGE_NS
         return self._spans[0].began_ns + MAX_AGE_NS - now_ns

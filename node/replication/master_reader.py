@@ -34,7 +34,7 @@ CLIENT_ACTIVITY_WINDOW_NS: Final = 100_000_000
 
 
 class Halted(Exception):
-    """A command of the master has failed, and nothing after it may be executed."""
+    """Nothing more may be executed: a command has failed, or the data differ from the master's."""
 
 
 class MasterReader:
@@ -43,8 +43,8 @@ class MasterReader:
     ``on_receive`` is called with the size of each chunk, and ``feed`` with the bytes that were
     applied. ``on_halt`` is called when reading stops because of a pause or a failure, but not after
     :meth:`end`. ``on_getack`` sends an acknowledgement over the given socket; its second argument
-    is true if the master requested one. ``on_frame`` is called with each SYNCFRAME request, after
-    the chunk that contained the request has been executed.
+    is true if the master requested one. ``on_frame`` is called with each control message of the
+    master (SYNCFRAME), after the chunk that contained the message has been executed.
     """
 
     __slots__ = (
@@ -147,7 +147,7 @@ class MasterReader:
             self._hub.read_handlers.remove(self._sock.fileno())
 
     def on_readable(self) -> bool:
-        """Read a chunk. Called by the hub; return whether to delay the next read."""
+        """Read and execute a chunk, and return whether the hub should delay the next read."""
         self._delaying = self._read() and not self._has_active_clients()
         return self._delaying
 

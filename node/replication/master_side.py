@@ -116,8 +116,8 @@ class MasterSide(Component):
         self.full_syncs = 0
         self.partial_syncs = 0
         self.failed_partial_syncs = 0
-        # Whether an archiver has reported to this node, and the monotonic time up to which the
-        # archive is complete according to the last report (None if the archive is still empty).
+        # Whether an archiver (a client that copies the stream for backups) has reported to this
+        # node, and the monotonic time up to which its archive is complete (None if still empty).
         self.is_archived = False
         self._archived_ns: int | None = None
         # All clients that have sent REPLCONF, PSYNC or SYNC, by session ID. The clients whose PSYNC
@@ -168,7 +168,7 @@ class MasterSide(Component):
         self.is_archived = False
 
     def role_changed(self) -> None:
-        """Switch the source of the stream between the command log and the master, by role."""
+        """Feed replicas from the command log on a master, and from the link on a replica."""
         self._feed.follow_log()
         self.acknowledgements.configure()
         self._no_replicas_since_ns = self.engine.clock.monotonic_ns()
@@ -178,14 +178,14 @@ class MasterSide(Component):
         self._feed.append(wire)
 
     def flush(self) -> None:
-        """Queue all pending data for the online replicas, so that a SYNCFRAME can follow it."""
+        """Queue all pending data for the online replicas, so that a control message can follow."""
         self._feed.flush()
 
     def request_takeover(self, replica: Replica) -> None:
         """Ask a cluster replica to start an election now. The other replicas ignore the request."""
         words = [b"CLUSTER", b"FAILOVER", b"FORCE", b"REPLICAID", replica.node_id]
         self._feed.append_control(encode_request(words))
-        self._feed.flush()  # the server may end before the hub's next batch
+        self._feed.flush()  # the server may exit before the next regular flush
 
     async def run(self) -> None:
         await self._synchronizer.run()
@@ -427,7 +427,7 @@ class MasterSide(Component):
         return False
 
     def _register(self, replica: Replica) -> None:
-        """Make the client a replica, which receives no replies from now on."""
+        """Register the client as a replica. Its commands get no replies from now on."""
         session = replica.session
         session.client_class = CLASS_REPLICA
         self.engine.client_stats.recount(session)
@@ -501,7 +501,7 @@ class MasterSide(Component):
             self._no_replicas_since_ns = self.engine.clock.monotonic_ns()
 
     def disconnect_all(self) -> None:
-        """Disconnect all replicas, which must resync since the history has changed."""
+        """Disconnect all replicas, so that they resync after a change of the replication ID."""
         for replica in self._list_fed():
             replica.disconnect()
 
@@ -596,11 +596,11 @@ class MasterSide(Component):
 
     @property
     def replicas(self) -> list[Replica]:
-        """All replicas whose PSYNC or SYNC was accepted, without archivers."""
+        """All replicas whose PSYNC or SYNC was accepted, except archivers (backup clients)."""
         return [replica for replica in self._feed.replicas.values() if not replica.is_archiver]
 
     def _list_fed(self) -> list[Replica]:
-        """Return the replicas and the archivers."""
+        """Return all clients that are sent the stream: replicas and archivers (backup clients)."""
         return list(self._feed.replicas.values())
 
     def list_successors(self) -> list[Replica]:
@@ -617,7 +617,7 @@ class MasterSide(Component):
         ]
 
     def describe_archive(self) -> Fields:
-        """Return the field of INFO about the archive, if an archiver has reported to this node."""
+        """Return INFO's age of the backup archive, if an archiver has reported it to this node."""
         if not self.is_archived:
             return []
         if self._archived_ns is None:

@@ -169,7 +169,7 @@ class Replica:
             session.wake()
 
     def kill(self) -> None:
-        """Disconnect the replica in the next batch.
+        """Disconnect the replica in the hub's next batch, instead of at once.
 
         Use this instead of :meth:`disconnect` while the hub is serving the replica's connection.
         """

@@ -70,7 +70,7 @@ class ReplicaRestrictions(Component):
         self.update()
 
     def update(self) -> None:
-        """Apply the role and the directives. Called when either changes."""
+        """Install or remove the restrictions after a change of the role or the configuration."""
         replica = self._role.is_replica
         self._read_only = self._config.boolean("replica-read-only")
         self._serves_stale = self._config.boolean("replica-serve-stale-data")
@@ -95,7 +95,7 @@ class ReplicaRestrictions(Component):
             log.role = ROLE_MASTER
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Refuse writes, or everything that needs current data, as configured."""
+        """Redirect or refuse writes on a replica, and refuse stale reads if so configured."""
         table = self.engine.table
         flags = table.find_flags(command, argv)
         if session.modes.follows_redirects and not self._role.clustered:

@@ -161,10 +161,10 @@ class Replication(Component):
         the snapshot is not older than the data of a replica that disconnected long ago.
         """
         if self.history.lacks_data:
-            return {}  # otherwise a restart would mistake this data for the master's
+            return {}  # after a restart, a position would make the data pass for the master's
         if self.history.backlog is None:
             return {b"repl-offset": b"%d" % self.history.offset} if self.history.offset else {}
-        # A master records database 0, because its stream begins with SELECT.
+        # A master can record database 0, because its stream after the snapshot begins with SELECT.
         selected = self.link.stream_db if self.is_replica else 0
         aux = {
             b"repl-stream-db": b"%d" % selected,
@@ -252,7 +252,7 @@ class Replication(Component):
         self._note_unreplicated_writes()
 
     def _note_unreplicated_writes(self) -> None:
-        """Rule out a partial resync if the transaction that demotes this server also writes.
+        """Rule out a partial resync if REPLICAOF runs in a transaction that also writes.
 
         A transaction's writes are logged at its end. The server is a replica by then, so the writes
         never enter the replication stream.
@@ -268,7 +268,7 @@ class Replication(Component):
         engine.propagation.call_after_unit(check)
 
     def promote(self) -> None:
-        """Become a master. With synchronous replication, the sentinels must record it first."""
+        """Become a master. With synchronous replication, only once the sentinels agree."""
         if self.sync.request_promotion():
             self.become_master()
 
@@ -367,7 +367,7 @@ class Replication(Component):
         """Return OK at once; the connection is made in the background.
 
         With synchronous replication, NO ONE is refused unless the node is in the in-sync set.
-        Outside a transaction it returns when the sentinels have recorded the promotion.
+        Outside a transaction, NO ONE then replies once the sentinels have recorded the promotion.
         """
         if self.role.clustered:
             raise ReplyError(b"ERR REPLICAOF not allowed in cluster mode.")
@@ -452,7 +452,9 @@ class Replication(Component):
 
     def _watch(self) -> object:
         if self.is_replica or self.master_side.replicas or self.master_side.is_archived:
-            return object()  # never cached: sentinels choose a replica by these fields
+            # A new object keeps this section of INFO from being cached. Sentinels need current
+            # values to choose a replica.
+            return object()
         history = self.history
         return (
             history.id,

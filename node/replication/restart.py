@@ -92,7 +92,7 @@ class Restart(Component):
         self._update()
 
     def dismiss(self) -> None:
-        """Stop withholding the data for good, because synchronous replication now protects it."""
+        """Disable these checks for good, because synchronous replication now protects the data."""
         if self._is_restarted or self._awaits_resync:
             self._claims.clear()
             self._end()
@@ -107,7 +107,9 @@ class Restart(Component):
         if not self._lacks(claim, now_ns):
             is_foreign = claim.is_recent and not self._history.has_had(claim.position.id)
             if is_foreign and not self._role.is_replica:
-                raise ReplyError(FOREIGN)  # no need to withhold this server's own data
+                # The replica followed another server at this address. Refuse the resync, but keep
+                # serving clients, because this server has lost no data of its own.
+                raise ReplyError(FOREIGN)
             return
         if replica not in self._claims:
             loaded = self._history.loaded
@@ -131,8 +133,8 @@ class Restart(Component):
     def admit(self, replica: str) -> None:
         """Handle a replica's resync request, which withdraws its claim to have newer data.
 
-        Raises ReplyError while this master is withholding its data, because a resync would copy the
-        possibly outdated data to the replica.
+        Raises ReplyError while this restarted master refuses requests for data, because a resync
+        would copy its possibly outdated data to the replica.
         """
         self._claims.pop(replica, None)
         self._update()

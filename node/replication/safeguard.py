@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from sentrio.node.system.log import Log
 
 RECENT_NS: Final = 300_000_000_000
-"""For how long after losing its link a replica still claims that it has more data than its master.
-This includes the time that the master needs to load its data.
+"""For how long after losing its link a replica marks its reported position as recent (`Claim`).
+This period must cover the time that a restarted master needs to load its data.
 """
 
 
@@ -83,7 +83,9 @@ class Safeguard:
     def accepts(self, handshake: ReplicaHandshake) -> bool:
         """Return whether to go ahead with the resync that a finished handshake has led to.
 
-        The resync is refused if it is automatic and the master lacks data that this replica has.
+        The resync is refused if the master lacks data that this replica has, unless
+        :meth:`allow_resync` was called, or neither sentinels nor a cluster could promote the
+        replica.
         """
         outcome = handshake.outcome
         lacks = isinstance(outcome, Behind) or (
@@ -114,9 +116,9 @@ class Safeguard:
     def _is_loss(self, offer: FullResync) -> bool:
         """Return whether the offered full resync would lose changes of this replica.
 
-        This check is for masters that have not checked the replica's claim themselves. After a long
-        disconnection, a lower offset does not count as a loss: a master that has restarted
-        meanwhile counts its offset from 0 again, but may have newer data.
+        This check is for masters that do not check the replica's position themselves, like Redis.
+        After a long disconnection, a lower offset does not count as a loss: a master that has
+        restarted meanwhile counts its offset from 0 again, but may have newer data.
         """
         if not self.id or not offer.id or offer.id == self.id:
             return False

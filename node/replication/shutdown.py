@@ -72,7 +72,10 @@ class Shutdown(Component):
         return all(map(acknowledgements.is_caught_up, self._master_side.replicas))
 
     def begin(self, request: ShutdownRequest) -> bool:
-        """Postpone the shutdown if a replica lacks data; return whether it is postponed."""
+        """Postpone the shutdown if it has to wait for replicas, and return whether it does.
+
+        It waits if a replica lacks data, or if a replica can take over for SHUTDOWN FAILOVER.
+        """
         seconds = self._config.integer("shutdown-timeout")
         self._failover_requested = False
         if request.now or not seconds:
@@ -120,13 +123,13 @@ class Shutdown(Component):
         return MAX_IDLE_SECONDS
 
     def _check(self) -> None:
-        """Shut down if the replicas have all data, or the time is up."""
+        """Shut down once the replicas have all data or one has taken over, or the time is up."""
         request = self._request
         if request is None:
             return
         if self._failover_requested and self._role.is_replica and self._pause.holds(BY_SHUTDOWN):
             self._pause.end(BY_SHUTDOWN)
-            return  # the paused clients are redirected before the next tick
+            return  # shut down in the next tick, after the paused clients have been redirected
         self._request_failover(request)
         is_done = self._role.is_replica if self._failover_requested else self._is_ready
         if is_done or self.engine.clock.monotonic_ns() >= self._end_ns:

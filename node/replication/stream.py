@@ -139,7 +139,7 @@ def _take_request(data: bytes, at: int) -> tuple[list[bytes], int]:
 
 
 def _take_number(data: bytes, at: int, kind: bytes) -> tuple[int, int]:
-    """Return the number in a header, and the header's end; -1 if it is incomplete.
+    """Return the number in a RESP header, and the header's end, which is -1 if it is incomplete.
 
     ``kind`` is the header's first byte. Raises StreamError.
     """

@@ -4,7 +4,7 @@ Behaviour and log lines follow ``startBgsaveForReplication``, ``sendBulkToSlave`
 ``updateSlavesWaitingBgsave`` and ``shouldStartChildReplication`` in replication.c of Redis 7.2.
 Unlike in Redis, `repl-diskless-sync-delay` does not apply to a client that wants only the snapshot,
 because a backup keeps writes paused until every master has forked. Nor does the delay apply to an
-archiver.
+archiver (a client that copies the stream for backups).
 """
 
 from __future__ import annotations
@@ -258,8 +258,8 @@ class Synchronizer:
             elif replica.snapshot_only:
                 self._dismiss(replica)
             elif replica.loaded:
-                # The replica's ACK arrived before the child exited. Do not wait a second for the
-                # next ACK.
+                # The ACK that starts the stream arrived before the child exited. Start the stream
+                # now, instead of waiting a second for the next ACK.
                 self._succeed(replica)
             else:
                 self._log.notice(

@@ -54,8 +54,8 @@ class LibraryCompiler:
     def compile(self, text: bytes, *, is_replayed: bool) -> Library:
         """Run a library's source code, and return the library. Raises ReplyError.
 
-        ``is_replayed`` means that a master has already accepted the library, so no time or memory
-        limit applies.
+        ``is_replayed`` means that the library was accepted before, and now comes from a file or a
+        master. No time or memory limit applies then.
         """
         name, body = parse_library_shebang(text)
         if self.interpreter is None:

@@ -133,7 +133,7 @@ class Script:
         self.name = name  # the name in errors: a script's SHA1, or a function's name
         self.flags = flags  # None if the script has no shebang, in which case fewer checks apply
         self.is_function = is_function
-        self.check = _make_check(flags)  # represents the script as a command in calls to the guards
+        self.check = _make_check(flags)  # stands in for the script in the engine's command checks
 
 
 @mypyc_attr(free_list_len=1)
@@ -168,7 +168,7 @@ class ScriptRun:
         self.written = False  # a command that writes has been called
         self.full = full  # memory was exhausted when the script began
         self.used_before = -1  # used memory before the script first added data; -1 until measured
-        self.logged = 0  # the bytes of the script's requests buffered for the command log or caller
+        self.logged = 0  # bytes of the script's writes and messages that are buffered until it ends
         self.targets = TO_ALL  # where the script's changes are propagated (redis.set_repl)
         # The first key that the script declared or accessed. It determines the script's slot.
         self.first_key: bytes | None = None
@@ -264,7 +264,8 @@ class Runner:
                 engine.propagation.end_unit()
         if machine.used > self.memory_limit // 2:
             script.interpreter.collect()
-        # Restore the start time, so that the script's duration includes that of its commands.
+        # The script's commands have advanced `ended_ns`, from which the engine measures this
+        # request. Restore it, so that the script's duration includes the time of its commands.
         engine.ended_ns = began
         reply = result
         if type(result) is tuple:
@@ -293,7 +294,7 @@ class Runner:
         write(text)
 
     def pause(self) -> bytes | None:
-        """Let the server do other work. Return an error if the script has to end."""
+        """Suspend the script while the server does other work. Return an error if it must end."""
         run = self.run
         if run is None:
             return b"ERR FUNCTION LOAD timeout"
@@ -314,8 +315,8 @@ class Runner:
     ) -> bytes | None:
         """Return the error for a script that cannot run now, or None.
 
-        The guards have already checked the request against the script's flags. But in a
-        transaction, the script may have been loaded or replaced since that check.
+        The engine's pre-execution checks (guards) have already considered the script's flags. But
+        in a transaction, the script may have been loaded or replaced since then.
         """
         engine = self.engine
         check = script.check
@@ -434,7 +435,7 @@ class Runner:
         """Return why a command cannot run now, or None.
 
         A script that has written must not be stopped halfway by conditions such as a full disk. So
-        after its first write, only cluster routing and the growth limit can reject its commands.
+        after its first write, only cluster routing and ``growth_limit`` can reject its commands.
         """
         engine = self.engine
         client = self.client
@@ -517,7 +518,7 @@ class Runner:
     # Ending a script.
 
     def kill(self, is_function: bool) -> Reply:
-        """End the running script, for SCRIPT KILL and FUNCTION KILL. Return the reply."""
+        """End the running script for SCRIPT KILL or FUNCTION KILL. Return an error, or None."""
         run = self.run
         if run is None:
             return Error(b"NOTBUSY No scripts in execution right now.")

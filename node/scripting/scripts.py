@@ -36,7 +36,7 @@ GROUP: Final = Group("scripting")
 GROUP.container("script", since="2.6.0", summary="A container for Lua scripts management commands.")
 
 MAX_EVAL_SCRIPTS: Final = 500
-# How long a sentinel waits for a script. After that, its requests other than PING get BUSY.
+# How long a sentinel's requests wait for a running script. After that, all but PING get BUSY.
 MAX_SENTINEL_WAIT_MS: Final = 200
 
 # A script may always use this much memory, in bytes.
@@ -133,7 +133,8 @@ class Scripts(Component):
     def _check_shutdown(self, request: ShutdownRequest) -> None:
         """Delay a shutdown until the suspended script ends, so as not to save half of its changes.
 
-        A script that has changed nothing is ended at once. Raises ShutdownTooEarly.
+        A script that has changed nothing is ended at once. SHUTDOWN NOSAVE is not delayed. Raises
+        ShutdownTooEarly.
         """
         suspension = self.engine.suspension
         if suspension.is_active and request.save is not False:
@@ -167,7 +168,7 @@ class Scripts(Component):
         engine.blocking.resume_postponed()
 
     def _abandon(self) -> None:
-        """End the suspended script, because the server exits. Its changes are not logged."""
+        """End the suspended script at exit. Its changes reach neither the AOF nor the replicas."""
         suspension = self.engine.suspension
         if suspension.is_active:
             self.engine.command_log.readers = []

@@ -45,14 +45,14 @@ LIBRARIES: Final = b"LIBRARIES"
 MAX_LIBRARY_BYTES: Final = 1 << 20
 KEYS_PER_SCAN: Final = 64
 MAX_PART_ELEMENTS: Final = 128
-MAX_FRAME_WORDS: Final = 512  # the maximum number of strings that are checksummed for one frame
-MAX_UNSENT_BYTES: Final = 1 << 20  # a replica that lags by more gets no frames
+MAX_FRAME_WORDS: Final = 512  # a SCRUB message is full once it covers this many strings
+MAX_UNSENT_BYTES: Final = 1 << 20  # a replica with more queued output is sent no checksums
 MAX_SHOWN_KEY_BYTES: Final = 100
 RETRY_SECONDS: Final = 0.1
 
 
 class Comparison:
-    """The scrub job that sends checksums on a master, and checks them on a replica."""
+    """The background check in which a master sends checksums, and its replicas verify them."""
 
     def __init__(self, scrub: Scrub, replication: Replication, files: DataFiles) -> None:
         self._scrub = scrub
@@ -89,7 +89,7 @@ class Comparison:
     async def _await_committed_data(self) -> bool:
         """Wait until the data match the replication stream, with no uncommitted changes visible.
 
-        Return False if no replica is left, or if the server is loading.
+        Return False if no replica accepts checksums, or if the server is loading.
         """
         engine = self._engine
         while self._list_replicas() and not self._scrub.server.loading:
@@ -116,8 +116,8 @@ class Comparison:
 
     async def _send_database(self, index: int) -> None:
         cursor = 0
-        # The keys left to checksum, each with the cursor of its next part and the maximum number of
-        # parts that may still be sent for it.
+        # A large value is checksummed in several parts. These are the keys left to checksum, each
+        # with the cursor of its next part and the number of parts that may still be sent for it.
         pending: list[tuple[bytes, int, int]] = []
         while await self._await_committed_data():
             began = self._engine.clock.monotonic_ns()
@@ -131,7 +131,7 @@ class Comparison:
                 return
 
     def _describe(self, db: Database, pending: list[tuple[bytes, int, int]]) -> list[bytes]:
-        """Checksum the next parts of the keys in ``pending``, and return the frame's arguments.
+        """Checksum the next parts of the keys in ``pending``, as arguments for SYNCFRAME SCRUB.
 
         Keys that are finished are removed from ``pending``.
         """
@@ -164,7 +164,7 @@ class Comparison:
     # The replica's side: comparing checksums.
 
     def _compare(self, frame: list[bytes]) -> bool:
-        """Return whether a frame shows that the data differ. Raises StreamError."""
+        """Return whether the master's checksums show that the data differ. Raises StreamError."""
         config = self._engine.config
         evicts = config.integer("maxmemory") and not config.boolean("replica-ignore-maxmemory")
         if evicts or not config.boolean("replica-read-only") or self._replication.history.failures:

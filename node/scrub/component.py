@@ -26,11 +26,11 @@ REQUESTED_PERMILLE: Final = 250  # the minimum CPU share of a pass started by th
 # process has stalled, and counting that time would make the scrub sleep for too long afterwards.
 MAX_STEP_NS: Final = 50_000_000
 SLICE_NS: Final = 1_000_000  # the working time between two pauses
-# The minimum working time that is counted for one step. It covers unmeasured costs, such as handing
-# work to a thread or sending a frame.
+# The minimum working time that is counted for one step of a job. It covers unmeasured costs, such
+# as handing work to a thread or sending checksums to a replica.
 MIN_STEP_NS: Final = 250_000
-# The working time that is counted before each pass. At a pace of 1 permille, passes are a minute
-# apart.
+# Before each pass, the scrub sleeps as if it had worked for this long. With `scrub-cpu-permille 1`,
+# passes are thus a minute apart.
 PASS_NS: Final = 60_000_000
 
 
@@ -69,7 +69,7 @@ class Scrub(Component):
         summary="Verifies the server's files and its replicas' data in the background, now.",
     )
     def scrub(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Start a pass in the background. It has ended when ``scrub_in_progress`` is 0."""
+        """Start a full check in the background. INFO's ``scrub_in_progress`` is 0 once it ends."""
         self._is_requested = True
         self._restart()
         return Status(b"Background scrub started")

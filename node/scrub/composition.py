@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 def make_scrub(
     server: Server, aof: AppendOnlyFile, snapshots: Snapshots, replication: Replication
 ) -> Scrub:
-    """Return the scrub component with a data node's jobs. Cluster mode adds more files later."""
+    """Return a data node's integrity checker. Cluster mode later adds its own files to it."""
     scrub = Scrub(server)
     state = replication.sync.file
     add_sealed_file(scrub, state.path, SEAL, state.invalidate, lambda: state.is_written)

@@ -33,8 +33,8 @@ if TYPE_CHECKING:
 # because handing a read to a thread costs more than verifying one chunk.
 READ_BYTES: Final = 1 << 20
 CHUNK_BYTES: Final = 32 * 1024
-# The maximum number of files that one process keeps for inspection, so that they do not fill a
-# failing disk.
+# The maximum number of damaged or diverged files that one process sets aside for inspection, so
+# that they do not fill a failing disk.
 MAX_KEPT_FILES: Final = 12
 RDB_MAGICS: Final = (b"REDIS", b"VALKEY")
 RDB_END_BYTES: Final = 9  # the opcode EOF, and the checksum
@@ -133,7 +133,7 @@ class DataFiles:
             path = directory.path_of(file.name)
             is_open = self.list_log()[-1:] == [path]
             if is_open and aof.writer.write_error:
-                continue  # after a write error, the file may end within a batch
+                continue  # after a write error, the file may end with a partial write
             length = aof.writer.offset if is_open else lengths.get(file.name, 0)
             is_current = partial(self._is_in_log, path)
             if fault := await self._verify(path, length, is_current, is_growing=is_open):

@@ -15,5 +15,5 @@ class Confirmer:
     """
 
     def confirm(self, session: Session) -> None:
-        """Remove the session's marks, and hold its replies if necessary (``Promises.hold``)."""
+        """Clear the session's reply marks. A subclass may hold the replies (``Promises.hold``)."""
         session.marks.clear()

@@ -74,7 +74,7 @@ class Connection:
         self.is_pending = False  # the connection is in `Hub.pending`
         self.is_runnable = False  # the connection is in `Hub.runnable`
         self.is_throttled = False  # reading is paused for backpressure (`Hub._is_saturated`)
-        # Data received after a login that another server is still checking.
+        # On a router: data that followed a login, and are parsed once a node has answered it.
         self.unparsed = b""
         self.ignores_input = False  # further requests are read, but not executed
         self.input_ended = False  # the client has closed its side, or the connection is broken
@@ -90,8 +90,8 @@ class Connection:
         """True if the client has given up waiting for its replies, as far as the server can tell.
 
         TCP distinguishes a full close from a half-close only when something is sent. Until then,
-        the guess is based on how long after its last request the client closed. A proxy never
-        half-closes.
+        the guess is based on how long after its last request the client closed. A proxy, such as
+        a router, never half-closes.
         """
         if self.closed or self.output_lost:
             return True
@@ -166,13 +166,13 @@ class Connection:
         self.wake()
 
     def add_to_backlog(self, requests: list[list[bytes]]) -> None:
-        """Add requests to the backlog."""
+        """Queue requests that cannot be executed yet."""
         for argv in requests:
             self.backlog.append(argv)
             self.backlog_size += _size_of(argv)
 
     def pop_backlog(self) -> list[bytes]:
-        """Remove and return the first request of the backlog."""
+        """Remove and return the oldest request that waits to be executed."""
         argv = self.backlog.popleft()
         self.backlog_size -= _size_of(argv)
         return argv

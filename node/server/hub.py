@@ -55,7 +55,8 @@ READ_SIZE: Final = 16 * 1024  # Redis's PROTO_IOBUF_LEN
 FIRST_READ_SIZE: Final = 1024
 LARGE_READ_SIZE: Final = 1024 * 1024  # the maximum read for a large argument
 UNAUTHENTICATED_READ_SIZE: Final = 1024
-# Reading from a client pauses while its unanswered forwarded requests exceed this many bytes.
+# A router stops reading from a client while the client's requests that were forwarded to nodes, and
+# are still unanswered, exceed this many bytes.
 MAX_FORWARDED_BYTES: Final = 1024 * 1024
 # How much is sent to one client before other clients are served (Redis's NET_MAX_WRITES_PER_EVENT).
 MAX_WRITE_BYTES: Final = 64 * 1024
@@ -75,11 +76,12 @@ SHORT_POLL_TIMEOUT_MS: Final = 1
 IDLE_GAP_NS: Final = 10_000_000
 # If the hub's pause between turns takes longer than this, the other tasks had work.
 BUSY_PAUSE_NS: Final = 200_000
-# The length of a turn, and the minimum time that a client gets even at the end of a turn.
+# The length of a turn, for which the hub serves clients before other tasks may run, and the minimum
+# time that a client gets even at the end of a turn.
 TURN_NS: Final = 2_000_000
 MIN_SHARE_NS: Final = 250_000
-# Rejected requests do not update the engine's time, so the hub reads the clock itself after this
-# many requests of a pipeline.
+# The hub uses the engine's cached time to limit how long it serves one client. Rejected requests do
+# not update that time, so the hub reads the clock after this many requests of a pipeline.
 REQUESTS_PER_CLOCK_READ: Final = 64
 # The socket option for the idle seconds before the first keep-alive probe. macOS has another name
 # for it.
@@ -155,8 +157,8 @@ class Hub:
         # After the barriers, the confirmer decides whether replies that depend on the data may be
         # sent.
         self.confirmer = Confirmer()
-        # Set while a barrier waits for the disk. The hub then waits briefly for more requests, so
-        # that one sync covers a larger batch.
+        # Set while each batch waits for an fsync. The hub then waits briefly for more requests, so
+        # that one fsync covers a larger batch.
         self.group_commit = False
         self.is_lingering = False
         self._last_batch_size = 0  # the number of clients in the last group commit
@@ -280,7 +282,7 @@ class Hub:
         return connection
 
     def _set_up(self, connection: Connection, peer: object, outbound: bool) -> None:
-        """Set the session's fields that describe the connection, and start reading from it."""
+        """Fill in a new client's session, run the accept checks, and start reading its socket."""
         sock = connection.sock
         session = connection.session
         session.socket.fd = connection.fd
@@ -334,7 +336,7 @@ class Hub:
         self._handle(connection.fd, READABLE)
 
     def prefer(self, session: Session, preferred: bool) -> None:
-        """Serve a client before others whenever a turn is too short for all, or stop doing so."""
+        """Set whether a client is served first when the hub has more work than fits in one turn."""
         connection = self.connections.get(session.socket.fd)
         if connection is None or connection.session is not session:
             return
@@ -353,7 +355,8 @@ class Hub:
         """
         engine = self.engine
         read_handlers = self.read_handlers
-        # A task that has woken the hub may have more to send, such as the rest of a snapshot.
+        # Do not block in the poller if another task has woken the hub. That task may need to run
+        # again soon, for example to queue the rest of a snapshot.
         timeout_ms = 0 if self.urgent or self._wake_sent else POLL_TIMEOUT_MS
         if self._paused_ns and engine.clock.monotonic_ns() - self._paused_ns > BUSY_PAUSE_NS:
             timeout_ms = min(timeout_ms, SHORT_POLL_TIMEOUT_MS)
@@ -405,10 +408,11 @@ class Hub:
         self._turn_end = self.engine.clock.monotonic_ns() + TURN_NS
 
     def _handle_preferred(self) -> None:
-        """Read preferred connections and read handlers before the last turn's leftover sockets.
+        """Read the preferred sockets (:meth:`prefer`, ``read_handlers``) at the start of a turn.
 
-        These sockets are read without polling them first, so a read may find no data. Each
-        connection gets a small share of time in addition to the turn.
+        They come before the ready sockets that the last turn had no time for. They are read without
+        polling them first, so a read may find no data. Each connection gets a small share of time
+        in addition to the turn.
         """
         self._serving = True
         self.engine.begin_batch()
@@ -420,7 +424,8 @@ class Hub:
         """Read from all ready sockets, or leave some for the next turn if time is up.
 
         Reading continues for at least MIN_SHARE_NS, even if the wait in the poller has used up the
-        turn. The barriers run once per batch and may be slow, so tiny batches would be inefficient.
+        turn. Tiny batches would be inefficient, because each batch ends with the barriers
+        (:mod:`.barriers`), which may be slow.
         """
         engine = self.engine
         until = max(self._turn_end, engine.ended_ns + MIN_SHARE_NS)
@@ -446,7 +451,7 @@ class Hub:
             self._drop_after_bug(connection)
 
     def _fill_batch(self) -> None:
-        """Wait briefly for more requests before slow barriers run.
+        """Wait briefly for more requests, so that one fsync covers more of them (group commit).
 
         Stop after MIN_SHARE_NS, or when no socket is ready and the batch has at least half as many
         clients as the last one.
@@ -489,10 +494,10 @@ class Hub:
             self._wake_sender.send(b"!")
 
     def linger(self) -> None:
-        """Set ``is_lingering``, for a barrier that holds work back while requests keep coming.
+        """Have the barriers (:mod:`.barriers`) run again once requests stop arriving.
 
-        When no request has arrived for a millisecond, the hub clears the flag and runs the
-        barriers.
+        A barrier calls this when it holds work back to batch it with further requests. The hub
+        keeps ``is_lingering`` set until no request has arrived for a millisecond.
         """
         self.is_lingering = True
         self.wake()
@@ -589,8 +594,8 @@ class Hub:
         """Return whether reading from a client must pause, to apply backpressure.
 
         Reading never pauses just because a client has unread replies, since the client may send a
-        whole pipeline before it reads any. The exception is a proxy, because a proxy always reads
-        its replies.
+        whole pipeline before it reads any. The exception is a proxy, such as a router, because a
+        proxy always reads its replies.
         """
         session = connection.session
         promises = session.promises
@@ -651,7 +656,7 @@ class Hub:
         self._add_pending(connection)
 
     def _drop_paused(self, connection: Connection) -> None:
-        """Drop a half-closed client's paused request, and all requests after it.
+        """Drop a half-closed client's request that a pause holds, and all requests after it.
 
         The client has probably timed out, and will resend them on another connection.
         """
@@ -692,7 +697,9 @@ class Hub:
         if connection.session.stream is None:
             self._execute_each(connection, requests)
             return
-        self.engine.recorder.begin()  # so that the requests share one entry in the log
+        # The client is a router, whose replies are recorded in the command log so that it can fetch
+        # them after a failure. Let these requests share one log entry.
+        self.engine.recorder.begin()
         try:
             self._execute_each(connection, requests)
         finally:
@@ -742,7 +749,7 @@ class Hub:
         return requests
 
     def _execute_backlog(self, connection: Connection) -> None:
-        """Execute requests of the client's backlog, until its share of the turn is used up."""
+        """Execute the client's queued requests, until it blocks or its share of time is used up."""
         session = connection.session
         backlog = connection.backlog
         engine = self.engine
@@ -801,7 +808,7 @@ class Hub:
                 return
 
     def _send_pending(self) -> None:
-        """Run the barriers, then send the replies of the batch."""
+        """Run the :mod:`.barriers`, such as the AOF sync, and then send the batch's replies."""
         self.barriers.run()
         batch = self.pending
         self.pending = []
@@ -995,8 +1002,8 @@ class Hub:
     def hold_output(self, connection: Connection) -> None:
         """Hold further replies in ``unsent`` until :meth:`release_output` is called.
 
-        A reply with large parts also ends the hold. The call has no effect while the socket's send
-        buffer is full.
+        A reply that contains a large string also ends the hold. The call has no effect while the
+        socket's send buffer is full.
         """
         if not connection.unsent and connection.watched == READABLE and not connection.output_lost:
             # Replies queue behind this empty placeholder. They stay there because the poller is not
@@ -1016,7 +1023,8 @@ class Hub:
         if self.engine.output_limits.is_exceeded(session):
             self.drop(connection)
         elif was_congested and not session.is_congested:
-            connection.wake()  # no event would resume the backlog of this proxy
+            # The client's queued requests may run again, but no socket event would resume them.
+            connection.wake()
 
     # Closing connections.
 
@@ -1072,7 +1080,7 @@ class Hub:
 
 
 def _join_short(parts: list[bytes]) -> list[bytes]:
-    """Join each run of parts that are too short for a system call of their own."""
+    """Join adjacent reply parts that are too short to be worth a system call each."""
     joined: list[bytes] = []
     start = 0
     for at in range(len(parts)):

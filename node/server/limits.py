@@ -45,6 +45,5 @@ class NetworkStatistics:
         self.output = 0  # bytes sent
         self.reads = 0
         self.writes = 0
-        self.query_limit_disconnections = (
-            0  # clients disconnected for exceeding client-query-buffer-limit
-        )
+        # The number of clients disconnected for exceeding client-query-buffer-limit.
+        self.query_limit_disconnections = 0

@@ -42,9 +42,8 @@ class OomScore:
         self._log = log
         self._role = role
         self._path = path
-        self._initial_score = (
-            0  # the score before the first change; relative values are added to it
-        )
+        # The process's score before this object changed it. Relative values are added to it.
+        self._initial_score = 0
         self._changed = False  # the current score was set by this object
         self.update()
         config.on_change(("oom-score-adj", "oom-score-adj-values"), self._apply)
@@ -54,7 +53,7 @@ class OomScore:
         self.set(self._role())
 
     def set(self, role: int) -> bool:
-        """Set the score at index ``role``. Log an error and return False if the system refuses."""
+        """Apply the score configured for ``role``. Log and return False if the system refuses."""
         mode = self._config.text("oom-score-adj")
         if mode == "no" and not self._changed:
             return True

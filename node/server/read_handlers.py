@@ -21,7 +21,7 @@ DELAY_NS: Final = 1_000_000
 class ReadHandlers:
     """The read handlers of one hub, by descriptor. They share the hub's poller.
 
-    delayed     the descriptors whose handlers are delayed
+    delayed     the descriptors whose handlers have asked for their next call to be delayed
     delay_end   when their delay ends, in monotonic nanoseconds
     """
 

@@ -74,7 +74,7 @@ class ShutdownDelay(Protocol):
     """A component that may postpone a shutdown, to wait for replicas for example."""
 
     def begin(self, request: ShutdownRequest) -> bool:
-        """Return True to postpone the shutdown, and call `Server.finish_shutdown` later."""
+        """Return True to postpone the shutdown, and to call `Server.finish_shutdown` later."""
 
     def abort(self) -> bool:
         """Cancel the shutdown that this component has postponed. Return False if there is none."""
@@ -175,7 +175,7 @@ class Server:
         self.shutdown_hooks: list[Callable[[ShutdownRequest], None]] = []
         self.shutdown_delays: list[ShutdownDelay] = []  # consulted in order, before the hooks
         self.shutdown_postponed = False  # a shutdown is waiting for replicas, or for clients
-        self.replaced = trio.Event()  # set when a successor has taken over the listening sockets
+        self.replaced = trio.Event()  # set when a new process has taken over the listening sockets
         self.temp_file = ""  # a temporary file to delete if the process exits at once; "": none
 
         # Periodic work.
@@ -550,8 +550,8 @@ class Server:
         now = engine.ended_ns
         if self._handshakes is not None:
             self._handshakes.tick(now)
-        # While a script is suspended, the tick is deferred until the script ends. The periodic work
-        # thus gets done even if long scripts run back to back.
+        # While a script is suspended, only call `keep_alive`, and repeat the tick when the script
+        # ends. If the tick were skipped instead, back-to-back long scripts would starve it.
         is_deferred = engine.suspension.defer_if_active(self._tick, components)
         for component in components:
             try:
@@ -650,9 +650,9 @@ async def watch_signals(
 async def shut_down_when_possible(server: Server, request: ShutdownRequest) -> None:
     """Shut the server down as soon as it may exit. Raises ShutdownRefused.
 
-    If a shutdown check raises :class:`ShutdownTooEarly`, wait and try again. If the signal were
-    ignored instead, as in Redis, its sender, such as `docker stop` or systemd, would time out and
-    kill the server.
+    If a shutdown check raises :class:`ShutdownTooEarly`, wait and try again. If the SIGTERM or
+    SIGINT were ignored instead, as in Redis, its sender, such as `docker stop` or systemd, would
+    time out and kill the server.
     """
     while True:
         try:

@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from sentrio.node.server.process import ServiceManager
     from sentrio.node.server.server import Server
 
-# The environment variable that tells a successor, in JSON, which descriptors it inherits. The two
-# processes may have different versions, so the fields must keep their meaning.
+# The environment variable that tells a restarted router's new process, in JSON, which descriptors
+# it inherits. The two processes may have different versions, so the fields must keep their meaning.
 VARIABLE: Final = "SENTRIO_SUCCESSION"
 START_TIMEOUT_SECONDS: Final = 30.0
 OWNER_POLL_INTERVAL_SECONDS: Final = 0.5
@@ -109,7 +109,7 @@ class Succession:
         self._folder = Path.cwd()
 
     def prepare(self, server: Server) -> None:
-        """Keep a successor's server from accepting clients until :meth:`take_over`."""
+        """If this process replaces another one, accept no clients until :meth:`take_over`."""
         if self.is_successor:
             server.hub.is_accepting = False
             server.listen_hooks.append(self.network.close_unused)
@@ -124,7 +124,7 @@ class Succession:
         server.hub.start_accepting()
 
     async def run(self, server: Server, manager: ServiceManager) -> None:
-        """Start a successor on each SIGUSR2, until a successor has taken over."""
+        """On each SIGUSR2, start a process to replace this one, until one has taken over."""
         async with trio.open_nursery() as nursery:
             if self.is_successor and self._owner[1]:
                 nursery.start_soon(self._end_with_owner)
@@ -134,9 +134,10 @@ class Succession:
                         await self._restart(server, manager)
 
     async def _end_with_owner(self) -> None:
-        """Raise the death signal when the original parent exits, as `die_with_parent` does.
+        """Signal this process when the first process's parent exits, as `die_with_parent` does.
 
-        The kernel does not pass the first process's parent-death signal on to its successors.
+        The first process is the one that the chain of SIGUSR2 restarts began with. The kernel does
+        not pass its parent-death signal on to the processes that replace it.
         """
         pid, number = self._owner
         # The original parent is not a child of this process, so poll instead of using waitpid().
@@ -199,7 +200,7 @@ class Succession:
 
 
 async def _await_report(pipe: trio.abc.ReceiveStream, server: Server) -> None:
-    """Wait until the successor serves. Raises RestartFailed."""
+    """Wait until the new process reports on ``pipe`` that it is ready. Raises RestartFailed."""
     deadline = trio.current_time() + START_TIMEOUT_SECONDS
     while trio.current_time() < deadline:
         if server.shutdown_postponed:

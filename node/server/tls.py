@@ -106,7 +106,7 @@ class Tls:
         self._load()
 
     def read_versions(self) -> FileVersions:
-        """Return the current versions of all files that the directives name."""
+        """Return the current versions of the certificate and key files, to detect changes."""
         return read_versions(map(self._config.text, FILE_DIRECTIVES))
 
     def _load(self) -> None:

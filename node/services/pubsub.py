@@ -138,8 +138,8 @@ class PubSub(Component):
         self._config = server.config
         # Callbacks that receive a shard channel, a message and the number of its recipients.
         self.on_shard_message: list[Callable[[bytes, bytes, int], None]] = []
-        # Callbacks for each subscribe and unsubscribe. They receive the client, the channel or
-        # pattern, whether it is a pattern, and its current subscribers.
+        # Callbacks for each subscribe and unsubscribe, except for shard channels. They receive the
+        # client, the channel or pattern, whether it is a pattern, and its current subscribers.
         self.on_change: list[Callable[[Session, bytes, bool, Subscribers], None]] = []
         # Callbacks that receive a client before its SUBSCRIBE or PSUBSCRIBE is confirmed.
         self.on_subscribed: list[Callable[[Session], None]] = []
@@ -377,7 +377,7 @@ class PubSub(Component):
         syntax="<pattern> [<pattern> ...]",
     )
     def psubscribe_command(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return confirmations as SUBSCRIBE does."""
+        """Subscribe to the patterns, and return a confirmation for each, as SUBSCRIBE does."""
         replies = []
         for text in argv[1:]:
             self.subscribe_pattern(ctx, text)
@@ -399,7 +399,7 @@ class PubSub(Component):
         syntax="[pattern [pattern ...]]",
     )
     def punsubscribe_command(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return confirmations as UNSUBSCRIBE does."""
+        """Unsubscribe from the patterns, and return confirmations as UNSUBSCRIBE does."""
         replies = []
         for text in argv[1:] or list(ctx.subscriptions.patterns):
             self.unsubscribe_pattern(ctx, text)

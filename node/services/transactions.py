@@ -109,7 +109,7 @@ class Transactions(Component):
         summary="Unwatches all keys.",
     )
     def unwatch(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Unwatch all keys, and ignore changes already seen."""
+        """Unwatch all keys. Earlier changes to them no longer abort EXEC."""
         ctx.watched.reset()
         return OK
 
@@ -135,7 +135,8 @@ class Transactions(Component):
             raise ReplyError(b"EXECABORT Transaction discarded because of previous errors.")
         if dirty:
             return NULL_ARRAY
-        # SKIP_MONITOR here means that the transaction has scripts, which may run for a long time.
+        # Commands that run scripts have the flag SKIP_MONITOR, so the flag serves to detect a
+        # transaction with scripts. Such a transaction may run for a long time.
         if transaction.flags & SKIP_MONITOR:
             ctx.asking = transaction.is_asking
             return self.engine.suspension.run(ctx, argv, lambda: self._run_scripts(ctx, queue))
@@ -145,8 +146,8 @@ class Transactions(Component):
         """Execute queued commands as a unit, and return the list of their replies.
 
         Once the replies exceed the client's limit, the remaining commands still run, but their
-        replies are discarded and the result is OVERSIZED. ``has_any_keys`` means that some commands
-        may access keys that are not among their arguments.
+        replies are discarded and the result is the error OVERSIZED. ``has_any_keys`` means that
+        some commands may access keys that are not among their arguments.
         """
         engine = self.engine
         keyspace = engine.keyspace
@@ -202,7 +203,7 @@ class Transactions(Component):
         return Error(text)
 
     def _run_scripts(self, ctx: Session, queue: list[QueuedCommand]) -> Reply:
-        """Like :meth:`_run`, for a transaction with scripts, which may be suspended."""
+        """Like :meth:`_run`, for a transaction with scripts. A slow script may be suspended."""
         replies = self._run(ctx, queue, True)
         ctx.asking = False
         # If a script was suspended, the reply bypasses the engine's check for large replies. So

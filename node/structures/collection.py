@@ -37,8 +37,8 @@ def measure_string(value: bytes | bytearray) -> int:
 
 def measure_dict(size: int) -> int:
     """Return the memory of a dict whose `__sizeof__()` is `size`, without its keys and values."""
-    # `__sizeof__()` leaves out the 16-byte header for the garbage collector. Tables of more than
-    # 512 bytes are allocated by malloc.
+    # `__sizeof__()` leaves out the 16-byte header for the garbage collector. Hash tables of more
+    # than 512 bytes are allocated by malloc, which adds an 8-byte header.
     return 16 + ((size + 15) & ALIGNMENT_MASK if size <= 560 else (size + 23) & ALIGNMENT_MASK)
 
 
@@ -147,7 +147,7 @@ class Collection:
         raise NotImplementedError
 
     def make_journal(self) -> Journal | None:
-        """Return an empty journal for this value, or None if an undo log should copy the value."""
+        """Return an empty :class:`Journal`, or None if a rollback needs a copy of the value."""
         return None
 
     def drain(self, budget: int) -> bool:
@@ -172,7 +172,7 @@ Value = bytes | Collection | bytearray  # Compiled code tests the types in this 
 
 @mypyc_attr(acyclic=True)
 class Packable(Collection):
-    """A collection that the key table may pack while it is small (:mod:`.packer`).
+    """A collection that the key table may store as plain bytes while it is small (:mod:`.packer`).
 
     The table may also recycle an unreferenced object for another key, by replacing the contents of
     `packable_elements`. Until the next change, `memory` and `accounted` then still describe the
@@ -183,7 +183,7 @@ class Packable(Collection):
 
     @property
     def packable_elements(self) -> object:
-        """The native container if it holds the value's entire state, otherwise None."""
+        """The C container of the elements if it holds the value's entire state, otherwise None."""
         raise NotImplementedError
 
     def measure(self) -> None:

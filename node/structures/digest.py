@@ -15,7 +15,7 @@ from typing import Final
 SIZE: Final = 20
 
 EXPIRES: Final = b"!!expire!!"
-"""Mixed in for a key with an expiry, whatever its time."""
+"""Mixed into the digest of a key that has an expiry time. The time itself is not included."""
 
 
 def hash_bytes(data: bytes | bytearray) -> int:

@@ -147,7 +147,7 @@ class PlainFields:
         return b"*%d\r\n%b" % (len(bulks), b"".join(bulks))
 
     def draw(self, fraction: float, /) -> bytes | None:
-        """Return the field that ``fraction``, in [0, 1), selects, or None for an empty slot.
+        """Return the field that ``fraction``, in [0, 1), selects, or None to draw again.
 
         All fields are equally likely for a uniform ``fraction``. Raises IndexError if there are no
         fields.
@@ -171,7 +171,7 @@ class PlainFields:
         other._object_bytes = self._object_bytes
 
     def unpack(self, packed: bytes, /) -> None:
-        """Add the fields that the key table has packed. This instance must be empty."""
+        """Add the fields of a packed hash (:mod:`.packer`). This instance must be empty."""
         raise NotImplementedError  # The fallback key table never packs values.
 
     def drain(self, budget: int, /) -> int:

@@ -15,7 +15,7 @@ HOLDER_BYTES: Final = 64
 
 @mypyc_attr(acyclic=True)
 class ModuleValue(Collection):
-    """Any Python object, with the name of its data type. All such types share this class."""
+    """Any Python object, with the name of its data type. All module types share this class."""
 
     __slots__ = ("type_name", "content")
 

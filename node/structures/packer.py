@@ -33,8 +33,8 @@ PACKED_KINDS: Final = 4
 class Packer:
     """Rebuilds collections from packed bytes.
 
-    The key table reads `types`, the classes in the order of their kinds, and `limits`, which has
-    the sizes up to which values are packed.
+    The key table reads `types`, the collection classes indexed by the PACKED_ constants, and
+    `limits`, which has the sizes up to which values are packed.
     """
 
     __slots__ = ("limits", "types")

@@ -1,4 +1,4 @@
-"""Random elements of packed collections: fields of a hash, or members of a set or sorted set."""
+"""Random elements of collections: fields of a hash, or members of a set or sorted set."""
 
 # Compiled by mypyc.
 from __future__ import annotations

@@ -87,8 +87,9 @@ def find_position(key: bytes) -> int:
 def scan_bucket(bucket: Collection[bytes], cursor: int, count: int) -> tuple[int, list[bytes]]:
     """Return up to `count` of a bucket's keys in scan order, starting at the position `cursor`.
 
-    Keys of equal position stay together, so there may be more than `count`. The first item of the
-    result is the position of the next key, or -1 if there is none.
+    Positions are those of :func:`find_position`. Keys of equal position stay together, so there may
+    be more than `count`. The first item of the result is the position of the next key, or -1 if
+    there is none.
     """
     entries = sorted([(find_position(key), key) for key in bucket])
     total = len(entries)
@@ -123,8 +124,8 @@ def scan_buckets(
         i = int.from_bytes(position.to_bytes(4, "little").translate(REVERSED), "big")
         low = mask >> 1
         if (i & low) + low + 1 < size:
-            # The bucket has already been split, so both halves have a suffix that is one bit
-            # longer.
+            # The bucket has already been split, so one more bit of the hash is needed to choose
+            # between its halves.
             low = mask
         i &= low
         width = POSITION_COUNT >> low.bit_length()
@@ -463,7 +464,7 @@ class Table(Generic[V]):
         size = self.size - 1
         if size * 2 <= self.mask:
             self.mask >>= 1
-            # `pop` does not release memory, so copy the counts.
+            # `pop` does not shrink the array's allocation, so copy the counts to a smaller array.
             counts = vec[i32]([self.counts[0]])
             for i in range(1, size):
                 counts = append(counts, self.counts[i])

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 SHIFT_VARIABLE: Final = "SENTRIO_CLOCK_SHIFT"
-"""The environment variable that names the file of a ShiftedClock."""
+"""The environment variable that names the file from which a ShiftedClock reads its shift."""
 SHIFT_READ_INTERVAL_NS: Final = 20_000_000
 """The interval at which a ShiftedClock rereads the file that holds its shift."""
 
@@ -33,7 +33,10 @@ class Clock(Protocol):
         ...
 
     def monotonic(self) -> float:
-        """Return the monotonic time in seconds. This is twice as fast as :meth:`monotonic_ns`."""
+        """Return the monotonic time in seconds.
+
+        In :class:`SystemClock`, this call takes half as long as :meth:`monotonic_ns`.
+        """
         return self.monotonic_ns() / 1e9
 
     def boottime(self) -> float:

@@ -25,8 +25,8 @@ from typing import Final
 # With these thresholds, the youngest generation is collected every 250 net allocations, and all
 # generations about every 10,000.
 THRESHOLDS: Final = (250, 5, 5)
-# A full pass that takes longer than this freezes its survivors. The limit is in CPU time, so that a
-# busy machine does not cause a freeze.
+# After a full collection that takes longer than this, the surviving objects are frozen
+# (`gc.freeze`). The limit is in CPU time, so that a busy machine does not cause a freeze.
 MAX_PASS_NS: Final = 2_000_000
 # Full passes also run on a timer, because a few reference cycles can hold large buffers without
 # ever reaching an allocation threshold.
@@ -38,7 +38,7 @@ _pass_began_ns = 0
 
 
 def tune_collector() -> None:
-    """Set up the process's collector for a server, and freeze what the imports have created.
+    """Tune the garbage collector for a server, and exempt all existing objects from collection.
 
     The caller must also call ``gc.collect()`` every ``FULL_PASS_INTERVAL_SECONDS``.
     """

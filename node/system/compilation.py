@@ -1,6 +1,6 @@
 """Which code this process runs: the C extensions or their Python fallbacks.
 
-This is the only place that decides. Every module with a fallback asks :data:`USE_C`.
+The choice is made only here. Every module with a fallback checks :data:`USE_C`.
 
 | installation                  | core        | extensions |
 | ----------------------------- | ----------- | ---------- |

@@ -159,7 +159,7 @@ class Files:
         reading, writing = os.pipe()
         os.set_blocking(reading, False)
         if sys.platform == "linux":
-            with contextlib.suppress(OSError):  # the user's limit on pipe memory may be reached
+            with contextlib.suppress(OSError):  # fails at the user's limit on pipe memory
                 fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, PIPE_SIZE)
         return reading, writing
 

@@ -33,7 +33,8 @@ _BUILTIN_BYTES: Final = {
     list: 5 * _WORD_BYTES,
     dict: 6 * _WORD_BYTES,
 }
-# Compiled code stores an int of this size as a reference with the lowest bit set.
+# An int too large for a machine word. Code compiled by mypyc stores such an int as a pointer with
+# the lowest bit set.
 _LARGE_INT: Final = 1 << 100
 
 CAN_MOVE: Final = (
@@ -81,7 +82,7 @@ def measure_heap() -> HeapUsage:
 
 
 def release_pages() -> int:
-    """Release up to 2 MB of dirty pages. Return the bytes released, or 0 if none are left."""
+    """Return up to 2 MB of free pages to the system. Return their size, or 0 if none are left."""
     return heap.release(False) if USE_C else 0
 
 
@@ -99,8 +100,8 @@ def find_layout(sample: object) -> dict[str, int]:
     classes do not publish their offsets, so this function searches the sample's bytes for the
     address of each attribute.
 
-    The sample's attributes must all be set, to different objects or to None, and are overwritten.
-    Raises TypeError if instances may have references that cannot be found.
+    The sample's attributes must all be set, to different objects or to None. This function may
+    overwrite them. Raises TypeError if instances may have references that cannot be found.
     """
     cls = type(sample)
     if cls.__dictoffset__ or cls.__weakrefoffset__:
@@ -113,8 +114,8 @@ def find_layout(sample: object) -> dict[str, int]:
         if getattr(sample, name) is None:
             # Replace None with a unique object. Python orders slots by name rather than as in
             # `names`, so two slots that both hold None could be confused. A compiled class may
-            # reject the object with TypeError. That is harmless, because it stores its attributes
-            # in the order of `names`.
+            # reject the object with TypeError. That is harmless, because such a class stores its
+            # attributes in the order of `names`.
             with contextlib.suppress(TypeError):
                 setattr(sample, name, object())
         elif type(getattr(sample, name)) is int:

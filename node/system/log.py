@@ -151,7 +151,7 @@ class Log:
         self._send(level, message)
 
     def raw(self, level: int, text: str) -> None:
-        """Write text without the prefix, such as the banner."""
+        """Write text, such as the startup banner, without the prefix of PID, role and date."""
         if level < self.level:
             return
         self._append(f"{text}\n")

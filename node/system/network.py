@@ -99,7 +99,7 @@ class Network(Connector, Protocol):
         ...
 
     def open_wire(self, sock: socket.socket) -> Wire:
-        """Return a wire for a client's socket, which must be non-blocking."""
+        """Return a :class:`.wire.Wire` that reads and writes a client's non-blocking socket."""
         ...
 
     def count_undelivered(self, sock: socket.socket) -> int:

@@ -62,7 +62,7 @@ if sys.platform == "linux":
         from sentrio.node.native.sockets import Epoll
 
         class _FastEpoll(_Epoll):
-            """Epoll with a cheaper ``poll``, which runs once per batch."""
+            """Epoll with a cheaper ``poll``, which the server calls for each batch of requests."""
 
             def __init__(self) -> None:
                 super().__init__()

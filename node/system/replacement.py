@@ -47,8 +47,9 @@ def recover(content: bytes) -> bytes:
         with contextlib.suppress(ValueError, zlib.error):
             return zlib.decompress(b64decode(journal[:-2], validate=True))
     half = len(content) // 2
-    # Without a valid journal, the first half holds the old content, padded with zeros. But if
-    # another program wrote the trailing zeros, the text may extend into the second half.
+    # There is no valid journal line (see the module's docstring), so the write stopped before it
+    # changed the old content. The first half holds that content, padded with zeros. But if another
+    # program wrote the trailing zeros, the text may extend into the second half.
     return (content if content[half - 1] else content[:half]).rstrip(b"\0")
 
 
@@ -62,13 +63,15 @@ def restore_file(
 ) -> bytes:
     """Return the file's content, and repair the file if its last write was interrupted.
 
-    Only the program that owns the file calls this, when it starts. The repair removes the journal,
-    so that the file shows what is in effect and can be edited. `warn` is called with the outcome of
-    a repair. Raises OSError if the file cannot be read.
+    Only the program that owns the file calls this, when it starts. An interrupted write leaves a
+    journal line with the previous content in the file. The repair restores that content and removes
+    the line, so that the file shows what is in effect and can be edited. `warn` is called with the
+    outcome of a repair. Raises OSError if the file cannot be read.
     """
     found = files.read_all(path)
     content = recover(found)
-    # A binary file that was named by mistake may end with zeros of its own: leave it alone.
+    # If `path` names a binary file by mistake, its trailing zeros are not the sign of an
+    # interrupted write. Leave such a file alone.
     if found == content or (b"\0" in content and NOTICE not in found):
         return content
     try:

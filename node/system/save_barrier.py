@@ -47,7 +47,7 @@ class SaveBarrier(Generic[Message]):
             self._unsaved = 0
 
     def send(self, message: Message) -> None:
-        """Post the message, now or when the last save is complete."""
+        """Post the message now or, if a save is pending, when the latest save is complete."""
         if self._unsaved:
             self._held.append((self._unsaved, message))
         else:

@@ -42,7 +42,7 @@ class StallWatch(Protocol):
         """
 
     def stop(self) -> None:
-        """End the thread and the reporter, if they are running."""
+        """End the watching thread and the process that reports stalls, if they are running."""
 
     def note_progress(self) -> None:
         """Note that the server has returned to its event loop."""
@@ -50,13 +50,14 @@ class StallWatch(Protocol):
     def mark(self, stream: int, index: int, /) -> None:
         """Record which request is now running, for stall reports.
 
-        The request is identified by the tag of its recorded request stream and its index in that
-        stream. ``stream`` is 0 if there is no request to report.
+        ``stream`` identifies the recorded sequence of requests to which the request belongs, and
+        ``index`` is its position in that sequence. ``stream`` is 0 if there is no request to
+        report.
         """
 
 
 class Sampler:
-    """Decides which samples show a stall.
+    """Decides at each periodic check (a sample) whether the server's thread has stalled.
 
     The server's thread calls :meth:`note_progress` and :meth:`mark`. The watching thread calls
     :meth:`take_sample`.
@@ -76,7 +77,7 @@ class Sampler:
         self._request = (stream, index)
 
     def take_sample(self, cpu_ms: int) -> bytes:
-        """Return a line for the reporter if the server has stalled, or else b"".
+        """Return a line for the reporter process if the server has stalled, or else b"".
 
         ``cpu_ms`` is the total CPU time of the process so far.
         """

@@ -184,7 +184,10 @@ class _Library:
             )
 
     def _belongs_to(self, context: ssl.SSLContext) -> bool:
-        """Return whether ``_context`` points to the SSL_CTX of ``context``, judging by options."""
+        """Return whether ``_context`` points to the SSL_CTX of ``context``.
+
+        The check is that OpenSSL reports the same option bits as ``context.options``.
+        """
         get_options = _find("SSL_CTX_get_options")
         get_options.restype = ctypes.c_uint64
         return bool(get_options(self._context) == context.options)

@@ -32,7 +32,7 @@ MAX_CONTROL_BYTES: Final = 16 * 1024
 
 
 class TlsWire:
-    """A wire that encrypts. It does not own the socket.
+    """A :class:`.wire.Wire` that encrypts with TLS. It does not own the socket.
 
     After :meth:`send` has raised BlockingIOError, the next call must begin with the same data. That
     data is already encrypted, and counts as sent only once the socket has accepted all of it.

@@ -47,7 +47,7 @@ class Wire(Protocol):
 
 
 class SocketWire:
-    """A wire over Python's socket, or an object with the same methods."""
+    """A :class:`Wire` over a Python socket, or over an object with the same methods."""
 
     __slots__ = ("receive", "send")
     can_fill = False
@@ -64,7 +64,7 @@ class SocketWire:
 
 
 class DescriptorWire:
-    """A wire over the descriptor of a non-blocking socket, such as one of trio's."""
+    """A :class:`Wire` over the descriptor of a non-blocking socket, such as one of trio's."""
 
     __slots__ = ("receive", "send")
     can_fill = False
@@ -80,7 +80,7 @@ class DescriptorWire:
         raise NotImplementedError
 
 
-# Creates the fastest available kind of wire for a socket.
+# Creates the fastest available implementation of `Wire` for a socket.
 open_wire: Callable[[socket.socket], Wire] = SocketWire
 if USE_C:
     from sentrio.node.native import sockets

@@ -15,7 +15,7 @@ SUMMARY: Final = "summary"
 
 
 class Metric:
-    """A metric: its name without the prefix, its kind, and its help text.
+    """A metric: its name without the prefix ``redis_``, its kind, and its help text.
 
     ``field`` names the field of INFO or CLUSTER INFO that is the metric's value. It is empty if the
     value is computed in another way; then the metric may have ``labels``.

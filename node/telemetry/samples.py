@@ -18,8 +18,8 @@ ALWAYS_REPORTED: Final = 16
 class Sample(NamedTuple):
     """A value of a metric.
 
-    ``name`` has no prefix. ``suffix`` distinguishes the samples of a summary (``_sum``,
-    ``_count``).
+    ``name`` is the metric's name without the prefix ``redis_``. ``suffix`` distinguishes the
+    samples of a summary (``_sum``, ``_count``).
     """
 
     name: str
@@ -29,7 +29,7 @@ class Sample(NamedTuple):
 
 
 def read_fields(fields: Fields) -> Iterator[Sample]:
-    """Yield the samples of single fields, and of fields that contain several values.
+    """Yield the metric samples for INFO fields. A field such as ``cmdstat_get`` gives several.
 
     Fields without a metric are ignored.
 

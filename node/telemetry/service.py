@@ -62,7 +62,7 @@ class TimeSlicer:
 
 
 class _Connection:
-    """A connection. ``idle`` is true while it waits for the start of a request."""
+    """An HTTP client's connection. ``idle`` is true while it waits for the start of a request."""
 
     def __init__(self) -> None:
         self.scope = trio.CancelScope()
@@ -70,7 +70,7 @@ class _Connection:
 
 
 class HttpService:
-    """Serves listening sockets until it is cancelled.
+    """Serves metrics and health checks over HTTP on listening sockets, until it is cancelled.
 
     ``collect`` returns the samples of a scrape. It receives a pause function, which it must await
     between small steps. ``unready_reason`` returns why the server is not ready, or an empty string.
@@ -87,7 +87,8 @@ class HttpService:
         self._unready_reason = unready_reason
         self.connections: dict[_Connection, None] = {}  # least recently used first
         self._one_scrape = trio.Lock()
-        self._descriptors: set[int] = set()  # all open sockets, for `abandon`
+        # All open sockets, so that a forked child can close them (`abandon`).
+        self._descriptors: set[int] = set()
 
     def abandon(self) -> None:
         """Close the parent's sockets in a forked child."""

@@ -113,7 +113,7 @@ class Telemetry(Component):
     # Samples.
 
     async def collect(self, pause: Pause) -> list[Sample]:
-        """Return all samples. Awaits ``pause`` between steps."""
+        """Return the samples of all metrics. Awaits ``pause`` between steps, so other tasks run."""
         samples: list[Sample] = []
         info: dict[str, object] = {}
         for collect in self._collectors():

@@ -61,12 +61,14 @@ if TYPE_CHECKING:
 # The minimum interval between the polls of all nodes that `ClusterMonitor.suspect` triggers.
 MIN_POLL_ALL_INTERVAL_MS: Final = 200
 
-# The minimum interval between two announcements of a new catalog epoch, per node in the cluster.
+# This value times the number of nodes is the minimum interval between notifications to the nodes
+# that the cluster's catalog (its list of nodes and slots) has changed.
 ANNOUNCEMENT_MS_PER_NODE: Final = 3
-# How long a large cluster's announcement of a new catalog epoch may be delayed while other shards
-# are failing over.
+# In a large cluster, how long after a master's SDOWN the notification of a catalog change may be
+# delayed to wait for that master's failover.
 MAX_ANNOUNCEMENT_DELAY_MS: Final = 1_000
-# How long a node must be SDOWN before the other nodes are told. Most failovers take less.
+# How long a node must be SDOWN before replies to SYNC-CATALOG report it to the other nodes. Most
+# failovers take less time than this.
 REPORT_DELAY_MS: Final = 1_000
 
 
@@ -135,7 +137,11 @@ class ClusterMonitor:
             self._machine.hello.publish_in_cluster(cluster)
 
     def suspect(self, master: Master) -> None:
-        """Poll all nodes of a master's cluster now: an INFO or hello contradicts the topology."""
+        """Recheck the topology of a master's cluster, for example after an INFO contradicts it.
+
+        Poll all nodes now, unless that was just done, or the topology comes from the cluster's
+        catalog on this sentinel.
+        """
         cluster = master.cluster
         now = self._machine.now
         if cluster is not None:
@@ -162,8 +168,8 @@ class ClusterMonitor:
         shard = cluster.registry.of(node.id) if node is not None else None
         if node is None or shard is None:
             return masters.get(hello.master_name)
-        # Compare names only if the node is the shard's master here too. Otherwise one of the two
-        # sentinels is out of date.
+        # Reconcile the shard's name only if both sentinels consider this node the shard's master.
+        # Otherwise one of the two sentinels is out of date.
         if shard.master == node.id:
             names = cluster.registry.reconcile_name(hello.master_name, node.id, cluster.shard_ids)
             self._rename(cluster, names)
@@ -173,7 +179,8 @@ class ClusterMonitor:
         """Process another sentinel's report of a shard's master and its config epoch.
 
         If the report differs from what this sentinel knows, poll the cluster. Adopt the report
-        directly only if this sentinel can reach none of the nodes.
+        directly only if this sentinel can reach none of the nodes, and does not take the topology
+        from the cluster's catalog.
         """
         address = master.current_address
         same = hello.master_port == address.port and self._machine.is_host(
@@ -204,9 +211,11 @@ class ClusterMonitor:
     def process_catalog_request(
         self, request: CatalogRequest, has_changed: bool
     ) -> tuple[str, ...]:
-        """Record which catalog the requesting node's cluster uses, and apply any change to it.
+        """React to a node's SYNC-CATALOG request, updating the topology if the catalog changed.
 
-        Return the IDs of the cluster's nodes that have been SDOWN for at least REPORT_DELAY_MS.
+        The catalog is the list of a cluster's nodes and slots that the sentinels store. The request
+        also shows which catalog the node's cluster uses. Return the IDs of the cluster's nodes that
+        have been SDOWN for at least REPORT_DELAY_MS.
         """
         machine = self._machine
         for cluster in machine.state.clusters.values():
@@ -229,7 +238,10 @@ class ClusterMonitor:
         return ()
 
     def _announce_epoch(self, cluster: MonitoredCluster) -> None:
-        """Notify the nodes of a new catalog epoch. Larger clusters are notified less often."""
+        """Notify the nodes of a new epoch of the catalog (the cluster's list of nodes and slots).
+
+        Larger clusters are notified less often.
+        """
         machine = self._machine
         acceptor = machine.state.catalogs.get(cluster.catalog)
         if acceptor is None or acceptor.catalog.epoch == cluster.announced_epoch:
@@ -254,8 +266,9 @@ class ClusterMonitor:
     def _find_catalog(self, cluster: MonitoredCluster) -> CatalogTopology | None:
         """Return the topology of a cluster's catalog, or None if it does not cover the cluster.
 
-        The catalog covers the cluster if it has an IP for each of its nodes, and knows every node
-        and every slot-owning shard in the latest reply to CLUSTER NODES.
+        The catalog is the list of nodes and slots that the sentinels store. It covers the cluster
+        if it has an IP for each of its nodes, and knows every node and every slot-owning shard in
+        the latest reply to CLUSTER NODES.
         """
         state = self._machine.state
         acceptor = state.catalogs.get(cluster.catalog)
@@ -278,7 +291,11 @@ class ClusterMonitor:
     # Applying the nodes' views (CLUSTER NODES) to the monitored masters.
 
     def follow(self, cluster: MonitoredCluster) -> None:
-        """Update the topology from the nodes' views, then the monitored masters and replicas."""
+        """Rebuild a cluster's topology, and update the monitored masters and replicas to match.
+
+        The topology comes from the cluster's catalog on this sentinel if the catalog lists all
+        nodes. Otherwise it is merged from the nodes' replies to CLUSTER NODES (their views).
+        """
         machine = self._machine
         cluster.dirty = False
         before = cluster.topology
@@ -323,7 +340,7 @@ class ClusterMonitor:
                 del cluster.polls[key]
 
     def advance_takeovers(self, cluster: MonitoredCluster) -> None:
-        """Advance the takeovers in progress, after a node has sent its view."""
+        """Advance the cluster's replica promotions, after a node has replied to CLUSTER NODES."""
         machine = self._machine
         for shard in cluster.registry.shards.values():
             master = machine.state.masters.get(shard.name)
@@ -439,7 +456,7 @@ class ClusterMonitor:
         return master
 
     def _may_follow(self, master: Master, node: MergedNode) -> bool:
-        """Return whether to adopt a shard's master from the topology now.
+        """Return whether to accept ``node``, the shard's master in the topology, as master now.
 
         During a failover that this sentinel leads, return False if the topology shows the old
         master or the promoted replica. If it shows any other master, abort the failover and return
@@ -453,7 +470,7 @@ class ClusterMonitor:
         if promoted is not None and promoted.node_id == node.id:
             return False  # the failover itself adopts the promoted replica
         if node.id == master.node_id and master.failover_state > SEND_SLAVEOF_NOONE:
-            return False  # the old master is back at another address, after the takeover began
+            return False  # the old master changed its address after the promotion began
         self._machine.failover.abort(
             master, "-failover-abort-master-changed", election.MASTER_CHANGED
         )

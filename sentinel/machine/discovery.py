@@ -84,7 +84,7 @@ class InstanceDiscovery:
         return peer
 
     def _remove_former(self, master: Master, address: InstanceAddress) -> None:
-        """Remove the known sentinel at ``address`` from all masters, as a new one is there now."""
+        """Remove the sentinel known at ``address`` from all masters: another has replaced it."""
         for other in master.peers.values():
             if other.address.is_same(address):
                 self._machine.emit_event("notice", "+sentinel-invalid-addr", other)
@@ -95,7 +95,7 @@ class InstanceDiscovery:
                 return
 
     def _move_others(self, peer: Peer) -> None:
-        """Move a sentinel's records for other masters to its new address and link."""
+        """Copy the address and link of ``peer`` to that sentinel's records for other masters."""
         machine = self._machine
         moved = 0
         for master in self._state.masters.values():

@@ -46,8 +46,9 @@ JITTER_MS: Final = 20  # the maximum random delay added to a sentinel's turn to 
 RETRY_BACKOFF_MS: Final = 200
 MAX_BACKOFF_DOUBLINGS: Final = 8
 # The next three constants apply only to masters with an in-sync set.
-# In the first attempt, each sentinel's turn to start an election lasts this many times longer,
-# because the first sentinel may be busy saving its votes for other shards.
+# Sentinels take turns at starting an election. In the first attempt, the delay between two turns is
+# multiplied by this factor, because the sentinel that goes first may be busy saving its votes for
+# other shards.
 FIRST_TURN_FACTOR: Final = 3
 MEMBER_BACKOFF_DIVISOR: Final = 8  # the backoff after a lost election is divided by this
 # The delay before retrying the promotion of the same in-sync replica, or before starting a failover
@@ -75,7 +76,7 @@ class LeaderElection:
     # The voter's side of an election.
 
     def vote(self, master: Master, epoch: int, run_id: str) -> None:
-        """Vote for a candidate, unless already voted in ``epoch`` or a newer epoch is known.
+        """Vote for a candidate, unless this sentinel has voted in ``epoch`` or knows a newer one.
 
         Afterwards ``master.leader`` and ``leader_epoch`` hold the new vote, or the previous vote if
         the request was refused. (``sentinelVoteLeader``.)
@@ -98,7 +99,7 @@ class LeaderElection:
             master.turn_at = 0
 
     def record_candidate(self, master: Master, run_id: str) -> None:
-        """Record that a candidate considers the master down, since it asks for a vote."""
+        """Count a candidate's request for a vote as its report that the master is down."""
         peer = master.peers.get(run_id)
         if peer is not None:
             peer.flags |= MASTER_DOWN
@@ -107,7 +108,11 @@ class LeaderElection:
     # The candidate's side of an election.
 
     def start_if_needed(self, master: Master) -> None:
-        """Begin a failover, if the master is in ODOWN and it is this sentinel's turn."""
+        """Begin a failover, if the master is in ODOWN and it is this sentinel's turn.
+
+        The sentinels take turns at starting an election (:meth:`_delay`), so that they rarely split
+        the vote.
+        """
         if not master.has(O_DOWN) or master.has(FAILOVER_IN_PROGRESS):
             master.turn_at = 0
             return
@@ -212,7 +217,8 @@ class LeaderElection:
     def _delay(self, master: Master) -> int:
         """Return the milliseconds until this sentinel's turn to start an election.
 
-        The delay grows with the number of sentinels ahead in the order, and with lost elections.
+        The reachable sentinels take turns in the order of their run IDs, so the delay grows with
+        the number of sentinels ahead of this one. A random backoff is added after a lost election.
         """
         random = self._machine.random
         ids = [self._state.my_id]

@@ -61,8 +61,8 @@ if TYPE_CHECKING:
 # How long to wait for the replicas to report their offsets after the master has failed.
 FRESH_INFO_TIMEOUT_MS: Final = 500
 RETRY_INTERVAL_MS: Final = 1_000  # the delay before retrying a promotion that had no effect
-# How long to wait for the shard's record to name the selected in-sync replica as the master, before
-# another in-sync replica is tried. The replica itself gives up after 5 s.
+# How long to wait until the sentinels have recorded the selected in-sync replica as the shard's
+# master, before another in-sync replica is tried. The replica itself gives up after 5 s.
 RECORD_TIMEOUT_MS: Final = 6_000
 
 
@@ -124,8 +124,8 @@ class FailoverLeader:
             master.promoted = None
         self._enter(master, NONE)
         if master.leader == self._machine.state.my_id:
-            # Set the reason only if this sentinel's last vote was for itself. After a vote for
-            # another candidate, the reason VOTED must be kept.
+            # Record the reason only if this sentinel's last vote was for itself. A vote for another
+            # candidate sets the reason VOTED, which must stay to give that candidate time.
             master.abort_reason = reason
         if has_in_sync_set(master):
             self._machine.wake()  # the next attempt may be due at once
@@ -174,7 +174,7 @@ class FailoverLeader:
         return not master.has(FAILOVER_IN_PROGRESS)
 
     def _awaits_fresh_info(self, master: Master) -> bool:
-        """Return whether to wait for the current offset of a replica that could be selected."""
+        """Request INFO from candidate replicas whose offsets are stale; return whether to wait."""
         machine = self._machine
         if self._age(master) >= FRESH_INFO_TIMEOUT_MS:
             return False
@@ -234,7 +234,11 @@ class FailoverLeader:
             self.promotion_of(master).begin(replica)
 
     def _has_failed(self, replica: ReplicaInstance) -> bool:
-        """Return whether the replica being promoted has left the in-sync set or is too slow."""
+        """Return whether the replica being promoted has left the in-sync set or is too slow.
+
+        A slow replica counts as failed only if the master is down and another in-sync replica
+        exists.
+        """
         master = replica.master
         if replica.sync is None or not has_in_sync_set(master):
             return False
@@ -331,7 +335,7 @@ class FailoverLeader:
         self.finish(master)
 
     def finish(self, master: Master) -> None:
-        """Monitor the new master, if the failover has reached its last state.
+        """Switch to monitoring the new master, if the failover has reached its last state.
 
         This replaces the master's replica records, so it must not be called while iterating over
         them. (``sentinelFailoverSwitchToPromotedSlave``.)

@@ -47,7 +47,8 @@ from sentrio.sentinel.machine.sync_status import DEPOSED, LOADING, STALLED
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
 
-# Another sentinel's report that a master is down expires after this many ask periods.
+# Another sentinel's report that a master is down expires after this multiple of
+# `Timings.ask_period`, the usual interval between requests for such reports.
 REPORT_VALIDITY_PERIODS: Final = 5
 MIN_ASK_INTERVAL_MS: Final = 25
 # The minimum interval between requests to another sentinel while the master refuses connections. It
@@ -84,7 +85,11 @@ class DownDetector:
             instance.flags &= ~(S_DOWN | SCRIPT_KILL_SENT)
 
     def _is_unverified(self, instance: Instance) -> bool:
-        """Return whether an instance may only seem silent because this sentinel was stalled."""
+        """Return whether an instance may only seem silent because this sentinel was stalled.
+
+        Masters with an in-sync set are exempt, because :meth:`discount_stall` has extended their
+        timeouts instead.
+        """
         is_discounted = isinstance(instance, Master) and has_in_sync_set(instance)
         return self._machine.stalled and not is_discounted
 
@@ -144,7 +149,8 @@ class DownDetector:
         """Handle an instance that has begun to refuse connections.
 
         For a master with synchronous replication, ask its replicas whether their links are still
-        up. For a replica that is being promoted, request a tick.
+        up. For a replica that is being promoted under synchronous replication, run the state
+        machine's next tick at once, so that the replica is marked as down.
         """
         if isinstance(instance, Master) and instance.has_served:
             self._machine.monitoring.request_replica_info(instance)
@@ -154,8 +160,9 @@ class DownDetector:
             self._machine.wake()
 
     def _is_dead(self, master: Master) -> bool:
-        # The `has_served` check gives a master the usual timeout to begin listening when the whole
-        # deployment is starting.
+        # Refused connections count only once this sentinel has seen the shard with a working master
+        # (`has_served`). So while the whole deployment is starting, a master gets the usual timeout
+        # to begin listening.
         since = master.link.refused_at
         if not since or not master.has_served or not has_in_sync_set(master):
             return False
@@ -231,7 +238,7 @@ class DownDetector:
         """Return the milliseconds between two IS-MASTER-DOWN-BY-ADDR requests to a sentinel.
 
         While this sentinel waits for the ODOWN quorum or for votes, the interval starts short and
-        grows. Otherwise it is the ask period, as in Redis.
+        grows. Otherwise it is ``Timings.ask_period``, as in Redis.
         """
         period = self._timings.ask_period
         if master.failover_state == WAIT_START:

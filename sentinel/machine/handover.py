@@ -60,7 +60,7 @@ class Handovers:
         self._promotion = promotion
 
     def is_wanted(self, master: Master) -> bool:
-        """Return whether a failover begins with a handover."""
+        """Return whether a failover should begin by sending FAILOVER to the master (a handover)."""
         return master.cluster is None and (
             master.has(COORDINATED_FAILOVER) or can_hand_over(master)
         )
@@ -98,7 +98,7 @@ class Handovers:
             master.handover_state = WAITING  # the state from the last INFO is stale now
 
     def advance(self, replica: ReplicaInstance) -> None:
-        """Fall back or abort if the handover has failed.
+        """If the handover has failed, promote the replica without its master's help, or abort.
 
         A successful handover is ended by :meth:`.failover.FailoverLeader.promoted`.
         """
@@ -108,9 +108,9 @@ class Handovers:
         has_ended = master.handover_accepted and master.handover_state == NO_FAILOVER
         if has_ended and master.role_reported == "master" and not master.handover_ended_at:
             master.handover_ended_at = machine.now
-        # A master that reports no failover may also have handed its role over and then restarted,
-        # perhaps without data. Only a later INFO from the replica proves that the replica has not
-        # taken over.
+        # A master that reports no FAILOVER in progress has usually given up. But it may also have
+        # handed its role over and then restarted, perhaps without data. Only a later INFO from the
+        # replica proves that the replica has not taken over.
         if 0 < master.handover_ended_at < replica.info_refreshed:
             if master.handover_ended_at - replica.promotion_sent_at < CATCH_UP_TIMEOUT_MS:
                 self._fall_back(replica, "the replica has rejected the master. Is masterauth set?")
@@ -125,7 +125,7 @@ class Handovers:
                 self._abort(master, "the servers have not swapped their roles")
 
     def cancel(self, master: Master) -> None:
-        """End a handover, if there is one, so that the master accepts writes again."""
+        """Abort the master's FAILOVER command, if it was sent one, so that writes resume."""
         if master.has(HANDOVER) and master.link.commands_open:
             self._machine.request(master, [self._machine.command(master, "FAILOVER"), b"ABORT"])
         master.flags &= ~HANDOVER

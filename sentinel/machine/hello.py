@@ -44,9 +44,8 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
 
 FIELDS: Final = 8
-DEDUPLICATION_DIVISOR: Final = (
-    4  # a duplicate hello is ignored for this fraction (1/n) of the publish period
-)
+# A repeated hello is ignored for the period between hellos divided by this number.
+DEDUPLICATION_DIVISOR: Final = 4
 MAX_RECENT_HELLOS: Final = 4096
 NEVER: Final = -(1 << 62)
 MAX_EPOCH: Final = (1 << 64) - 1
@@ -138,7 +137,11 @@ class Hellos:
     # Sending.
 
     def publish_if_due(self, instance: Instance) -> None:
-        """Publish a hello to an instance once per period, unless it is a node of a cluster."""
+        """Publish a hello to an instance once per period.
+
+        The nodes of a cluster are skipped, and so are its sentinels if it uses synchronous
+        replication. :meth:`publish_in_cluster` sends their hellos.
+        """
         cluster = _master_of(instance).cluster
         if cluster is not None and (_master_of(instance).sync or not isinstance(instance, Peer)):
             return
@@ -224,7 +227,11 @@ class Hellos:
             cluster.hellos_sent = 0
 
     def publish_soon(self, master: Master) -> None:
-        """Publish a hello to all instances of a master now, since its configuration has changed."""
+        """Announce a master's changed configuration now, to its servers and the other sentinels.
+
+        Nothing is sent for a cluster whose topology comes from its catalog, which the sentinels
+        store.
+        """
         is_cataloged = master.cluster is not None and master.cluster.is_cataloged
         for instance in () if is_cataloged else master.instances():
             instance.last_hello_sent = 0

@@ -33,7 +33,10 @@ MAX_IDS: Final = 256  # the number of run IDs and replication IDs remembered per
 
 
 class Identities:
-    """Learns the IDs of each master and its replicas, in order to recognize foreign servers."""
+    """Recognizes foreign servers: unrelated servers that have taken over a monitored address.
+
+    For that purpose, it learns the run IDs and replication IDs of each master and its replicas.
+    """
 
     def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
@@ -41,7 +44,8 @@ class Identities:
     def check(self, instance: Master | ReplicaInstance, info: InstanceInfo) -> bool:
         """Return whether an INFO reply comes from the monitored master or one of its replicas.
 
-        If it comes from a foreign server, the instance counts as down.
+        If the reply comes from an unrelated server that now has the address, the instance counts as
+        down.
         """
         master = instance.master if isinstance(instance, ReplicaInstance) else instance
         if master.cluster is not None:
@@ -97,8 +101,8 @@ class Identities:
         if any(self._is_member(master, host, port) for host, port in partners):
             _learn(master, ids)
             return False
-        # If the master has no known replicas, unknown replicas do not prove that the server is
-        # foreign. They may be the master's first replicas.
+        # If the master has no known replicas, unknown replicas do not prove that the server belongs
+        # to another deployment. They may be the master's first replicas.
         return bool(partners) and bool(master.replicas)
 
     def _is_member(self, master: Master, host: str, port: int) -> bool:

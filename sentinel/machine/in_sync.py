@@ -19,7 +19,10 @@ from sentrio.sentinel.machine.sync_status import SyncStatus
 
 
 def find_status(master: Master, server: Master | ReplicaInstance) -> SyncStatus | None:
-    """Return a server's sync status, or None if it is down or has none for the master's shard."""
+    """Return the synchronous replication status from a server's last INFO.
+
+    Return None if the server is down, or has reported no status for the shard of ``master``.
+    """
     status = server.sync
     if status is None or status.shard != master.sync_shard:
         return None
@@ -28,7 +31,7 @@ def find_status(master: Master, server: Master | ReplicaInstance) -> SyncStatus 
 
 
 def _list_statuses(master: Master) -> list[SyncStatus]:
-    """Return the last sync status of the master and of each replica that is up."""
+    """Return the synchronous replication status of the master and of each replica that is up."""
     found = [master.sync, *(find_status(master, each) for each in master.replicas.values())]
     return [status for status in found if status is not None]
 
@@ -46,15 +49,16 @@ def is_synchronous(cluster: MonitoredCluster, state: SentinelState) -> bool:
 def has_in_sync_set(master: Master) -> bool:
     """Return whether only the members of an in-sync set may replace a master."""
     known = [(status.epoch, status.has_set) for status in _list_statuses(master)]
-    # Ignore the stored record if the master now replicates asynchronously. The record is then left
-    # over from before the master was restarted without synchronous replication.
+    # Ignore this sentinel's record of the in-sync set if the master now replicates asynchronously.
+    # The record is then left over from before the master was restarted without synchronous
+    # replication.
     if master.record is not None and not is_async(master):
         known.append((master.record.epoch, bool(master.record.members)))
     return max(known, default=(0, False))[1]
 
 
 def is_outdated(master: Master, status: SyncStatus) -> bool:
-    """Return whether a node's sync status is older than the shard record on this sentinel."""
+    """Return whether a node's INFO shows an older in-sync set than this sentinel has stored."""
     return master.record is not None and status.epoch < master.record.epoch
 
 

@@ -40,7 +40,7 @@ class InstanceInfo:
         self.run_id = ""
         self.ids: list[str] = []  # the run ID, and the current and previous replication ID
         self.role = ""
-        self.replicas: list[Address] = []  # the replicas that a master lists
+        self.replicas: list[Address] = []  # the replicas that a master lists in its INFO
         self.master_link_down_time = 0  # milliseconds; negative if the link has never been up
         self.failover_state = ""  # the state of the FAILOVER command; "" before Redis 6.2
         self.has_keys = False  # whether any database has keys

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 ATTEMPTS_BEFORE_SDOWN: Final = 4  # connection attempts within down-after-milliseconds
 MIN_RECONNECT_INTERVAL_MS: Final = 100  # the minimum interval between attempts to reconnect
 # The minimum time allowed for opening a connection. It is long enough for a busy server to complete
-# a TLS handshake. The driver has a much shorter timeout for the TCP connection itself.
+# a TLS handshake. `OutboundConnections` has a much shorter timeout for the TCP connection itself.
 MIN_CONNECT_TIMEOUT_MS: Final = 10_000
 # The minimum interval between the quick reconnects that test whether a master is dead.
 MIN_PROBE_INTERVAL_MS: Final = 5
@@ -82,7 +82,7 @@ class InstanceLinks:
             self._driver.open(link, "messages")
 
     def connect_now(self, instance: Instance) -> None:
-        """Begin to open missing connections, without waiting for the next attempt."""
+        """Begin to open missing connections now, ignoring the reconnect interval."""
         instance.link.last_attempt = 0
         self.maintain(instance)
 
@@ -94,8 +94,9 @@ class InstanceLinks:
         usual = min(period, max(MIN_RECONNECT_INTERVAL_MS, min_down_after // ATTEMPTS_BEFORE_SDOWN))
         user = link.users[0]
         if user.has_served if isinstance(user, Master) else user.has(PROMOTED) and user.sync:
-            # Retry quickly, with backoff, until a connection is refused. A dying process may close
-            # its connections first and still accept a new one.
+            # With synchronous replication, a refused connection shows that the server is dead. So
+            # retry quickly, with backoff. One attempt is not enough, because a dying process may
+            # close its connections first and still accept a new one.
             return min(usual, max(MIN_PROBE_INTERVAL_MS, link.last_attempt - link.ping_sent))
         return usual
 
@@ -234,7 +235,7 @@ class InstanceLinks:
             link.last_attempt = 0
 
     def drop_unresponsive(self, instance: Instance) -> None:
-        """Close connections that do not open, or that have gone silent.
+        """Close connections that take too long to open, or that have gone silent.
 
         (``sentinelCheckSubjectivelyDown``.)
         """

@@ -83,7 +83,8 @@ from sentrio.sentinel.machine.state import (
 )
 
 TICK_MS: Final = 100  # the maximum interval between ticks, unless all instances are healthy
-# With more masters than this, healthy masters are checked at most once per TICK_MS, not every tick.
+# With more masters than this, healthy masters are checked at most once per TICK_MS, even if a
+# failover causes more frequent ticks.
 MAX_MASTERS_PER_TICK: Final = 8
 # A tick that is overdue by more than this means that the sentinel itself was stalled. Instances
 # that seem silent are then not marked as down yet.
@@ -98,11 +99,11 @@ class InstanceRequest:
     """A request on a link's command connection.
 
     ``instance`` is the instance for which the request was sent, since several instances may share a
-    link. ``on_reply`` is called with the reply. If ``follows`` is set, the request must not
-    overtake earlier requests, even if it reveals no unsaved state. If ``is_urgent`` is set, the
-    request need not wait until the state is saved, because its effect does not depend on this
-    sentinel's unsaved state. A promotion under synchronous replication is an example
-    (:mod:`.records`).
+    link. ``on_reply`` is called with the reply. Most requests wait until the sentinel's state is
+    saved, but some, such as PING and INFO, may overtake them. If ``follows`` is set, the request
+    must not overtake. If ``is_urgent`` is set, the request need not wait until the state is saved,
+    because its effect does not depend on this sentinel's unsaved state. A promotion under
+    synchronous replication is an example (:mod:`.records`).
     """
 
     __slots__ = ("argv", "follows", "instance", "is_urgent", "on_reply")
@@ -142,7 +143,7 @@ class Driver(Protocol):
         """Close a connection, and report nothing about it to the state machine from now on."""
 
     def send(self, link: InstanceLink, request: InstanceRequest) -> None:
-        """Send a request, but not before all state that is unsaved now has been saved.
+        """Send a request, once any unsaved state that it depends on has been saved.
 
         The driver passes each reply to `SentinelMachine.process_reply`, in order. A request gets no
         reply if its connection is lost or closed.
@@ -278,7 +279,8 @@ class SentinelMachine:
         self.stalled = False
         self._enter(now)
         period = self.timings.ping_period
-        # Align to whole periods, so that the processes on one host wake up together.
+        # Align the next tick to a multiple of the PING period, so that the processes on one host
+        # wake up together.
         self._planned = now + (TICK_AFTER_STALL_MS if self.stalled else period - now % period)
         self.deadline = self._planned
         self._ticked = now
@@ -311,7 +313,7 @@ class SentinelMachine:
         return period * 3 // 4 if self.steady and self.now % period < TICK_MS else 0
 
     def _is_steady(self) -> bool:
-        """Return whether nothing needs attention before the next request is due."""
+        """Return whether all is healthy, so that no tick is needed until the next PING is due."""
         return (
             not self.tilt
             and all(map(self.cluster_monitor.poller.is_steady, self.state.clusters.values()))
@@ -433,14 +435,18 @@ class SentinelMachine:
         self.hello.process(payload)
 
     def admit_ballot(self, request: VoteRequest, now: int) -> bool:
-        """Return whether to vote on a node's SYNC-VOTE request (see :mod:`.records`)."""
+        """Return whether to vote on a node's request to change its shard's in-sync set.
+
+        See :meth:`.records.RecordFollower.admit_ballot`.
+        """
         self._enter(now)
         return self.records.admit_ballot(request)
 
     def process_vote(self, shard: str, now: int, *, is_new_client: bool = False) -> None:
-        """React to a SYNC-VOTE request from a shard's node, after the acceptor has handled it.
+        """React to a node's SYNC-VOTE request, which may have changed its shard's in-sync set.
 
-        ``is_new_client`` says whether this was the first request on the node's connection.
+        This sentinel's Paxos acceptor has already handled the request. ``is_new_client`` says
+        whether this was the first request on the node's connection.
         """
         self._enter(now)
         self.records.process_vote(shard, is_new_client=is_new_client)
@@ -448,9 +454,10 @@ class SentinelMachine:
     def process_catalog_request(
         self, request: CatalogRequest, has_changed: bool, now: int
     ) -> tuple[str, ...]:
-        """React to a SYNC-CATALOG request, after the catalog's acceptor has handled it.
+        """React to a node's SYNC-CATALOG request, which may have changed its cluster's topology.
 
-        Return the IDs of the cluster's nodes that are down.
+        This sentinel's Paxos acceptor has already handled the request. Return the IDs of the
+        cluster's nodes that are down.
         """
         self._enter(now)
         return self.cluster_monitor.process_catalog_request(request, has_changed)
@@ -509,7 +516,7 @@ class SentinelMachine:
             raise CommandRefused(f"ERR {error}") from None
 
     def begin(self, now: int) -> None:
-        """Start, once the state has been loaded; emits +monitor for each master and cluster.
+        """Start monitoring once the state is loaded; emits an event for each master and cluster.
 
         (``sentinelIsRunning``.)
         """
@@ -652,22 +659,22 @@ class SentinelMachine:
                 masters[master] = None
         return list(masters)
 
-    # Methods for the parts of the state machine, such as links, elections and failovers.
+    # Helpers that the state machine's components (links, election, failover and so on) call.
 
     def save(self) -> None:
         """Mark the state as unsaved: it has changed in a way that must survive a crash."""
         self.unsaved = True
 
     def wake(self) -> None:
-        """Request a tick at once."""
+        """Request a call of :meth:`tick` at once."""
         self._plan(self.now)
 
     def wake_soon(self) -> None:
-        """Request a tick within ``TICK_MS``, since an event may need attention."""
+        """Request a call of :meth:`tick` within ``TICK_MS``."""
         self._plan(self.now + TICK_MS)
 
     def wake_at(self, when: int) -> None:
-        """Request a tick no later than ``when``."""
+        """Request a call of :meth:`tick` no later than ``when``."""
         self._plan(max(when, self.now + 1))
 
     def _plan(self, when: int) -> None:

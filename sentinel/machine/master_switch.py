@@ -31,7 +31,7 @@ class MasterSwitch:
         """Monitor a master at another address (``sentinelResetMasterAndChangeAddress``).
 
         The old master is recorded as a replica, and is demoted as soon as it can be reached. The
-        other sentinels are kept.
+        master's list of other sentinels is kept.
         """
         machine = self._machine
         old = master.address

@@ -48,8 +48,8 @@ BUSY_PING_PERIOD_MS: Final = 100  # the PING period while an instance replies BU
 FAST_INFO_PERIOD_MS: Final = 1_000  # the INFO period while a role or master may change
 PROMOTION_INFO_PERIOD_MS: Final = 100  # the INFO period for the replica being promoted
 RECONF_INFO_PERIOD_MS: Final = 200  # the INFO period for replicas being repointed
-# With synchronous replication, the initial INFO period while a promotion is being recorded or a
-# master refuses connections. The period then backs off.
+# With synchronous replication, the initial INFO period for a replica that is being promoted, or
+# whose master refuses connections. The period then grows.
 MIN_INFO_PERIOD_MS: Final = 10
 
 # The only INFO sections that a sentinel needs. A master with an in-sync set is polled so often that
@@ -123,7 +123,7 @@ class Monitoring:
         if instance.has(HANDOVER):
             return PROMOTION_INFO_PERIOD_MS
         if not isinstance(instance, ReplicaInstance):
-            # A master that reports the replica role is polled more often.
+            # Poll a master more often if it reports the replica role.
             return (
                 min(period, FAST_INFO_PERIOD_MS) if instance.role_reported != "master" else period
             )
@@ -145,9 +145,9 @@ class Monitoring:
     ) -> None:
         """Send INFO, unless an earlier INFO is still awaiting its reply.
 
-        With ``behind``, always send INFO, and do not let it overtake earlier requests that wait for
-        a save. With ``even_if_pending``, send INFO unless the link has too many unanswered
-        requests.
+        With ``behind``, always send INFO, and do not let it overtake earlier requests that are held
+        until the sentinel's state is saved. With ``even_if_pending``, send INFO unless the link has
+        too many unanswered requests.
         """
         link = instance.link
         is_repeated = even_if_pending and link.pending < MAX_PENDING_COMMANDS

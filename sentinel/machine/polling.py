@@ -55,10 +55,12 @@ CATALOGED_PERIOD_MS: Final = 2_000
 FAILOVER_PERIOD_MS: Final = 200
 FAST_POLLING_MS: Final = 5_000  # how long all nodes are asked every second after a change
 REPLY_TIMEOUT_MS: Final = 5_000  # how long to wait for a reply to CLUSTER NODES
-VIEW_VALIDITY_MS: Final = 15_000  # how long a node's view stays valid without a new reply
+VIEW_VALIDITY_MS: Final = 15_000  # how long a node's last reply to CLUSTER NODES stays valid
 NEVER: Final = 1 << 62
 
-ENTRY: Final = ""  # the key of the probe to the entry node, whose ID is not known yet
+# The key in `MonitoredCluster.probes` for the node that was named in SENTINEL MONITOR-CLUSTER,
+# whose ID is not known yet.
+ENTRY: Final = ""
 SHARD_ID_LENGTH: Final = 40
 
 # The times of the last PING and PONG in CLUSTER NODES. They always change, and are removed before
@@ -67,14 +69,14 @@ _TIMES: Final = re.compile(rb" \d+ \d+ (\d+ (?:dis)?connected)")
 
 
 def cluster_of(instance: Instance) -> MonitoredCluster | None:
-    """Return the cluster that a master, a replica or a probe belongs to, or None."""
+    """Return the cluster that a node belongs to, or None if it is not a node of a cluster."""
     if isinstance(instance, ReplicaInstance):
         return instance.master.cluster
     return instance.cluster if isinstance(instance, Master) else None
 
 
 class ViewPoller:
-    """Polls the nodes of all clusters with CLUSTER NODES, and records their views."""
+    """Polls the nodes of all clusters with CLUSTER NODES, and records their replies (views)."""
 
     def __init__(self, machine: SentinelMachine, monitor: ClusterMonitor) -> None:
         self._machine = machine
@@ -84,7 +86,7 @@ class ViewPoller:
     # Requests.
 
     def advance(self, cluster: MonitoredCluster) -> None:
-        """Send the CLUSTER NODES requests that are due, and discard stale views."""
+        """Send the CLUSTER NODES requests that are due, and discard stale replies (views)."""
         machine = self._machine
         now = machine.now
         self._forget_old_views(cluster)
@@ -97,8 +99,9 @@ class ViewPoller:
             return
         period = self._period(cluster)
         early_send_ms = machine.early_send_ms
-        # Poll a large cluster less often if it has a catalog. The catalog will soon replace
-        # polling, and until then polling must not slow the nodes down.
+        # Poll a large cluster less often if it has a catalog (a list of nodes and slots on the
+        # sentinels). That catalog will soon supply the topology instead, and until then polling
+        # must not slow the nodes down.
         factor = max(1, len(reachable) // MAX_GOSSIP_VIEWS * 2) if cluster.catalog else 1
         for instance in reachable:
             wait = min(period * factor, SLOW_PERIOD_MS) if not instance.has(PROMOTED) else period
@@ -127,7 +130,7 @@ class ViewPoller:
         self._ask_if_due(cluster, instance, 0)
 
     def ask_again(self, cluster: MonitoredCluster, instance: Instance) -> int:
-        """Send CLUSTER NODES to a node now, even if a request is pending: its reply may be stale.
+        """Send CLUSTER NODES to a node now, even if an earlier request is still pending.
 
         Return the serial number of the new request, for :meth:`is_newer`.
         """
@@ -136,7 +139,7 @@ class ViewPoller:
         return self._serial
 
     def is_newer(self, cluster: MonitoredCluster, instance: Instance, number: int) -> bool:
-        """Return whether a node has replied to the request with that number or a later one."""
+        """Return whether a node has answered CLUSTER NODES request ``number`` or a later one."""
         return (
             instance.node_id in cluster.views
             and self.poll_of(cluster, instance).last_answered >= number
@@ -258,7 +261,7 @@ class ViewPoller:
         self._follow(cluster, instance)
 
     def _follow(self, cluster: MonitoredCluster, instance: Instance) -> None:
-        """Update the topology after a reply. In a large cluster, defer that to the next tick."""
+        """Update the topology after a node's reply, or, in a large cluster, at the next tick."""
         if cluster.is_cataloged and len(cluster.topology.nodes) > MAX_GOSSIP_VIEWS:
             self._monitor.advance_takeovers(cluster)  # the topology comes from the catalog
         elif len(cluster.views) <= MAX_GOSSIP_VIEWS or instance.has(PROMOTED):
@@ -284,7 +287,7 @@ class ViewPoller:
     def _verify_node_id(
         self, cluster: MonitoredCluster, instance: Instance, view: ReceivedView
     ) -> None:
-        """Check that the view comes from the node that is expected at the address.
+        """Check that a CLUSTER NODES reply comes from the node that is expected at the address.
 
         If another node answers there, the expected node counts as unreachable.
         """
@@ -304,7 +307,7 @@ class ViewPoller:
             self._machine.monitoring.ping(instance)
 
     def _put(self, cluster: MonitoredCluster, view: ReceivedView) -> None:
-        """Record a node's view as the newest one."""
+        """Store a node's CLUSTER NODES reply, last in ``cluster.views`` since it is the newest."""
         cluster.views.pop(view.own.id, None)
         cluster.views[view.own.id] = view
         cluster.view_confirmed_at[view.own.id] = self._machine.now
@@ -324,14 +327,14 @@ class ViewPoller:
                 self._follow(cluster, instance)
 
     def lost(self, link: InstanceLink) -> None:
-        """Discard the views of a link's nodes after its command connection was lost."""
+        """Discard a node's last CLUSTER NODES reply after its command connection was lost."""
         for instance in link.users:
             cluster = cluster_of(instance)
             if cluster is not None:
                 self._forget(cluster, instance.node_id)
 
     def _forget(self, cluster: MonitoredCluster, node_id: str) -> None:
-        """Discard a node's view."""
+        """Discard a node's last CLUSTER NODES reply (its view)."""
         if cluster.views.pop(node_id, None) is not None:
             del cluster.view_confirmed_at[node_id]
             cluster.dirty = True
@@ -349,7 +352,10 @@ class ViewPoller:
     # Probes: connections to nodes that are not monitored as a master or replica.
 
     def _update_probes(self, cluster: MonitoredCluster) -> None:
-        """Add the probes that are needed now, and remove all others."""
+        """Add the probes that are needed now, and remove all others.
+
+        A probe is a connection for polling a node that is not monitored as a master or replica.
+        """
         machine = self._machine
         wanted: dict[str, InstanceAddress] = {}
         topology = cluster.topology
@@ -385,13 +391,14 @@ class ViewPoller:
         probe.options.auth_user = cluster.options.auth_user
         probe.options.auth_pass = cluster.options.auth_pass
         probe.options.renamed_commands = cluster.options.renamed_commands
-        # These two values keep hellos and periodic INFO from being sent to the probe.
+        # A probe is only for polling the topology. These two values keep hellos and periodic INFO
+        # from being sent to its node.
         probe.last_hello_sent = NEVER
         probe.info_pending = True
         return probe
 
     def release_probes(self, cluster: MonitoredCluster) -> None:
-        """Close and remove all probes."""
+        """Close and remove all probes (connections to nodes that are polled but not monitored)."""
         for probe in cluster.probes.values():
             self._machine.links.release(probe)
         cluster.probes.clear()

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Promotion:
-    """Promotes replicas by SLAVEOF, and points other replicas to a master in the same way."""
+    """Uses SLAVEOF to promote replicas, and to point other replicas to a master."""
 
     # Whether the sentinel reconfigures replicas itself: it corrects a wrong role or master, and
     # points the other replicas to the promoted replica. In a cluster, the nodes do this.
@@ -31,7 +31,10 @@ class Promotion:
             self.propose(replica)
 
     def propose(self, server: Master | ReplicaInstance) -> None:
-        """Ask a node with synchronous replication to propose itself as the master."""
+        """Ask a node with synchronous replication to propose itself as the master.
+
+        The node becomes the master once a majority of the sentinels has accepted its proposal.
+        """
         # Send SLAVEOF in a transaction. Otherwise the node would not reply until the outcome is
         # known, which would also hold up PING and INFO.
         self._transact(server, [[self._machine.command(server, "SLAVEOF"), b"NO", b"ONE"]])
@@ -53,8 +56,8 @@ class Promotion:
         assert promoted is not None
         # Ending the failover closes the links. That would drop the old master's demotion and the
         # new master's CONFIG REWRITE if these requests are still waiting for the state to be saved.
-        # A hello to the new master is queued behind those requests, so its `link.pending` stays
-        # above 0 until they have been sent.
+        # A hello to the new master is queued behind those requests, so `promoted.link.pending`
+        # stays above 0 until they have been sent.
         is_unconfirmed = master.awaits_replies and promoted.link.pending > 0
         return not left and not is_unconfirmed
 

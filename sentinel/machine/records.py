@@ -54,17 +54,22 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
 
 REWRITE_DELAY_MS: Final = 500  # the delay between a role change and CONFIG REWRITE
-# How long a node has to report itself as the master, after its promotion has been recorded.
+# How long to wait for a node's INFO to show it as the master, after the sentinels have recorded its
+# promotion.
 SUCCESSOR_TIMEOUT_MS: Final = 1_000
 # A master's requests to change its in-sync set (ballots) are ignored once it has left a PING
 # unanswered for this long.
 PROBE_TIMEOUT_MS: Final = 250
-# How long after a master's SDOWN its ballots are still ignored, to give a failover time.
+# How long after a master's SDOWN its requests to change the in-sync set are still ignored, so that
+# a failover has time to complete.
 REPLACEMENT_TIMEOUT_MS: Final = 10_000
 
 
 class RecordFollower:
-    """Keeps the monitored masters and the servers' roles in line with their shards' records."""
+    """Keeps the monitored masters and the servers' roles in line with their shards' records.
+
+    A shard's *record* names its master and its in-sync set. The sentinels store it.
+    """
 
     def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
@@ -75,8 +80,9 @@ class RecordFollower:
     def admit_ballot(self, request: VoteRequest) -> bool:
         """Return whether to vote on a node's Paxos ballot, pinging the sender if it is a master.
 
-        The ballots of an unreachable master are ignored for a while if a replica could replace it.
-        Otherwise the master could remove that replica from the in-sync set.
+        A ballot is an attempt to change the shard's master or in-sync set. The ballots of an
+        unreachable master are ignored for a while if a replica could replace it. Otherwise the
+        master could remove that replica from the in-sync set.
         """
         machine = self._machine
         master = self._find_sender(request)
@@ -97,7 +103,7 @@ class RecordFollower:
         return link.is_busy or is_overdue or not (is_unreached and has_candidate)
 
     def _probe_again(self, master: Master, epoch: int) -> None:
-        """Test a master's reachability with a new connection, once per epoch.
+        """Test a master's reachability with a new connection, once per epoch of its in-sync set.
 
         A firewall may block new connections while the established ones keep working.
         """
@@ -118,7 +124,7 @@ class RecordFollower:
         return None
 
     def process_vote(self, shard: str, *, is_new_client: bool) -> None:
-        """Reload a shard's record after the Paxos acceptor has handled a SYNC-VOTE request."""
+        """Reload a shard's record (its master and in-sync set) after a SYNC-VOTE request."""
         machine = self._machine
         for master in list(self._state.masters.values()):
             if self._find_shard(master) != shard:
@@ -132,7 +138,10 @@ class RecordFollower:
                 machine.wake_soon()
 
     def load_record(self, master: Master) -> bool:
-        """Update ``master.record`` from this sentinel's votes. Return whether it has changed."""
+        """Update ``master.record`` from this sentinel's votes. Return whether it has changed.
+
+        The record names the shard's master and its in-sync set.
+        """
         master.sync_shard = self._find_shard(master)
         vote = self._state.acceptor.votes.get(master.sync_shard)
         old, new = master.record, None if vote is None else vote.record
@@ -167,7 +176,10 @@ class RecordFollower:
     # Acting on the record: switching masters and correcting roles.
 
     def decides_roles(self, master: Master) -> bool:
-        """Return whether the shard's record, not the sentinels' election, determines the master."""
+        """Return whether the shard's record, not the sentinels' election, determines the master.
+
+        The record is stored by the sentinels, and names the shard's master and its in-sync set.
+        """
         if is_async(master) and master.role_reported == "master" and not master.has(S_DOWN):
             return False
         return has_in_sync_set(master)
@@ -183,7 +195,11 @@ class RecordFollower:
         return False
 
     def advance(self, master: Master) -> None:
-        """Switch to the master that the shard's record names, or point the other servers to it."""
+        """Follow the shard's record, which names its master under synchronous replication.
+
+        If the record names another server, switch to monitoring that server as the master. If it
+        names the monitored master, correct the replicas that do not follow it.
+        """
         self.load_record(master)
         if master.rewrite_at:
             self._persist_roles(master)

@@ -36,8 +36,8 @@ from sentrio.sentinel.machine.state import (
 if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
 
-# How many publish periods to wait before demoting a replica that unexpectedly reports the master
-# role.
+# How many periods between hellos (`Timings.publish_period`) to wait before demoting a replica that
+# unexpectedly reports the master role.
 CONVERT_DELAY_PERIODS: Final = 4
 # The minimum interval between two corrections of a replica's role or master. It is just below the
 # one-second INFO period of such a replica, so that each periodic INFO can trigger a retry.
@@ -169,9 +169,9 @@ class Roles:
         """Return whether a replica that unexpectedly reports the master role may be demoted.
 
         The role may be the result of a failover that this sentinel has not learned of yet. To rule
-        that out, Redis waits for four publish periods. Here the wait ends earlier provided that all
-        other sentinels have sent a hello since the role changed, and no epoch has begun after the
-        master's config epoch.
+        that out, Redis waits for four times the period between hellos. Here the wait ends earlier
+        provided that all other sentinels have sent a hello since the role changed, and no epoch has
+        begun after the master's config epoch.
         """
         now = self._machine.now
         master = replica.master

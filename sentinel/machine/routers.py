@@ -19,11 +19,12 @@ if TYPE_CHECKING:
     from sentrio.sentinel.machine.machine import SentinelMachine
 
 PERIOD_MS: Final = 1_000
-# The polling period after a NOPERM error. It is long because each denial appears in the node's ACL
-# LOG.
+# The polling period after a NOPERM error. It is long because each denied request adds to the node's
+# ACL LOG.
 DENIED_PERIOD_MS: Final = 60_000
-# A router that has been silent for longer than this counts as down. Routers announce themselves
-# every five seconds, and if a router's host dies, its connections are not closed.
+# A router that has been silent for longer than this counts as down. Routers announce themselves to
+# the nodes every five seconds. A timeout is needed because a router's connections are not closed if
+# its host dies.
 MAX_SILENCE_MS: Final = 7_000
 
 

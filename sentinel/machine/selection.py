@@ -30,7 +30,7 @@ def select_replica(master: Master, timings: Timings, now: int) -> ReplicaInstanc
     smallest run ID. A replica with priority 0 is never promoted.
 
     If the master has an in-sync set, only replicas in that set qualify. Among them, those without a
-    failed promotion and with the newest shard record are preferred.
+    failed promotion and with the newest record of the in-sync set are preferred.
     """
     if has_in_sync_set(master):
         members = [each for each in list_members(master) if _is_willing(each)]
@@ -60,7 +60,11 @@ def _is_willing(member: ReplicaInstance) -> bool:
 
 
 def _rank_member(member: ReplicaInstance) -> tuple[int, int, tuple[int, int, str]]:
-    """Rank an in-sync replica: by its last failed promotion, then by newest shard record."""
+    """Return the sort key that puts the best in-sync replica first.
+
+    Prefer the replica whose promotion has never failed or failed longest ago, and then the replica
+    that knows the newest epoch of the in-sync set.
+    """
     assert member.sync is not None
     return member.promotion_failed_at, -member.sync.epoch, _rank(member)
 
@@ -75,7 +79,7 @@ def is_reachable(replica: ReplicaInstance, timings: Timings, now: int) -> bool:
 
 
 def is_up(replica: ReplicaInstance, timings: Timings, now: int) -> bool:
-    """Return whether a replica is connected, and answers."""
+    """Return whether a replica is connected, is not down, and has recently answered PING."""
     link = replica.link
     return (
         not replica.has(S_DOWN | O_DOWN)
@@ -107,8 +111,9 @@ def is_good(replica: ReplicaInstance, timings: Timings, now: int) -> bool:
       since the old master discards its own when it follows the new one.
     - While the master is up, a former master that has not been made a replica yet. It lacks all
       writes since the last failover.
-    - A former master that has not synchronized since, if it is empty, or if the master is down but
-      still answers, as with a full disk. The master would discard newer data to follow it.
+    - A former master that has not synchronized with its successor, if it is empty, or if the
+      current master is down but still answers, as with a full disk. The current master would
+      discard newer data to follow it.
     """
     master = replica.master
     if not is_reachable(replica, timings, now) or not replica.info_refreshed:

@@ -80,7 +80,7 @@ class ShardRegistry:
         return next((s for s in self.shards.values() if node_id in s.members), None)
 
     def led_by(self, node_id: str) -> MonitoredShard | None:
-        """Return the shard of which a node is the master, or None."""
+        """Return the shard whose master is this node, or None."""
         return next((s for s in self.shards.values() if s.master == node_id), None)
 
     def restore(self, name: str, master: str, members: Iterable[str]) -> MonitoredShard:
@@ -122,8 +122,8 @@ class ShardRegistry:
             candidates = [left[node_id] for node_id in shard.members if node_id in left]
             if not candidates:
                 continue
-            # If the shard has split, several of its nodes own slots. The node with most of the
-            # shard's old slots becomes its master.
+            # If the shard has split, several of its nodes own slots. The node with the largest
+            # share of the shard's old slots becomes its master.
             best = max(
                 candidates,
                 key=lambda n: ((n.slots & shard.slots).bit_count(), n.id == shard.master, n.epoch),

@@ -91,7 +91,7 @@ class InstanceAddress:
     def name(self, by_host: bool) -> str:
         """Return the name of a replica at this address: "ip:port" or "host:port".
 
-        ``by_host`` is ``announce-hostnames``.
+        ``by_host`` is the value of ``announce-hostnames``, and selects the host name.
         """
         host = self.host_for_display(by_host)
         return f"[{host}]:{self.port}" if ":" in host else f"{host}:{self.port}"
@@ -108,8 +108,8 @@ class InstanceLink:
     """The connections to a process: one for commands, and one for messages of its hello channel.
 
     Each :class:`Master` and :class:`ReplicaInstance` has a link of its own. All :class:`Peer`
-    records of one sentinel share a link, however many masters both sentinels monitor. The driver
-    finds its sockets by the link's identity, so a link is never copied.
+    records of one sentinel share a link, however many masters both sentinels monitor. Sockets are
+    looked up by the link's ``id()``, so a link must never be copied.
     """
 
     def __init__(self, address: InstanceAddress, now: int, *, listens: bool) -> None:
@@ -141,7 +141,7 @@ class InstanceLink:
         self.last_attempt = 0  # the time of the last attempt to connect; 0 allows a retry at once
         self.has_reply = False  # whether any reply has arrived on the current command connection
         self.refused_at = 0  # when connections were first refused; reset to 0 by a reply to INFO
-        # Whether a different cluster node or a foreign server answers at the address. If so, its
+        # Whether a different cluster node or an unrelated server answers at the address. If so, its
         # replies to PING are not valid.
         self.reaches_other_node = False
 
@@ -344,15 +344,17 @@ class Master(Instance):
         # Whether requests were sent after the promotion, whose replies must arrive before the
         # failover ends.
         self.awaits_replies = False
-        self.handover_ended_at = 0  # when INFO showed that the handover had failed, or 0
+        # When INFO showed that the FAILOVER command had ended without a swap of roles, or 0.
+        self.handover_ended_at = 0
         self.cluster: MonitoredCluster | None = None  # the cluster whose shard the master leads
-        # The state for the next failover attempt: when it is this sentinel's turn (0 if not decided
-        # yet), the number of consecutive lost elections, and why the last attempt ended (a constant
-        # of :mod:`.election`).
+        # The state for the next failover attempt: when it is this sentinel's turn to start an
+        # election (0 if not decided yet), the number of consecutive lost elections, and why the
+        # last attempt ended (a constant of :mod:`.election`).
         self.turn_at = 0
         self.lost_elections = 0
         self.abort_reason = ""
-        # The state for synchronous replication (:mod:`.records`). These fields are kept when the
+        # The state for synchronous replication (:mod:`.records`). A shard's record names its master
+        # and its in-sync set. Except for ``promotion_recorded_at``, these fields are kept when the
         # master's address changes.
         self.sync_shard = ""  # the name of the shard's record; "" if it is unknown
         self.record: Record | None = None  # this sentinel's copy of the shard's record
@@ -366,13 +368,15 @@ class Master(Instance):
         self.probed_epoch = 0
         self.probed_at = 0
         self.executing_at = 0  # when the master last reported being busy with a long request
-        self.runaway: Runaway | None = None  # the last request reported by SYNC-STALL RUNAWAY
+        # The last request in which the master reported being stuck (SYNC-STALL RUNAWAY).
+        self.runaway: Runaway | None = None
 
     @property
     def current_address(self) -> InstanceAddress:
         """The address that clients are given (``sentinelGetCurrentMasterAddress``).
 
-        During a failover it is the promoted replica's, once that has confirmed that it is a master.
+        During a failover, this is the promoted replica's address as soon as that replica has
+        confirmed its promotion.
         """
         if (
             self.has(FAILOVER_IN_PROGRESS)
@@ -436,7 +440,9 @@ class MonitoredCluster:
         self.options = MonitorOptions(quorum)
         self.registry = ShardRegistry(name)
         self.topology = MergedTopology()
-        self.catalog = ""  # the ID of the catalog that the nodes last reported using
+        # The ID of the catalog that the nodes last reported using. A catalog lists a cluster's
+        # nodes and slots, and is stored by the sentinels.
+        self.catalog = ""
         self.announced_epoch = 0  # the last catalog epoch that was announced to the nodes
         self.announced_at = 0
         self.is_cataloged = False  # whether the catalog lists all nodes and supplies ``topology``
@@ -450,14 +456,13 @@ class MonitoredCluster:
         # while no monitored node can be reached, and to nodes of shards that have no name yet. The
         # key is the node ID, or "" for the entry node.
         self.probes: dict[str, Master] = {}
-        self.failovers: dict[
-            str, FailoverRecord
-        ] = {}  # the last failover of each shard, by shard name
+        # The last failover of each shard, by shard name.
+        self.failovers: dict[str, FailoverRecord] = {}
         self.fast_polling_until = 0  # until this time, all nodes are polled every second
         self.polled_one_at = 0  # when a single node was last polled, between the polls of all nodes
         self.hellos_sent = 0  # when the shards' hellos were last published at one of the nodes
         # Set when the monitored masters and replicas may differ from the topology. The next reply
-        # of a node is then evaluated even if its view has not changed.
+        # to CLUSTER NODES is then evaluated even if it equals the node's previous reply.
         self.dirty = False
         self.suspected_at = 0  # when ``ClusterMonitor.suspect`` last asked all nodes
         # The router address that clients get when they ask for a master with the cluster's name.
@@ -469,7 +474,7 @@ class MonitoredCluster:
         return self.registry.shards.get(master.name)
 
     def own_views(self) -> dict[str, ReceivedView]:
-        """Return the nodes' CLUSTER NODES views, except of nodes that have left this cluster."""
+        """Return the last CLUSTER NODES reply of each node that still belongs to this cluster."""
         known = self.topology.nodes
         return {node_id: v for node_id, v in self.views.items() if is_of_cluster(v, known)}
 
@@ -500,7 +505,8 @@ class SentinelState:
         self.masters: dict[str, Master] = {}  # by name, the masters of shards included
         self.clusters: dict[str, MonitoredCluster] = {}  # by name; no master has the same name
         self.acceptor = Acceptor()  # the in-sync sets of shards with synchronous replication
-        # The catalogs of clusters with synchronous replication, by catalog ID.
+        # The catalogs (lists of nodes and slots) of clusters with synchronous replication, by
+        # catalog ID.
         self.catalogs: dict[str, CatalogAcceptor] = {}
         # Options of SENTINEL CONFIG. If announce_ip is "", hellos contain the local IP of the
         # connection. If announce_port is 0, they contain ``port``.
@@ -521,7 +527,7 @@ class SentinelState:
         return address.host_for_display(self.announce_hostnames)
 
     def announced_address_for(self, client: bytes, address: InstanceAddress) -> tuple[str, int]:
-        """Return the host and the port at which a client, given as ``ip:port``, finds a server."""
+        """Return the host and the port at which a client (``ip:port``) can reach a server."""
         shown = self.announced_host(address)
         if self.translations:
             source = find_client(client.rpartition(b":")[0])

@@ -20,8 +20,9 @@ RECORDED_STATES: Final = ("serving", "handing-over", "read-only", STALLED)
 class SyncStatus:
     """A node's synchronous replication state and its view of the shard's record, from INFO.
 
-    Only ``state`` is known while the node is loading. ``has_set`` says whether the record has
-    members and the node's master uses synchronous replication.
+    The record names the shard's master and the members of its in-sync set. Only ``state`` is known
+    while the node is loading. ``has_set`` says whether the record has members and the node's master
+    uses synchronous replication.
     """
 
     state: str

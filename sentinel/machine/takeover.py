@@ -56,7 +56,7 @@ MAX_SLOTS_PER_BATCH: Final = 64  # slots that are assigned to the new master at 
 
 
 class Takeover:
-    """A takeover in progress. A master has at most one."""
+    """A replica's promotion by CLUSTER FAILOVER that is in progress. A shard has at most one."""
 
     __slots__ = (
         "request_number",
@@ -73,9 +73,9 @@ class Takeover:
         self.old = old  # the node IDs of the old and the new master
         self.new = new
         self.epoch = epoch  # the sentinels' failover epoch, not the cluster's config epoch
-        self.request_number = (
-            0  # the CLUSTER NODES request whose reply the next CLUSTER FAILOVER waits for
-        )
+        # The serial number of the CLUSTER NODES request that the replica must answer before the
+        # next CLUSTER FAILOVER is sent.
+        self.request_number = 0
         self.began_at = 0
         self.sent_at = 0  # when a request was last sent
         self.sent_first_at = 0
@@ -94,7 +94,10 @@ class ClusterPromotion(Promotion):
     # Before the takeover.
 
     def begin(self, replica: ReplicaInstance) -> None:
-        """Ask the replica for its view of the cluster. :meth:`advance` continues on the reply."""
+        """Begin a promotion by sending CLUSTER NODES to the replica.
+
+        :meth:`advance` continues the promotion when the reply arrives.
+        """
         master = replica.master
         cluster = master.cluster
         assert cluster is not None
@@ -118,7 +121,7 @@ class ClusterPromotion(Promotion):
         self._machine.request(replica, argv)
 
     def advance(self, master: Master) -> None:
-        """Advance a master's takeover. Called whenever a node has sent its view."""
+        """Advance the promotion of a master's replica, after any node's reply to CLUSTER NODES."""
         takeover = self._takeovers.get(master)
         replica = master.promoted
         cluster = master.cluster
@@ -177,7 +180,11 @@ class ClusterPromotion(Promotion):
         takeover.request_number = poller.ask_again(cluster, replica)
 
     def _is_handover(self, takeover: Takeover, master: Master) -> bool:
-        """Return whether to use a manual failover: the master is up, and none has timed out."""
+        """Return whether to send CLUSTER FAILOVER without TAKEOVER (a manual failover).
+
+        That requires that the master is up, and that HANDOVER_TIMEOUT_MS has not passed since the
+        first request.
+        """
         return (
             not master.has(S_DOWN)
             and master.link.commands_open
@@ -190,14 +197,19 @@ class ClusterPromotion(Promotion):
     def _find_blocking_slots(
         self, cluster: MonitoredCluster, view: ReceivedView, age: float
     ) -> int:
-        """Return the slots for which a takeover that began ``age`` ms ago has to wait."""
+        """Return the slots that delay a takeover, because the replica might take them wrongly.
+
+        ``view`` is the replica's reply to CLUSTER NODES, and the takeover began ``age`` ms ago.
+        """
         if cluster.is_cataloged:
-            return 0  # the replica takes its slots from its shard's log and from the catalog
+            # The replica does not use its view: it takes its slots from its shard's replication log
+            # and from the catalog that the sentinels store.
+            return 0
         stale = self._find_stale(cluster, view)
         return stale or (self._find_disputed(cluster, view) if age < DISPUTE_TIMEOUT_MS else 0)
 
     def _find_stale(self, cluster: MonitoredCluster, view: ReceivedView) -> int:
-        """Return the slots that a replica's view gives its master, but other nodes own by now."""
+        """Return the slots that a replica still assigns to its master, but other nodes now own."""
         own = view.own
         line = view.lines.get(own.master)
         if line is None:
@@ -209,7 +221,7 @@ class ClusterPromotion(Promotion):
         return stale
 
     def _find_disputed(self, cluster: MonitoredCluster, view: ReceivedView) -> int:
-        """Return the slots that a replica's view gives its master, but other masters claim, too.
+        """Return the slots that a replica assigns to its master, but other masters claim too.
 
         The other masters' claims have smaller epochs. Either those masters do not know yet that
         they have lost the slots, or the replica does not know that its master gave the slots away
@@ -233,9 +245,9 @@ class ClusterPromotion(Promotion):
     # After the takeover.
 
     def is_done(self, replica: ReplicaInstance) -> bool:
-        """Return whether the replica's own view says that it is a master with slots.
+        """Return whether the replica's own CLUSTER NODES reply shows it as a master with slots.
 
-        If not, ask for a new view.
+        If not, send it CLUSTER NODES again.
         """
         if self._has_taken_over(replica):
             return True
@@ -288,8 +300,8 @@ class ClusterPromotion(Promotion):
     def _leftover_slots(self, cluster: MonitoredCluster, takeover: Takeover) -> int:
         """Return the slots that the unreachable old master still owns in the topology.
 
-        The master gained them so shortly before its failure that the replica's view lacked them.
-        The replica has their keys.
+        The old master gained these slots so shortly before its failure that the promoted replica
+        had not learned of them. The replica does have their keys.
         """
         old = cluster.topology.nodes.get(takeover.old)
         new = cluster.topology.nodes.get(takeover.new)

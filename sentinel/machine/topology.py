@@ -38,7 +38,7 @@ MAX_GOSSIP_VIEWS: Final = 16
 
 
 class ReceivedView(View):
-    """A node's view of the cluster, and how it reached the sentinel.
+    """A node's parsed reply to CLUSTER NODES (its view), with details of how it was received.
 
     Nodes that are still in a handshake are left out. A node without an IP goes by its host name.
     The constructor takes the reply to CLUSTER NODES, and raises NotClusterNodes.
@@ -149,7 +149,7 @@ class MergedTopology:
 
 
 def is_of_cluster(view: ReceivedView, known: Collection[str]) -> bool:
-    """Return whether a view belongs to the cluster that has these nodes.
+    """Return whether a CLUSTER NODES reply (view) is from the cluster of the ``known`` nodes.
 
     A node that was reset, or that has joined another cluster, knows none of the others. If no other
     nodes are known yet, any view belongs to the cluster.
@@ -161,7 +161,7 @@ def is_of_cluster(view: ReceivedView, known: Collection[str]) -> bool:
 def merge(
     views: Mapping[str, ReceivedView], before: MergedTopology | None = None
 ) -> MergedTopology:
-    """Merge the current views, given by node ID, into a topology.
+    """Merge the nodes' CLUSTER NODES replies (views), given by node ID, into a topology.
 
     ``before`` is the last known topology. The newest views must come last, and the caller must have
     removed views of other clusters. Without any view, the topology stays as it was.
@@ -186,7 +186,10 @@ def merge(
 
 
 def convert_catalog(catalog: CatalogTopology, *, is_tls: bool) -> MergedTopology:
-    """Return the topology that a catalog describes. ``is_tls`` prefers the nodes' TLS ports."""
+    """Convert a catalog (the sentinels' list of a cluster's nodes and slots) to a topology.
+
+    With ``is_tls``, the nodes' TLS ports are preferred.
+    """
     nodes = {}
     for name, entry in catalog.nodes.items():
         port = (entry.tls_port or entry.port) if is_tls else (entry.port or entry.tls_port)
@@ -206,7 +209,7 @@ def convert_catalog(catalog: CatalogTopology, *, is_tls: bool) -> MergedTopology
 
 
 def find_outdated(views: Mapping[str, ReceivedView]) -> set[str]:
-    """Return the IDs of the nodes whose own view is stale, judging by another node's view.
+    """Return the IDs of the nodes whose CLUSTER NODES reply is stale, judging by another's.
 
     These nodes should be polled again.
     """
@@ -220,12 +223,12 @@ def find_outdated(views: Mapping[str, ReceivedView]) -> set[str]:
 
 
 def _gossip(views: Mapping[str, ReceivedView]) -> list[ReceivedView]:
-    """Return the newest views. Only these are consulted for their lines about other nodes."""
+    """Return the newest CLUSTER NODES replies, the only ones used for lines about other nodes."""
     return list(views.values())[-MAX_GOSSIP_VIEWS:]
 
 
 def _is_newer(line: NodeLine, own: NodeLine) -> bool:
-    """Return whether another node's line about a node is newer than the node's own line.
+    """Return whether a node's line in another node's CLUSTER NODES is newer than its own line.
 
     Only a node itself changes its epoch, so a greater epoch shows that the node has changed since
     it sent its own line. The exception is a replica that still has the same master: its line shows
@@ -237,7 +240,10 @@ def _is_newer(line: NodeLine, own: NodeLine) -> bool:
 def _merge_node(
     node_id: str, view: ReceivedView | None, lines: list[NodeLine], old: MergedNode | None
 ) -> MergedNode:
-    """Merge all lines about a node, its own view if there is one, and its last known state."""
+    """Merge all CLUSTER NODES lines about a node with its last known state, ``old``.
+
+    ``view`` is the node's own reply to CLUSTER NODES, if there is one.
+    """
     own = view.own if view is not None else None
     best = _choose(lines)
     if own is not None and not _is_newer(best, own):
@@ -303,7 +309,7 @@ def _locate(
 
 
 def _is_forgotten(views: Mapping[str, ReceivedView], old: Mapping[str, MergedNode]) -> bool:
-    """Return whether a node that no view contains has been removed from the cluster.
+    """Return whether a node that is in no CLUSTER NODES reply (view) has left the cluster.
 
     The node counts as removed if at least half of the masters with slots have a current view. Fewer
     views would prove nothing, since they may all come from a minority partition.
@@ -321,7 +327,7 @@ def _copy(node: MergedNode) -> MergedNode:
 
 
 def _assign_slots(nodes: Collection[MergedNode]) -> None:
-    """Assign each slot to the node with the best claim."""
+    """Assign each slot to the claiming master with the greatest epoch, then the smallest ID."""
     free = ALL_SLOTS
     claimants = [node for node in nodes if node.is_master and node.claimed]
     for node in sorted(claimants, key=lambda node: (-node.epoch, node.id)):
@@ -378,7 +384,7 @@ def compare(before: MergedTopology, after: MergedTopology) -> TopologyDiff:
 
 
 def count_agreeing(views: Iterable[ReceivedView], node_id: str, slots: int) -> tuple[int, int]:
-    """Count the views in which a node is a master with at least these slots.
+    """Count the CLUSTER NODES replies (views) in which a node is a master with all these slots.
 
     Return that number, and the number of all views. The node's own view is not counted.
     """

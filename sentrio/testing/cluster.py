@@ -175,7 +175,7 @@ class Cluster(ServerGroup[ClusterNode]):
                 flags = f"myself,{flags}"
             address = f"{node.ip}:{node.port}@{node.bus_port}"
             if self.tls:
-                address += ",,tcp-port=0"  # marks the port above as the TLS port
+                address += ",,tcp-port=0"  # marks the port in `address` as the TLS port
             epoch = shard + 1
             lines.append(f"{ids[index]} {address} {flags} {master} 0 0 {epoch} connected{slots}\n")
         return "".join([*lines, f"vars currentEpoch {len(ranges)} lastVoteEpoch 0\n"])
@@ -322,7 +322,8 @@ class Cluster(ServerGroup[ClusterNode]):
         for replica in (replica for shard in shards for replica in shard["replicas"]):
             if replica["id"] in in_sync and not replica["slave-priority"]:
                 raise NotWhole(f"{sentinel.name} does not know that {replica['port']} is in sync")
-            # A sentinel does not promote a replica that it has only seen before its first sync.
+            # A sentinel does not promote a replica until it has seen the replica's first sync
+            # complete.
             if replica["id"] in replicas - in_sync and replica["master-link-status"] != "ok":
                 raise NotWhole(f"{sentinel.name} does not see {replica['port']} as connected")
 
@@ -520,7 +521,8 @@ class Cluster(ServerGroup[ClusterNode]):
                 outage.repair()
             self._router.recover()
         super().empty()
-        # Clear the catalog's settings, or a restarted node would get those of an earlier test.
+        # Clear the cluster-wide settings that the sentinels store. Otherwise a restarted node would
+        # get the settings of an earlier test.
         if self.nodes[0].is_ours:
             self._ask(self.nodes[:1], ("CLUSTER", "SETTINGS", "FORGET"))
             self._ask(

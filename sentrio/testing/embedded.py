@@ -256,7 +256,7 @@ class ThreadNetwork(SystemNetwork):
         self._listener: socket.socket | None = listener
 
     def listen(self, host: str, port: int, backlog: int) -> list[socket.socket]:
-        """Return the existing listener on the first call, then new sockets. Raises OSError."""
+        """Return the pre-opened socket on the first call, and new sockets later. Raises OSError."""
         listener, self._listener = self._listener, None
         if listener is not None:
             return [listener]

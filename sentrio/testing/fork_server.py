@@ -218,7 +218,11 @@ def _exit(*_: object) -> NoReturn:
 
 
 def main() -> None:
-    """Run the fork server. The arguments are the connection's descriptor and the folder."""
+    """Run the fork server.
+
+    The command-line arguments are the descriptor of the socket to the test process, and the folder
+    to remove on exit.
+    """
     signal.signal(signal.SIGTERM, _exit)
     signal.signal(signal.SIGHUP, _exit)
     signal.signal(signal.SIGINT, signal.SIG_IGN)

@@ -50,7 +50,7 @@ PERIODS: Final = {"info-period": 500, "publish-period": 200}
 milliseconds. Tests have to wait for both, and the default intervals are up to 10 seconds.
 """
 MAX_DISCONNECTIONS: Final = 3
-"""How many times `ServerGroup.empty` retries because a connection was closed."""
+"""How many times `ServerGroup.empty` retries if a server closes its connection."""
 REPLICA_TIMEOUT_MS: Final = 1000
 """How long `ServerGroup.empty` waits for replicas to apply their master's flush."""
 SYNC_AT_ONCE: Final = ("--repl-diskless-sync-delay", "0")
@@ -524,7 +524,8 @@ class ServerGroup(FaultTarget, Generic[N]):
         return self._reset()
 
     def _reset(self) -> None:
-        # Restore the settings first, because some of them would make the commands below fail.
+        # Restore the settings before flushing, because a setting that a test has changed could make
+        # the flush commands fail.
         found = self._ask(self.nodes, ("CLIENT", "UNPAUSE"), SETTINGS, USERS, ("ROLE",))
         is_as_new = self._has_first_shape()
         masters, restored = [], []

@@ -24,7 +24,7 @@ EXIT_TIMEOUT: Final = 30.0
 
 
 class Launcher:
-    """Starts a fork server and sends it requests. The methods are thread-safe."""
+    """Starts a :class:`.fork_server.ForkServer` and sends it requests. Thread-safe."""
 
     def __init__(self) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="sentrio-testing-"))
@@ -134,7 +134,10 @@ _lock = threading.Lock()
 
 
 def get_launcher(index: int = 0) -> Launcher:
-    """Return this process's launcher with the given index, starting it on first use."""
+    """Return this process's launcher with the given index, starting it on first use.
+
+    Each index has a fork server of its own (see `ServerProcess.fork_servers`).
+    """
     key = os.getpid(), index  # a fork of the test process needs its own launchers
     with _lock:
         if key not in _launchers:

@@ -254,7 +254,8 @@ class ServerProcess(FaultTarget):
         server that has exited can start again, with the same port and folder.
         """
         # The default cluster bus port (port + 10000) is not reserved, and an outgoing connection
-        # may be using it. If so, retry on another port, unless others may know the current one.
+        # may be using it. If so, retry on another port, unless clients or servers may already know
+        # the current port: after an earlier start, or behind a proxy.
         may_move = self._handle is None and self.proxy is None
         for _ in range(MAX_START_ATTEMPTS - 1 if may_move else 0):
             try:
@@ -452,7 +453,7 @@ class ServerProcess(FaultTarget):
 
     @property
     def connection(self) -> BlockingConnection:
-        """The connection that the server's group uses. It stays open until :meth:`disconnect`."""
+        """The connection for health checks and resets. It stays open until :meth:`disconnect`."""
         if self._connection is None:
             self._connection = self.access.connect(self.host, self.own_port)
         return self._connection

@@ -279,7 +279,11 @@ class ProxyLink:
         self.closed = False
 
     def apply(self, state: int, delay: float) -> None:
-        """Set the connection's state (FREE, HELD or REFUSED) and its delay in seconds."""
+        """Set the connection's state (FREE, HELD or REFUSED) and its delay in seconds.
+
+        A FREE connection forwards data, a HELD one stays open but silent, and a REFUSED one is
+        reset.
+        """
         self.state = state
         self.delay = delay
         if state == REFUSED:
@@ -422,9 +426,8 @@ class ProxyServer:
         self.servers_by_host: dict[str, str] = {}  # servers with their own loopback address
         self.links: set[ProxyLink] = set()
         self.faults: dict[int, NetworkFault] = {}
-        self._fresh: list[
-            ProxyLink
-        ] = []  # new connections to which the faults have yet to be applied
+        # New connections to which the faults have yet to be applied.
+        self._fresh: list[ProxyLink] = []
         self._searching = False  # `lsof` is running
         # Callbacks to run once the faults have been applied to all connections.
         self._waiting: list[Callable[[], None]] = []
@@ -506,7 +509,7 @@ class ProxyServer:
         host: str,
         **options: Any,
     ) -> list[int]:
-        """Open a route to each port of a server, and return the proxy's ports. Raises OSError."""
+        """Open a proxy port for each port of a server, and return these ports. Raises OSError."""
         added = []
         try:
             for target, port in zip(targets, ports or [0] * len(targets), strict=True):
@@ -525,7 +528,7 @@ class ProxyServer:
         return [route.port for route in added]
 
     def remove(self, server: str) -> None:
-        """Close all routes to a server and their connections."""
+        """Close the proxy's ports for a server, and all connections through those ports."""
         self.disconnect(server)
         for route in self._list_routes(server):
             self.routes.remove(route)
@@ -572,7 +575,10 @@ class ProxyServer:
     # Faults.
 
     def _apply_faults(self, links: Iterable[ProxyLink]) -> None:
-        """Apply all faults to connections with a known sender, and identify the other senders."""
+        """Apply the current faults to ``links``, first finding out which server opened each.
+
+        While `lsof` is still looking up who opened a connection, that connection is skipped.
+        """
         if self.faults:
             self._identify()
         for link in links:

@@ -12,7 +12,8 @@ T = TypeVar("T")
 async def run_in_thread(function: Callable[[], T]) -> T:
     """Call a function in a thread, and return its result.
 
-    With trio, the call is shielded from cancellation, so that a fault that has begun is also ended.
+    With trio, the call is shielded from cancellation, so that a cancelled test still removes the
+    faults that it has injected.
     """
     trio = sys.modules.get("trio")
     if trio is not None and trio.lowlevel.in_trio_task():

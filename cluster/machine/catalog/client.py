@@ -57,8 +57,8 @@ class CatalogClient:
         # The result of `_describe_myself` that was last announced to the other nodes.
         self._published: tuple[object, ...] = ()
         self._broadcast: tuple[object, ...] = ()  # the state sent in the last PONG broadcast
-        self._planned: tuple[object, ...] = ()  # the inputs of the last plan
-        self._wanted: Batch | None = None  # the batch that the last plan produced
+        self._planned: tuple[object, ...] = ()  # the inputs from which `_plan` last worked
+        self._wanted: Batch | None = None  # the catalog changes that `_plan` last produced
         # This master's config epoch when the catalog last did not list its shard.
         self._unlisted_epoch = 0
         self._poll_interval = IDLE_POLL_MS
@@ -76,7 +76,7 @@ class CatalogClient:
 
     @property
     def is_binding(self) -> bool:
-        """Whether a catalog decides on this node's slots, even if the node has no copy yet."""
+        """Whether a catalog decides this node's slots, even if the node has yet to fetch it."""
         return (
             bool(self._state.catalog) and self._state.myself.name not in self.view.topology.removed
         )
@@ -102,7 +102,7 @@ class CatalogClient:
         self._urgent_until = self._machine.now + URGENT_MS
 
     def note_promotion(self) -> None:
-        """Plan the proposals again, because this node now serves as its shard's recorded master."""
+        """Recompute what to propose, because the sentinels made this node its shard's master."""
         self._planned = ()
 
     # Joining, leaving and creating a catalog.
@@ -201,7 +201,7 @@ class CatalogClient:
             self.follower.note_epoch(epoch, self._machine.now)
 
     def note_meeting(self) -> None:
-        """Note a CLUSTER MEET that involves this node, so that it may rejoin if it was removed."""
+        """Note a CLUSTER MEET to or from this node, which lets a removed node rejoin."""
         self.planner.is_invited = True
         self._planned = ()
 
@@ -231,7 +231,11 @@ class CatalogClient:
             self._machine.schedule_pong_broadcast()
 
     def admit_broadcast(self) -> bool:
-        """Record the state for a PONG broadcast. Return False if the broadcast is redundant."""
+        """Record the state that a PONG broadcast would announce, and return whether to send it.
+
+        The broadcast is redundant if that state is the same as last time and the catalog replaces
+        gossip.
+        """
         myself = self._machine.myself
         self._published = self._describe_myself()
         old = self._broadcast
@@ -359,7 +363,7 @@ class CatalogClient:
             machine.schedule_pong_broadcast()
 
     def _plan(self, follower: CatalogFollower, is_urgent: bool) -> Batch | None:
-        """Return the batch to propose, if there is one."""
+        """Return the batch of catalog changes to propose, if there is one."""
         machine = self._machine
         planner = self.planner
         catalog = follower.catalog

@@ -81,7 +81,7 @@ class Definitions:
         self.version = 0
 
     def find_stamp(self, key: Key) -> int:
-        """Return the stamp of an entry, or 0."""
+        """Return an entry's stamp, which identifies its last change, or 0 if it is missing."""
         entry = self.entries.get(key)
         return 0 if entry is None else entry.stamp
 
@@ -118,7 +118,11 @@ class Definitions:
         self.version += 1
 
     def list_changes(self) -> Changes:
-        """Return the catalog changes that carry out the latest proposal for each key."""
+        """Return the catalog changes that carry out the latest proposal for each key.
+
+        If there are proposals, the changes also remove the oldest entries for deleted users and
+        libraries, so that ``MAX_TOMBSTONES`` of the existing ones remain.
+        """
         changes: Changes = {}
         if self.proposals:
             tombstones = [

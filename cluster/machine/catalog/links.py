@@ -54,11 +54,11 @@ class LinkPolicy:
 
     @property
     def is_fully_linked(self) -> bool:
-        """Whether this node currently links to all others, although the mesh is sparse."""
+        """Whether this node temporarily links to all others, although ``is_sparse`` is set."""
         return self.is_sparse and self._machine.now < self._fully_linked_until
 
     def update(self) -> None:
-        """Recompute whether the mesh is sparse, and to which shards this node needs links."""
+        """Recompute whether this node can do without a full mesh, and which shards to link to."""
         machine = self._machine
         state = self._state
         view = machine.catalog.view

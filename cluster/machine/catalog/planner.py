@@ -58,7 +58,11 @@ class CatalogPlanner:
         self._view = view
 
     def note_entries(self, names: list[str]) -> None:
-        """Drop the pending departures and removals that these nodes' changed entries settle."""
+        """Note that the catalog entries of these nodes have changed.
+
+        Stop proposing their :attr:`departures`. Also stop proposing the :attr:`removals` of those
+        that the catalog no longer lists.
+        """
         for name in names:
             self.departures.pop(name, None)
             if name not in self._view.topology.nodes:
@@ -107,7 +111,10 @@ class CatalogPlanner:
         return draft
 
     def add_reports(self, draft: TopologyDraft, follower: CatalogFollower) -> None:
-        """Add other nodes' reports to ``draft``, so that those nodes need not propose them."""
+        """Add to ``draft`` the changes that other nodes have asked for in their :meth:`report`.
+
+        Those nodes then need not make proposals of their own.
+        """
         reports = follower.list_reports(self._machine.now)
         # If two new shards claim a slot, the one with the greater config epoch wins, as in Redis.
         for report in sorted(reports, key=lambda report: -report.config_epoch):
@@ -117,7 +124,7 @@ class CatalogPlanner:
     # Reports: what a node wants the catalog to say about itself.
 
     def report(self) -> NodeReport | None:
-        """Return what the catalog should say about this node, or None if it is up to date."""
+        """Return what the catalog should say about this node, or None if it already says so."""
         machine = self._machine
         myself = machine.myself
         topology = self._view.topology
@@ -182,10 +189,10 @@ class CatalogPlanner:
         self._plan_config_epoch(draft, entry.shard, report.config_epoch, is_gain=old is not None)
 
     def _find_contested(self) -> int:
-        """Return the slots, as bits, that Redis's rules give to masters of unlisted shards.
+        """Return the slots, as bits, claimed by masters of shards that are not in the catalog.
 
-        Only masters that the sentinels have recorded, and whose config epoch exceeds this node's,
-        count.
+        A master counts only if the sentinels have recorded it, it has not failed, and its config
+        epoch exceeds this node's, so that its claim wins by Redis's rules.
         """
         myself = self._state.myself
         slots = 0
@@ -226,7 +233,10 @@ class CatalogPlanner:
     def _plan_config_epoch(
         self, draft: TopologyDraft, name: str, announced: int, *, is_gain: bool
     ) -> None:
-        """Give a shard a unique config epoch. With ``is_gain``, make it the largest of all."""
+        """Give a shard a unique config epoch, the largest of all if ``is_gain`` is set.
+
+        ``is_gain`` means that the shard has gained slots or has a new master.
+        """
         entry = draft.shards[name]
         epoch = max(entry.config_epoch, announced)
         if epoch == entry.config_epoch and epoch and not is_gain:

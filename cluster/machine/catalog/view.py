@@ -95,7 +95,10 @@ class CatalogView:
         )
 
     def find_head(self, shard: str) -> ClusterNode | None:
-        """Return a listed shard's recorded master, unless it is unknown or has stepped down."""
+        """Return the master that the sentinels chose for a shard in the catalog.
+
+        Return None if that node is unknown here or is no longer the shard's master.
+        """
         entry = self.topology.shards[shard]
         epoch, name = self._promotions.get(shard, (0, ""))
         node = self._state.find(name if epoch > entry.master_epoch else entry.master)
@@ -243,7 +246,8 @@ class CatalogView:
                     self._adopt_role(node, entry)
         if self.is_outdated:
             return
-        # If this node is a recorded master, only `ShardSlots` may change its own slots.
+        # If the sentinels have recorded this node as a master, only `ShardSlots` may change the
+        # slots that it owns.
         kept = self._machine.shard.find_protected_slots()
         for name, shard in topology.shards.items():
             head = self.find_head(name)
@@ -274,11 +278,12 @@ class CatalogView:
         gained = entry.slots & ~had & ~kept
         for node in state.others():
             # If a node without synchronous replication has a greater config epoch, it has won its
-            # slots by Redis's rules. Leave them with it: the catalog's shard will give them up.
+            # slots by Redis's rules. Leave those slots with that node. The shard that owns them in
+            # the catalog will give them up.
             if node.config_epoch > entry.config_epoch and not self.takes_part(node):
                 gained &= ~slot_bits(node.slots)
-        # Unassign only the slots that no listed shard owns. Other slots stay with this master until
-        # they are placed with their new shard's master.
+        # Unassign only the slots that no shard in the catalog owns. A slot that has moved to
+        # another shard stays with `head` until this method is called for that shard.
         lost = had & ~self.topology.slots
         if not gained and not lost:
             return

@@ -47,7 +47,7 @@ class _Publisher:
 
     def __init__(self, link: ClusterLink) -> None:
         self.link = link
-        self.changed: dict[Topic, None] = {}  # topics whose counts have not been sent
+        self.changed: dict[Topic, None] = {}  # topics whose subscriber counts are yet to be sent
         self.leased_until = 0
         # The version and the deadline of each update that has yet to be acknowledged.
         self.awaited: deque[tuple[int, int]] = deque()
@@ -85,7 +85,7 @@ class Announcer:
 
     @property
     def wants_everything(self) -> bool:
-        """Whether this node asks for all messages."""
+        """Whether this node asks the other nodes to forward every published message to it."""
         return EVERYTHING in self._counts
 
     @property
@@ -113,7 +113,11 @@ class Announcer:
             self._release()
 
     def process(self, link: ClusterLink, update: Update) -> None:
-        """Handle an acknowledgement, or a request for a lease."""
+        """Handle a publisher's acknowledgement of an update, or its request for a lease.
+
+        While it holds a lease, a publisher may skip the messages that this node has not subscribed
+        to.
+        """
         self.attach(link)
         publisher = self._publishers.get(link)
         if publisher is None:
@@ -148,7 +152,8 @@ class Announcer:
     def expect_more(self, now: int) -> None:
         """Prepare for a burst of subscriptions, so that they need not wait for acknowledgements.
 
-        The next :meth:`announce` asks for all messages, for ``BURST_TIMEOUT_MS``.
+        The next :meth:`announce` asks the other nodes to forward every published message to this
+        node, for at least ``BURST_TIMEOUT_MS``.
         """
         self._burst_end = now + BURST_TIMEOUT_MS
 

@@ -58,7 +58,8 @@ class _Subscriber:
         self.size = 0  # the bytes of `topics`, as `measure` counts them
         self.leased_until = 0
         self.asked_at = 0  # when a lease was last requested
-        self.is_late = False  # whether a lease request has gone unanswered for a whole lease
+        # Whether a lease request has gone unanswered for the duration of a lease.
+        self.is_late = False
         # The channel and text of each message that waits for a lease. Empty while a lease is held.
         self.kept: list[tuple[bytes, bytes]] = []
         self.kept_size = 0
@@ -83,7 +84,7 @@ class Forwarder:
     # Links.
 
     def note_new_link(self) -> None:
-        """Note a new outbound link. Its peer gets every message until it grants a lease."""
+        """Note a new outbound link, whose peer gets every message until it allows filtering."""
         self._all_leased_until = 0
 
     def attach(self, link: ClusterLink) -> None:
@@ -99,7 +100,11 @@ class Forwarder:
                 self._remove(subscriber, topic)
 
     def process(self, link: ClusterLink, update: Update) -> None:
-        """Handle changed subscriptions, and the grant of a lease."""
+        """Handle a peer's subscription changes, and its grant of a lease.
+
+        While this node holds the lease, it may skip the messages that the peer has not subscribed
+        to.
+        """
         self.attach(link)
         subscriber = self._subscribers[link]
         for topic, count in update.counts:
@@ -158,7 +163,10 @@ class Forwarder:
             self._machine.gossip.publish(channel, text, nodes)
 
     def advance(self) -> None:
-        """Send the messages that have waited too long for a lease."""
+        """Send the buffered messages of peers that have not granted a lease in time.
+
+        Without a lease, this node may not skip a message that the peer seems not to want.
+        """
         for subscriber in list(self._subscribers.values()):
             if subscriber.kept and self._machine.now - subscriber.asked_at >= USABLE_LEASE_MS:
                 subscriber.is_late = True
@@ -179,7 +187,11 @@ class Forwarder:
     def _choose_nodes(
         self, channel: bytes, text: bytes, wanting: dict[_Subscriber, int], now: int
     ) -> list[ClusterNode]:
-        """Return the nodes to send a message to now. Buffer it for nodes with a pending lease."""
+        """Return the nodes to which a message must be sent now.
+
+        A node that seems not to want the message may be skipped only if it has granted a lease.
+        While a request for a lease is unanswered, the message is buffered for that node.
+        """
         nodes = []
         until = sys.maxsize
         for node in self._machine.state.others():
@@ -198,7 +210,10 @@ class Forwarder:
         return nodes
 
     def _skip(self, subscriber: _Subscriber, channel: bytes, text: bytes, now: int) -> bool:
-        """Drop or buffer a message that a node seems not to want. Return False to send it."""
+        """Drop or buffer a message that a node seems not to want.
+
+        Return False if the caller must send the message anyway.
+        """
         asked_at = subscriber.asked_at
         is_answered = not asked_at or subscriber.leased_until == asked_at + USABLE_LEASE_MS
         if now - asked_at >= (RENEWAL_INTERVAL_MS if is_answered else USABLE_LEASE_MS):

@@ -138,9 +138,9 @@ class CoordinatorDriver:
         raise NotImplementedError
 
     def forget(self, node: object, txid: bytes) -> None:
-        """Tell the deciding node that all shards have committed, so it can drop its decision.
+        """Tell the node that logged the commit decision that all shards have committed.
 
-        The message need not be sent at once.
+        The node can then drop the decision. The message need not be sent at once.
         """
 
 
@@ -184,7 +184,9 @@ class _Shard:
         self.sent: list[Step] = []  # the steps whose replies the last request returns
         self.deferred: list[Step] = []  # the steps whose replies come with the commit
         self.writes = 0  # how many steps may change the shard, not counting refused steps
-        self.lsn = b""  # the LSN of the shard's prepare record or decision, once there is one
+        # The log sequence number of the shard's prepare record or commit decision, once there is
+        # one.
+        self.lsn = b""
         self.is_open = False  # the shard may hold state for the transaction
         self.is_started = False  # the shard has granted the transaction's first locks
         self.is_prepared = False  # PREPARE has been sent, so the shard may be prepared
@@ -202,7 +204,7 @@ class Coordinator(Execution):
     ``before_first_round`` may ask for further locks. It runs only if a plan (the generator that
     executes a command as steps) needs a reply before the commit.
 
-    With ``collects_steps``, a plan that needs a reply yields an empty round instead of messages.
+    With ``collects_steps``, a plan that needs a reply yields an empty list instead of messages.
     The caller may run other plans, and must then call :meth:`send_collected` before it resumes any
     of the plans.
     """
@@ -316,7 +318,7 @@ class Coordinator(Execution):
             yield from self.send_collected()
 
     def send_collected(self) -> Rounds:
-        """Execute the steps that plans are waiting for, and take the locks that are missing."""
+        """Send the queued steps to their shards, and take the locks that are still missing."""
         if self.before_first_round is not None:
             self.before_first_round()
             self.before_first_round = None
@@ -329,9 +331,9 @@ class Coordinator(Execution):
             yield from self._exchange(shards, messages)
 
     def _try_to_fix_time(self) -> None:
-        """Fix the transaction's time, which steps need before they can read data.
+        """Choose the transaction's timestamp, which steps need before they can read data.
 
-        With several shards, the time stays open until the first locks have been granted.
+        With several shards, it cannot be chosen until the first locks have been granted.
         """
         if not self._is_time_fixed:
             if self._time or not any(shard.missing for shard in self.shards.values()):
@@ -341,7 +343,7 @@ class Coordinator(Execution):
                 self._time = 0  # the shard uses its own clock, and replies with the time
 
     def _advance_deferred(self, steps: list[Step]) -> None:
-        """Queue the deferred steps that must run before ``steps`` for the next request."""
+        """Queue the deferred steps that must run before ``steps``, so that they are sent next."""
         slots = {slot for step in steps for slot in step.slots}
         is_global = any(step.is_global for step in [*steps, *self.deferred])
         early: list[Step] = []
@@ -401,9 +403,10 @@ class Coordinator(Execution):
         yield from self._exchange(asked, messages)
         if decider is not None and token and any(shard.is_prepared for shard in shards):
             if self._tokens[decider.node] != token:
-                # The decider changes its token whenever it reports a transaction as absent. So a
-                # prepared shard may have asked about this transaction before it reached the
-                # decider, and aborted its part. Committing would then be unsafe.
+                # The decider (the shard that logs the commit decision) changes its fencing token
+                # whenever it tells another shard that it does not know a transaction. So a prepared
+                # shard may have asked before this transaction reached the decider, and then
+                # aborted. Committing would be unsafe.
                 raise AttemptFailed(True)
 
     def _make_vote(self, shard: _Shard, decider: _Shard | None) -> Message:
@@ -450,7 +453,8 @@ class Coordinator(Execution):
     def abort(self) -> Round:
         messages: Round = []
         for shard in self.shards.values():
-            # If the outcome is unknown, the prepared shards ask the decider themselves.
+            # Do not abort a prepared shard if the transaction may have committed. That shard asks
+            # the shard that logs the commit decision for the outcome.
             if shard.is_open and not (shard.is_prepared and self._may_be_committed):
                 argv = make_request(self.txid, MORE, {}, RELEASE, [], shard.is_prepared)
                 messages.append(Message(PINNED, shard.node, shard.slot, argv))
@@ -511,14 +515,17 @@ class Coordinator(Execution):
                 ):
                     failure = error
         if self.may_offload:
-            # Claim the tickets even after a failure. Otherwise the child processes that hold the
-            # replies would keep running.
+            # Fetch the replies of slow reads even after a failure. Otherwise the child processes
+            # that hold those replies would keep running.
             yield from self._claim(shards)
         if failure is not None:
             raise failure
 
     def _claim(self, shards: list[_Shard]) -> Rounds:
-        """Fetch the real replies of the steps that were answered with a ticket."""
+        """Fetch the replies of slow reads that child processes have computed.
+
+        The node answered each such step with a ticket, with which its reply can be claimed.
+        """
         steps: list[Step] = []
         messages: Round = []
         is_crowded = False
@@ -601,12 +608,16 @@ class Coordinator(Execution):
             for each in others:
                 assert not each.steps, "a step is left out of the commit"
                 assert not each.missing, "a lock is missing at the commit point"
-                # Catches the model's EARLY_FORGET bug. If the coordinator is lost, the decider
-                # checks only the shards named in its decision before it discards that decision.
+                # Catches the EARLY_FORGET bug of `tests/models/commit.pml`. If the coordinator is
+                # lost, the decider checks only the shards named in its decision before it discards
+                # that decision.
                 assert each.is_prepared == (each.slot in slots), "the decision omits a shard"
 
     def _assert_all_ended(self) -> None:
-        """Raise AssertionError if a shard may still ask for the decision (EARLY_FORGET)."""
+        """Raise AssertionError if a shard may still ask whether the transaction has committed.
+
+        This catches the EARLY_FORGET bug of `tests/models/commit.pml`.
+        """
         for shard in self.shards.values():
             assert not shard.is_open, "the decider forgets while a shard is prepared"
 

@@ -40,7 +40,9 @@ def parse_lsns(text: bytes) -> list[tuple[bytes, int]]:
 
 
 class Gap:
-    """The LSN numbers between ``low`` and ``high``, which a shard may have assigned and lost.
+    """A range of log sequence numbers (LSNs) that a shard may have assigned and then lost.
+
+    The range lies strictly between ``low`` and ``high``.
 
     since      when the shard recovered, in Unix milliseconds
     oldest     the lowest LSN number of the ``prepared`` transactions
@@ -75,7 +77,10 @@ class Gap:
 
 
 class Dependencies:
-    """A shard's logged LSNs and gaps. Both masters and replicas change them with :meth:`apply`.
+    """The log sequence numbers (LSNs) that a shard's log names, and the ranges that it has lost.
+
+    Each lost range is a :class:`Gap`. Masters and replicas both change this state with
+    :meth:`apply`.
 
     shard     this shard's name in LSNs. It is empty without synchronous replication
     latest    the LSN that this master has assigned last, or b""
@@ -97,11 +102,11 @@ class Dependencies:
     def take_over(
         self, shard: bytes, epoch: int, loss: bytes, prepared: dict[bytes, bytes], time: int
     ) -> list[list[bytes]]:
-        """Start assigning LSNs as the master of ``epoch``. Return any records that open a gap.
+        """Start assigning LSNs as the master of ``epoch``. Return the records to log, if any.
 
         ``loss`` is the sentinels' description of the last time that the shard lost writes, or b"".
-        A gap is opened if the log does not mention that loss yet. ``prepared`` has the LSN of each
-        prepared part, by transaction ID.
+        If the log does not mention that loss yet, the records describe the lost LSNs as a
+        :class:`Gap`. ``prepared`` has the LSN of each prepared part, by transaction ID.
         """
         self.shard = shard[:SHARD_NAME_LENGTH]
         self._first = epoch << EPOCH_SHIFT
@@ -115,7 +120,7 @@ class Dependencies:
         return [[GAP_RECORD, self.shard, *numbers, *prepared], [LOSS_RECORD, loss]]
 
     def assign(self) -> bytes:
-        """Return a new LSN, or b"" without synchronous replication."""
+        """Return a new log sequence number, or b"" without synchronous replication."""
         if self.shard:
             number = max(self.seen.get(self.shard, 0) + 1, self._first)
             self.latest = b"%b:%d" % (self.shard, number)

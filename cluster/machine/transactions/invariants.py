@@ -78,7 +78,7 @@ def check_request(
         assert slot in held, "a lock is confirmed, but not held"
         assert was_prepared or held[slot] or not is_exclusive, "an exclusive lock is shared"
     if request.ending == PREPARE:
-        # Catches the model's UNLOGGED_PREPARE bug.
+        # Catches the UNLOGGED_PREPARE bug of `tests/models/commit.pml`.
         assert record is not None, "a part is confirmed as prepared, but not logged"
         assert int(record[2]) == request.slots[0], "a successor would ask the wrong decider"
         assert parse_locks(record[4], record[5]) == held, "a successor would restore other locks"
@@ -86,7 +86,7 @@ def check_request(
 
 def check_absent(participant: Participant, txid: bytes, old_token: int) -> None:
     """Raise AssertionError if a transaction that is reported as absent could still commit."""
-    # Catches the model's QUERY_KEEPS_LOCKS bug.
+    # Catches the QUERY_KEEPS_LOCKS bug of `tests/models/commit.pml`.
     assert txid not in participant.parts, "an absent transaction may still commit"
     assert txid not in participant.locks.held, "an absent transaction keeps its locks"
     assert txid not in participant.outcomes, "a committed transaction is reported as absent"
@@ -103,7 +103,10 @@ def list_obligations(participant: Participant) -> set[bytes]:
 
 
 def check_obligations(participant: Participant, earlier: set[bytes]) -> None:
-    """Assert that no timeout or disconnect has dropped a prepared part or a needed decision."""
-    # Catches the model's EARLY_FORGET and UNLOGGED_PREPARE bugs.
+    """Assert that no timeout or disconnect has dropped a prepared transaction or a decision.
+
+    ``earlier`` is the result of :func:`list_obligations` before the event.
+    """
+    # Catches the EARLY_FORGET and UNLOGGED_PREPARE bugs of `tests/models/commit.pml`.
     assert earlier <= list_obligations(participant), "a decision or a prepared part has timed out"
     check_state(participant)

@@ -66,7 +66,7 @@ class SlotLocks:
         return b""
 
     def has_holders(self) -> bool:
-        """Return whether any transaction holds a lock."""
+        """Return whether any transaction holds a lock, or ``is_closed`` locks all slots."""
         return self.is_closed or len(self._holders) > 0
 
     def is_any_held(self, slots: int) -> bool:
@@ -110,8 +110,9 @@ class SlotLocks:
     def grant(self) -> list[bytes]:
         """Give waiting transactions their locks where possible, and return their IDs."""
         granted: list[bytes] = []
-        # The slots that earlier waiters need. Reservations do not count while `is_closed`, because
-        # ordinary requests then wait for the recovery transaction.
+        # The slots that earlier waiters need, starting with those reserved by ordinary requests.
+        # Ignore the reservations while `is_closed` is set, because those requests are then waiting
+        # for the transaction that rolls back incomplete commits after a power cut.
         taken = {} if self.is_closed else self._reserved.copy()
         for txid, locks in list(self.waiting.items()):
             if not _meets(locks, taken) and self._are_free(txid, locks):

@@ -40,8 +40,8 @@ COMMIT: Final = b"COMMIT"
 # Steps that have no reply.
 TIME: Final = b"AT"  # the transaction's time in Unix ms; the default is the node's clock
 LSNS: Final = b"AFTER"  # with COMMIT: the LSNs of the prepared parts, or of the decision
-# Sets the database and protocol of the following steps. If ACLs apply to these steps, the user, the
-# password and the context for ACL LOG follow.
+# Sets the database and RESP version of the following steps. If ACLs apply to these steps, the user,
+# the password and the context for ACL LOG follow.
 CONTEXT: Final = b"AS"
 # Like CONTEXT, for steps that may run although memory is full, such as the steps of RENAME or of a
 # script that has already written.
@@ -74,7 +74,8 @@ APPLY: Final = b"APPLY"  # a command for several slots that changes nothing
 # database, its value and its events. A key of this shard with a large value gets such an array too.
 # If a module's command has used keys that were not provided, the reply is null and those keys.
 EXPORT: Final = b"EXPORT"
-# Stores the result of an EXPORT, after a GIVE. The words are a key, its database and its events.
+# Stores a key that an EXPORT on another shard has changed. A preceding GIVE carries the value. The
+# words are the key, its database and its keyspace events.
 ADOPT: Final = b"ADOPT"
 # Reads one chunk of a large value. The words are the chunk's number (from 0), a source such as
 # KEY_SOURCE, and the name that the receiver gives the value. The reply is the chunk. After the last
@@ -191,7 +192,7 @@ class TransactionRequest:
 def is_overwritten(name: bytes, flags: Sequence[str]) -> bool:
     """Return whether a command ignores the former value of a key that has these flags.
 
-    Only the key's existence then matters, so its value does not have to move.
+    Only the key's existence then matters, so its value need not be sent to another shard.
     """
     if name == b"renamenx":
         return "OW" in flags

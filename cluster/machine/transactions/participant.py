@@ -76,8 +76,9 @@ from sentrio.node.protocol.retries import MIXED_RELEASES
 
 # How long a coordinator may be silent, or leave a prepared part or a decision unresolved.
 COORDINATOR_TIMEOUT_MS: Final = 1_000
-# An unprepared part is aborted after this long without a request. The timeout frees the locks of a
-# recovery transaction whose coordinator has died, and any locks leaked by a bug.
+# A transaction that is not prepared is aborted after this long without a request. The timeout frees
+# the locks of a recovery transaction (:mod:`.rollback`) whose coordinator has died, and any locks
+# leaked by a bug.
 MAX_OPEN_MS: Final = 10_000
 RETENTION_MS: Final = 120_000  # how long replies are kept for the coordinator to fetch
 MAX_RETAINED_BYTES: Final = 64 * 1024 * 1024  # the limit for unfetched replies and decisions
@@ -102,10 +103,10 @@ class TransactionPart:
     since     when the part got its locks, or was prepared
     heard     when the last request for the part arrived
     time      the current time for the part's commands, in Unix milliseconds
-    changes   what the commit executes. Only the driver knows their form, but see RECORD_CHANGE
+    changes   what the commit executes. Except for RECORD_CHANGE, only the driver interprets them
     size      the bytes of memory that the changes take
     decider   a slot of the deciding shard, once the part is prepared; otherwise -1
-    lsns      the LSNs of other shards that the part's commit relies on
+    lsns      the log sequence numbers of other shards that the part's commit relies on
     """
 
     __slots__ = (
@@ -139,10 +140,11 @@ class TransactionPart:
 class CommitOutcome:
     """What a shard remembers of a transaction that it has committed.
 
-    At the decider, ``slots`` has the decider's own slot, followed by a slot of each shard that may
-    still be prepared. A part that has committed without its coordinator keeps its ``replies``
-    instead, and the slots that it has ``held``. ``time`` is the transaction's time in Unix
-    milliseconds, and ``lsn`` is the decision's LSN.
+    At the decider (the shard that logs the commit decision), ``slots`` has one of its own slots,
+    followed by a slot of each shard that may still be prepared. A prepared shard that has committed
+    without hearing from the coordinator instead keeps its ``replies``, and in ``held`` the slots
+    that it had locked. ``time`` is the transaction's time in Unix milliseconds, and ``lsn`` is the
+    decision's log sequence number.
     """
 
     __slots__ = ("slots", "held", "replies", "time", "lsn", "since", "is_obsolete")
@@ -199,13 +201,16 @@ class ParticipantDriver(Protocol):
         """
 
     def discard(self, part: TransactionPart) -> None:
-        """Undo a part's in-place writes. Its list of changes remains, so it may still commit."""
+        """Undo the uncommitted writes that ``part`` has made to the dataset.
+
+        ``part.changes`` is kept, so the transaction can still commit.
+        """
 
     def append(self, entry: bytes) -> None:
         """Append an entry to the shard's log."""
 
     def logged(self, part: TransactionPart) -> None:
-        """Note that a cross-shard part has just been logged as prepared or committed."""
+        """Note that a cross-shard transaction has just been logged as prepared or committed."""
 
     def is_silent(self, link: int) -> bool:
         """Return whether a coordinator has sent nothing for COORDINATOR_TIMEOUT_MS."""
@@ -235,7 +240,7 @@ class Participant:
     # Becoming and ceasing to be the master.
 
     def begin(self, now: int) -> None:
-        """Start acting as the master: restore the prepared parts and their locks."""
+        """Start acting as the master: restore the prepared transactions and their locks."""
         self.is_active = True
         self.token += 1
         for txid, record in self.prepared.items():
@@ -254,7 +259,10 @@ class Participant:
             self._driver.append(b"".join([self._apply(record) for record in records]))
 
     def close_gaps(self, report: bytes) -> None:
-        """Close this shard's LSN gaps without a transaction, as no other shard is affected."""
+        """Log that the records this shard has lost (:class:`.Gap`) need no rollback.
+
+        Called if the loss affects no other shard. ``report`` is a description for operators.
+        """
         high = max([gap.high for gap in self.dependencies.gaps])
         self._driver.append(self._apply([CLOSE_RECORD, b"%d" % high, report]))
 
@@ -264,7 +272,7 @@ class Participant:
         return encode_request(record)
 
     def end(self) -> None:
-        """Stop acting as the master: drop all parts and locks, but keep the logged state."""
+        """Stop acting as the master: drop all transactions and locks, but keep the logged state."""
         self.is_active = False
         for part in list(self.parts.values()):
             self._remove(part)
@@ -272,8 +280,8 @@ class Participant:
     def note_new_slots(self) -> None:
         """Change the fencing token, because the node has gained slots.
 
-        The slots' previous owner may have reported a transaction as absent. The new token makes
-        that transaction's coordinator abort instead of committing here.
+        The slots' previous owner may have told another shard that a transaction will never commit.
+        The new token makes that transaction's coordinator abort instead of committing here.
         """
         self.token += 1
 
@@ -341,7 +349,10 @@ class Participant:
         return DONE
 
     def _is_too_late(self, request: TransactionRequest, part: TransactionPart | None) -> bool:
-        """Return whether new locks would not show the data as of the transaction's time."""
+        """Return whether a key in the slots to lock may have expired after ``request.time``.
+
+        The transaction could then no longer see the data as of that time.
+        """
         if part is None:
             if request.mode == MORE:
                 return False
@@ -372,7 +383,10 @@ class Participant:
         return QUEUED
 
     def _recall(self, request: TransactionRequest, replies: list[bytes]) -> bytes:
-        """Answer a late COMMIT for a part that has already asked the decider and committed."""
+        """Answer a late COMMIT for a transaction that this shard has already committed.
+
+        That happens if this shard has learned the outcome by asking the deciding shard.
+        """
         outcome = self.outcomes.get(request.txid)
         if outcome is None or outcome.slots or request.ending != COMMIT:
             return LOST
@@ -398,7 +412,10 @@ class Participant:
         return DONE
 
     def grant(self, now: int) -> list[TransactionPart]:
-        """Grant locks to waiting parts, and return these parts. Their coordinators must be told."""
+        """Grant locks to waiting transactions where possible, and return those transactions.
+
+        The caller must notify their coordinators.
+        """
         parts = [self.parts[txid] for txid in self.locks.grant()]
         for part in parts:
             part.since = part.heard = now
@@ -411,7 +428,7 @@ class Participant:
             outcome.is_obsolete = True
 
     def note_release(self, txid: bytes) -> None:
-        """Note that a RELEASE has arrived, so that the next tick aborts the part if it is open.
+        """Note a RELEASE, so that the next tick aborts the transaction unless it is prepared.
 
         The coordinator never resends a RELEASE, so it must take effect even if the node refuses the
         request.
@@ -515,7 +532,7 @@ class Participant:
     # Resolving transactions without the coordinator.
 
     def tick(self, now: int) -> None:
-        """Abort abandoned parts, ask about unresolved transactions, and drop obsolete outcomes."""
+        """Abort abandoned transactions, ask about unresolved ones, and drop obsolete outcomes."""
         if not self.is_active:
             return
         obligations = invariants.list_obligations(self) if CHECKS_INVARIANTS else None
@@ -527,8 +544,9 @@ class Participant:
             elif (
                 part.is_released
                 or now - part.heard >= MAX_OPEN_MS
-                # A recovery transaction is exempt from the silence check, because its coordinator
-                # can be silent for seconds while it restores a large key.
+                # The transaction that rolls back incomplete commits after a power cut is exempt
+                # from the silence check, because its coordinator can be silent for seconds while it
+                # restores a large key.
                 or (self._driver.is_silent(part.link) and not part.txid.startswith(RECOVERY_PREFIX))
             ):
                 self._abort(part)
@@ -552,7 +570,7 @@ class Participant:
             self._driver.ask(questions)
 
     def answer(self, txid: bytes) -> str:
-        """Return the state of a transaction for another shard. If absent, it will never commit.
+        """Return the state of a transaction for another shard. IS_ABSENT means it cannot commit.
 
         Like the reply to a read, the answer must not be sent before the log is committed.
         """
@@ -564,9 +582,10 @@ class Participant:
         part, token = self.parts.get(txid), self.token
         if part is not None:
             if txid.startswith(RECOVERY_PREFIX):
-                # Do not abort a recovery transaction. Preparing large keys can take more than a
-                # second, so an already prepared shard would ask in every attempt, and no attempt
-                # would ever commit. Waiting is safe, because this node is also the coordinator.
+                # Do not abort the transaction that rolls back incomplete commits after a power cut.
+                # Preparing large keys can take more than a second, so an already prepared shard
+                # would ask in every attempt, and no attempt would ever commit. Waiting is safe,
+                # because this node is also the coordinator.
                 return IS_UNDECIDED
             self._abort(part)
         self.token += 1

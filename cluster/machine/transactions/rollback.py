@@ -51,7 +51,7 @@ class LogUnit:
     db          the database that is selected at the unit's start
     time        when the unit was logged, in Unix milliseconds; 0 if unknown
     commit      the transaction across shards that the unit is part of, if any
-    summary     the LSNs of a ``seen`` record
+    summary     the log sequence numbers in the unit's ``seen`` record (:mod:`.dependencies`)
     keys        the keys that the commands name
     written     the named keys that the commands may change
     is_global   a command changes keys that it does not name, as FLUSHALL does
@@ -77,7 +77,10 @@ class LogUnit:
 
 
 class Trace:
-    """One pass over a shard's log that finds the void writes, which the rollback must undo.
+    """One pass over a shard's log that finds the *void* writes, which the rollback must undo.
+
+    A write is void if it belongs to a transaction that another shard has lost in a power cut, or if
+    it uses a key that an earlier void write has changed (a *tainted* key).
 
     Call :meth:`add` for each unit in order, then :meth:`finish`. ``void`` has the void transactions
     that all shards have found so far. The rollback fails rather than undo a write made more than
@@ -124,7 +127,7 @@ class Trace:
         return any(gap.has(*lsn) for lsn in parse_lsns(lsns) for gap in self._gaps)
 
     def add(self, unit: LogUnit) -> None:
-        """Process the next unit. Raises CannotRollBack."""
+        """Check whether the log's next unit must be undone. Raises CannotRollBack."""
         if unit.summary:
             for shard, number in parse_lsns(unit.summary):
                 if shard != self._shard and any(g.may_precede(shard, number) for g in self._gaps):
@@ -150,8 +153,9 @@ class Trace:
     def _is_late_deletion(self, unit: LogUnit) -> bool:
         """Return whether a unit is a deletion after the rollback window that can safely stay.
 
-        Such a deletion has the same effect without the void writes. Without this exception, a
-        tainted key that eventually expires would prevent every rollback.
+        Such a deletion has the same effect whether or not the earlier writes are undone. Without
+        this exception, the later expiry of any key that has to be restored would prevent the
+        rollback.
         """
         return (
             unit.commit is None
@@ -179,12 +183,12 @@ class Trace:
         if commit is not None:
             self._missing.discard(commit.txid)
             known = self._void.get(commit.txid)
-            # Also report a known transaction if this record has more LSNs, because only the
-            # decider's record lists the LSNs of all shards.
+            # Also report a known transaction if this record has more log sequence numbers, because
+            # only the deciding shard's record lists those of all shards.
             if known is None or len(commit.lsns) > len(known.lsns):
                 self.found.append(commit)
 
     def finish(self) -> None:
-        """Raise CannotRollBack if this shard's part of a void transaction was not in the log."""
+        """Raise CannotRollBack if the log lacks this shard's part of a transaction to undo."""
         if self._missing:
             raise CannotRollBack(IN_SNAPSHOT)

@@ -48,10 +48,10 @@ CLAIM: Final = 6
 
 
 class StepContext:
-    """The database and protocol of steps, and the user whose permissions they are checked against.
+    """The database, RESP version and ACL user with which a transaction's steps are executed.
 
-    With ``allows_oom``, the steps may run although memory is full. ``origin`` is the context that
-    ACL LOG shows when a step is denied.
+    With ``allows_oom``, the steps (:class:`Step`) may run although memory is full. ``origin`` is
+    the context that ACL LOG shows when a step is denied.
     """
 
     __slots__ = (
@@ -158,14 +158,14 @@ Plan = Generator[Round, None, Finish]
 
 
 def pause(delay_ns: int = 0) -> Round:
-    """Return a round that sends nothing, and lets other work run for at least ``delay_ns``."""
+    """Return what a :data:`Plan` yields to let other work run for at least ``delay_ns``."""
     message = Message(YIELD, None, 0, [])
     message.delay_ns = delay_ns
     return [message]
 
 
 def reply_with(wire: bytes) -> Finish:
-    """Return the result of a plan whose encoded reply is known."""
+    """Return the result for a :data:`Plan` whose encoded reply, ``wire``, is already known."""
     return lambda: wire
 
 
@@ -188,7 +188,9 @@ class ScriptState:
 
 
 class Execution(ABC):
-    """One attempt to execute a plan. Its generators raise the exceptions of :mod:`.coordinator`.
+    """One attempt to execute a plan, which is a generator that runs a request as steps at shards.
+
+    The generator methods raise the exceptions of :mod:`.coordinator`.
 
     home_slot      where steps without keys go, if no other step has chosen a shard
     read_keys      unless it is None, plans add the keys that the client reads
@@ -257,7 +259,7 @@ class Execution(ABC):
 
     @abstractmethod
     def run(self, steps: list[Step]) -> Rounds:
-        """Execute steps now, in order. They see the changes of all steps that were deferred."""
+        """Execute steps now, in order. They see the changes of all steps given to :meth:`defer`."""
 
     def defer(self, step: Step, is_awaited: bool = True) -> None:
         """Execute a step as late as possible. At the commit, it needs no round trip of its own.
@@ -269,7 +271,11 @@ class Execution(ABC):
         self.deferred.append(step)
 
     def note_step(self, step: Step) -> None:
-        """Note a new step. Raises OutOfTurn if it cannot take its place in the serial order."""
+        """Note a new step, and drop the prefetched list elements that it may invalidate.
+
+        Raises OutOfTurn if several requests are interleaved, and this step would make the result
+        differ from running them one after the other.
+        """
         if step.is_write and self.lookaheads:
             if step.kind == WRITE:
                 for ahead in self.lookaheads.values():
@@ -289,7 +295,7 @@ class Execution(ABC):
 
     @abstractmethod
     def run_deferred(self) -> Rounds:
-        """Execute the deferred steps, and wait for any steps that another plan has sent."""
+        """Execute the deferred steps, and wait for those that an interleaved request has sent."""
 
     def run_awaited(self) -> Rounds:
         """Execute the deferred steps, if the reply to any of them is awaited."""

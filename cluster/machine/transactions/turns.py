@@ -21,6 +21,9 @@ class OutOfTurn(Exception):
 class Turns:
     """The last turn that has read each slot, and the last that has written it.
 
+    A transaction may interleave the plans of several requests. A plan's *turn* is its position in
+    the order in which the requests must appear to run.
+
     >>> turns = Turns()
     >>> turns.current = 1
     >>> turns.use(7, is_write=False)
@@ -39,7 +42,11 @@ class Turns:
         self._writers: dict[int, int] = {}
 
     def use(self, slot: int, is_write: bool) -> None:
-        """Record a step of the current plan. Raises OutOfTurn."""
+        """Record that the current request uses a slot.
+
+        Raises OutOfTurn if a request that must appear to run later has already used the slot in a
+        conflicting way.
+        """
         turn = self.current
         if self._writers.get(slot, 0) > turn:
             raise OutOfTurn

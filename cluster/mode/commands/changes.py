@@ -295,8 +295,8 @@ class ClusterCommands(ClusterFamily):
             # An explicit assignment by the operator ends any import of the slot.
             state.importing.pop(slot, None)
             state.assign(slot, state.myself)
-        # As with SETSLOT, the change is usually only journaled, not synced, because repairing a
-        # cluster takes one command per slot.
+        # As with SETSLOT, the reply usually does not wait for an fsync of `nodes.conf`. Repairing a
+        # cluster takes one command per slot, so an fsync for each would be slow.
         return self._slots_changed(ctx, flush=state.stale_slots != outdated)
 
     def _assign_in_catalog(
@@ -382,10 +382,11 @@ class ClusterCommands(ClusterFamily):
             raise ReplyError(
                 b"ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"
             )
-        # A reshard sends this command thousands of times, so most changes are journaled and synced
-        # a moment later. A host crash in between loses the change, but no other node has seen it
-        # yet, and gossip or the operator's tool restores it. Changes to the epoch, the role or the
-        # set of stale slots are synced before the reply.
+        # A reshard sends this command thousands of times, so most changes are only appended to the
+        # journal of `nodes.conf` before the reply, and synced a moment later. A host crash in
+        # between loses the change, but no other node has seen it yet, and gossip or the operator's
+        # tool restores it. Changes to the epoch, the role or the set of stale slots are synced
+        # before the reply.
         is_new = (state.current_epoch, state.stale_slots) != (epoch, outdated)
         return self._slots_changed(ctx, flush=is_new or state.myself.is_replica)
 
@@ -602,7 +603,8 @@ class ClusterCommands(ClusterFamily):
         if not word and (master.failed or master.link is None or not master.link.open):
             raise ReplyError(b"ERR Master is down or failed, please use CLUSTER FAILOVER FORCE")
         if word == b"force" and cluster.lacks_data():
-            # Only FORCE is refused here, because an ordinary failover waits for the data.
+            # Only FORCE is refused here. An ordinary failover waits for the data, and TAKEOVER
+            # promotes the replica regardless.
             raise ReplyError(refusals.REPLICA_WITHOUT_DATA)
         if word != b"takeover" and cluster.has_diverged():
             raise ReplyError(refusals.REPLICA_DIVERGED)

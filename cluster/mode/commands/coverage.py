@@ -62,7 +62,7 @@ class CoverageCommand(ClusterFamily):
         doc_flags=("syscmd",),
     )
     def coverage(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return two bitmaps: the slots whose keys this node reports, and those left to others.
+        """Return two bitmaps: the slots whose keys this node counts, and those of other shards.
 
         Unassigned slots, and slots that are being imported key by key, are in neither bitmap.
         """
@@ -84,7 +84,7 @@ class CoverageCommand(ClusterFamily):
         if promised is not None and not ctx.in_exec:
             if promised != self._find_coverage():
                 return OUTDATED
-            # Hide the uncommitted writes of open transactions. `LockGuard` does not do that for
-            # INFO, whose keyspace section would otherwise count them.
+            # Hide the uncommitted writes of open transactions. `LockGuard` does that for other
+            # commands but not for INFO, whose keyspace section would otherwise count the writes.
             self.engine.keyspace.hide_uncommitted()
         return handler(ctx, argv)

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 GROUP: Final = Group("cluster")
 
 FLAGS: Final = "admin noscript no_multi skip_monitor skip_slowlog"
-# These commands need all rights, because the sender chooses both the user that a shard function
-# runs as and the function's input.
+# These commands need all rights, because the sender chooses both the input of the module's function
+# and the user that the function runs as.
 NEEDS_ALL_RIGHTS: Final = b"NOPERM Only a user with all rights may run the '%b' command"
 
 

@@ -18,7 +18,10 @@ GROUP: Final = Group("cluster")
 
 
 class SettingsCommand(ClusterFamily):
-    """Shows and removes what :mod:`sentrio.cluster.mode.sharing` has entered in the catalog."""
+    """Lists or removes the directives, users and libraries stored in the sentinels' catalog.
+
+    :mod:`sentrio.cluster.mode.sharing` stores them there, so that all nodes get them.
+    """
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)

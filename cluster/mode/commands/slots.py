@@ -130,7 +130,10 @@ class SlotCommands(ClusterFamily):
         tips=("nondeterministic_output", "request_policy:special", "response_policy:special"),
     )
     def scan(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the next cursor and some keys. The redirector has checked the cursor's slot."""
+        """Return the next cursor and some keys.
+
+        The cursor is routed like a key, so this node is known to serve the cursor's slot.
+        """
         self._mode  # noqa: B018 raises
         words, chosen = _take_slot(argv)
         options = scan_options(words, 2, takes_type=True)

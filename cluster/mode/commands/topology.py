@@ -123,7 +123,7 @@ class TopologyEncoder:
         return self._own_offset() if node is self._state.myself else node.offset
 
     def _serves(self, replica: ClusterNode) -> bool:
-        """Return whether a replica is reachable and has loaded its data."""
+        """Return whether a replica is not marked as FAIL, and has received data from its master."""
         return not replica.flags & FAIL and self._offset_of(replica) != 0
 
     def _describe(self, node: ClusterNode, endpoint: int, audience: Subnet | None) -> ShardMember:

@@ -112,8 +112,8 @@ class TransactionCommands(ClusterFamily):
             participant.forget(txid)
         return OK
 
-    # The command is not flagged as a write, so that a shard that refuses writes can take part if it
-    # has nothing to change.
+    # The command is not flagged as a write, so that a shard that refuses writes can still take part
+    # in the rollback if it has nothing to undo.
     @GROUP.command(
         "cluster|transaction_recovery",
         -3,
@@ -126,7 +126,7 @@ class TransactionCommands(ClusterFamily):
         doc_flags=("syscmd",),
     )
     def recover(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the reply to a step (:mod:`sentrio.cluster.mode.recovery.messages`)."""
+        """Execute one step of the rollback (:mod:`sentrio.cluster.mode.recovery.messages`)."""
         if self._recovery is None:
             raise ReplyError(DISABLED)
         try:

@@ -75,12 +75,12 @@ class WaiterRegistry(ClusterFamily):
         doc_flags=("syscmd",),
     )
     def wait_rank(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Record how long the router's first client has waited, and return the router's rank.
+        """Record how long a router's oldest blocked client has waited, and return its rank.
 
-        The rank is the number of routers with an earlier client. A wait of 0 removes the router's
-        entry. The reply is null if no other router uses the command. In that case the router need
-        not remove its entry. A router whose rank has just improved gets an invalidation message, if
-        the key exists.
+        The rank is the number of other routers with a client that has waited longer for the key. A
+        wait of 0 removes the router's entry. The reply is null if no other router uses the command.
+        In that case the router need not remove its entry. A router whose rank has just improved
+        gets an invalidation message, if the key exists.
         """
         if self._cluster is None:
             raise ReplyError(DISABLED)
@@ -114,7 +114,7 @@ class WaiterRegistry(ClusterFamily):
         }
 
     def _drop_abandoned_queues(self) -> None:
-        """Drop up to two queues whose entries have all expired.
+        """Drop up to two of the per-key queues of waiting routers whose entries have all expired.
 
         A request adds at most one queue, so abandoned queues cannot pile up.
         """

@@ -67,7 +67,8 @@ EXIT_POLL_SECONDS: Final = 0.001
 # How long an export sleeps before it forks, so that waiting clients are served first. A bare
 # checkpoint is not enough, because trio may resume the export before the task that serves clients.
 FORK_DELAY_SECONDS: Final = 0.001
-# How many bytes of held changes are queued at a time once the target has received the snapshot.
+# Changes made during the snapshot are buffered. Afterwards they are queued for the target in chunks
+# of about this size.
 CHUNK_BYTES: Final = 1 << 20
 UNREADABLE_VALUE: Final = (
     "The target cannot read a value, whose type its log names. Load the same release of each "
@@ -126,8 +127,8 @@ class SlotMigration(TaskComponent, MigrationDriver):
         self._exports: dict[SlotMove, Export] = {}
         self._waiting: list[SlotMove] = []  # exports that wait for their snapshot to start
         self._senders: dict[int, SlotMove] = {}  # moves by the session ID of the other side
-        # For each import, the key indexes of all databases at the time its slots were hidden. If
-        # they differ later, the data has been replaced.
+        # For each import, the key indexes of all databases when the import began. If they differ
+        # later, a flush or a full resync has replaced the data.
         self._indexes: dict[SlotMove, list[KeyIndex | None]] = {}
         self._was_loading = True
         self.exported_bytes = 0
@@ -356,7 +357,10 @@ class SlotMigration(TaskComponent, MigrationDriver):
             self._moves.fail(export.move, "Too many writes: see client-output-buffer-limit")
 
     def _send_held(self, export: Export) -> None:
-        """Queue the next chunk of held changes for the target. Called when its buffer is empty."""
+        """Queue the next chunk of the changes that were buffered during the snapshot.
+
+        Called when the output buffer of the connection to the target is empty.
+        """
         size = 0
         while export.held and size < CHUNK_BYTES:
             data = export.held.pop(0)
@@ -407,7 +411,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         return bool(self._moves.withheld >> slot & 1)
 
     def copied_on_write(self, move: SlotMove) -> int:
-        """Return how many bytes of memory the move's child has copied."""
+        """Return the copy-on-write bytes of the child process that writes the move's snapshot."""
         export = self._exports.get(move)
         if export is None or export.ended or self._child.kind != KIND_SLOTS:
             return 0

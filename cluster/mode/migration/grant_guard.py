@@ -22,9 +22,10 @@ UNDECIDED: Final = Error(
 
 
 class GrantGuard:
-    """Postpones or refuses requests for slots that have been granted to a migration's target.
+    """Postpones or refuses requests for slots that a migration's target is allowed to take.
 
-    The guard is installed only while slots are granted. It also checks the commands of scripts.
+    The guard is installed only while there are such (``granted``) slots. It also checks the
+    commands of scripts.
     """
 
     def __init__(self, engine: Engine, redirector: Redirector) -> None:
@@ -47,7 +48,7 @@ class GrantGuard:
         self._engine.blocking.resume_postponed()
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Postpone or refuse a request for keys in granted slots."""
+        """Postpone or refuse a request for slots that a migration's target may have taken over."""
         slots = 0
         for each, words in list_requests(session, command, argv):
             for slot in self._redirector.list_slots(each, words):

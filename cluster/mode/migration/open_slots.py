@@ -116,7 +116,10 @@ class OpenSlots(TaskComponent):
             )
 
     async def _finish(self, slot: int) -> None:
-        """Take steps until the target has the slot. Raises Obstacle, Rejected, NotClusterNodes."""
+        """Carry out the rest of a slot's key-by-key migration, until the target owns the slot.
+
+        Raises Obstacle, Rejected and NotClusterNodes.
+        """
         cluster = self._cluster
         while True:
             await wait_for_script(self.engine)
@@ -175,8 +178,8 @@ class OpenSlots(TaskComponent):
         """Send the slot's keys in all databases. Raises Obstacle unless their number drops."""
         count = self._cluster.contents.count([slot])
         for db, keys in self._cluster.contents.batches([slot]):
-            # Skip keys that are already in flight, sent by a tool or by the retry of an interrupted
-            # MIGRATE.
+            # Skip keys that another MIGRATE is already sending, such as that of a resharding tool
+            # or the retry of an interrupted one.
             await self._migrate(
                 db, [key for key in keys if not self._migration.is_key_migrating(key)], target
             )

@@ -65,12 +65,19 @@ class SentKeys(Component):
     # The source's side: recording and resending keys.
 
     def is_logged(self, transfer: KeyTransfer) -> bool:
-        """Return whether the keys belong to a migrating slot of a recorded master."""
+        """Return whether the transfer's keys must be logged before they are sent.
+
+        That is the case if their slot is migrating, and this node is the master of a shard with
+        synchronous replication.
+        """
         migrating = self._cluster.state.migrating
         return self._shard.is_serving and key_slot(transfer.keys[0]) in migrating
 
     def begin(self, transfer: KeyTransfer) -> None:
-        """Log the transfer's keys as sent, and give the transfer its fencing token."""
+        """Log the transfer's keys as sent, and give the transfer its fencing token.
+
+        With the token, the target can refuse late requests of an earlier, interrupted MIGRATE.
+        """
         in_sync = self._cluster.sync.in_sync
         if in_sync is None or not self.is_logged(transfer):
             return

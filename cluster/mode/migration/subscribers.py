@@ -70,7 +70,7 @@ class AwaitedSubscribers:
         return self._pause.slots
 
     def begin(self, move: SlotMove) -> None:
-        """Wait for the subscribers of an import that has succeeded."""
+        """Pause writes to newly imported slots until routers have renewed their subscriptions."""
         now_ns = self._engine.clock.monotonic_ns()
         self._arrivals.append(_Arrival(move.slots, move.subscribers, now_ns))
         self.review(now_ns)

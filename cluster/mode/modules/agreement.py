@@ -48,7 +48,9 @@ class Agreement:
         return sorted(masters, key=lambda node: (not node.slot_count, node.name))
 
     async def reconcile(self, nodes: Sequence[ClusterNode]) -> Revision:
-        """Give these masters the newest revision among them, and return it.
+        """Give these masters the newest revision of the modules' metadata, and return it.
+
+        The newest revision is chosen from those of the masters and the one in the catalog.
 
         Raises ShardUnavailable.
         """
@@ -94,9 +96,9 @@ class Agreement:
                 newest = await self._reconcile_after(proposal, masters)
                 if proposal is not None and proposal.version in newest.lineage:
                     return
-                # If the last proposal's parent is still the newest revision, that proposal may
-                # still be in flight, so it is sent again unchanged. Otherwise derive a new
-                # proposal.
+                # If the revision on which the last proposal is based is still the newest, that
+                # proposal may still be in flight, so it is sent again unchanged. Otherwise derive a
+                # new proposal.
                 if proposal is None or proposal.lineage[1] != newest.version:
                     if can_restart and _has_missed_change(execution, newest, changes):
                         raise StartOver

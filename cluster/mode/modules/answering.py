@@ -36,7 +36,10 @@ NO_USER: Final = b"NOPERM A shard does not know the user %b. Create it on all no
 def answer_call(
     cluster: ClusterMode, modules: Modules, link: Session, argv: list[bytes], request: ShardRequest
 ) -> Reply:
-    """Run the shard function that a coordinator's CALL names. Raises ReplyError."""
+    """Run the module function that another node has requested with CALL. Raises ReplyError.
+
+    That node coordinates a module's command that needs all shards (:mod:`.messages`).
+    """
     command = link.running
     assert command is not None
     name, function_name = (each.decode("latin-1") for each in (request.module, request.function))
@@ -56,7 +59,7 @@ def answer_call(
 
 
 def _make_session(link: Session, request: ShardRequest) -> Session:
-    """Return a session with the user, database and protocol of the coordinator's client."""
+    """Return a session with the user, database and RESP version of the original client."""
     engine = link.engine
     user = engine.users.find(request.user)
     if user is None:
@@ -72,10 +75,10 @@ def _make_session(link: Session, request: ShardRequest) -> Session:
 
 
 class Answering:
-    """One call of a shard function on this node, on behalf of a coordinator.
+    """One call of a module's per-shard function, for the node that got the client's command.
 
-    The answer covers the slots that this node served when the function last called
-    ``find_exclusions``.
+    The answer covers the slots that this node served when the function last asked which keys to
+    leave out (``find_exclusions``), or else when the call began.
     """
 
     def __init__(

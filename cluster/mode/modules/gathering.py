@@ -30,7 +30,10 @@ from sentrio.node.protocol.slots import ALL_SLOTS, iterate_slots
 
 
 class Gathering:
-    """One call of `Context.gather`, on the node that received the client's command."""
+    """One call of `Context.gather`, which runs a module's function on all shards.
+
+    It runs on the node that received the client's command.
+    """
 
     def __init__(
         self,
@@ -92,7 +95,8 @@ class Gathering:
             newest = await self._agreement.reconcile([*self._agreement.list_masters(), *outdated])
         except ReplyError:  # a master refuses writes
             newest = INITIAL
-        # A revision that no master has was never committed, so stop requiring it.
+        # If no master has the required revision of the metadata, that revision was never committed.
+        # Require only the newest one that exists.
         self._request = self._request._replace(version=min(self._request.version, newest.version))
 
     def _make_requests(self) -> dict[ClusterNode, list[bytes]]:

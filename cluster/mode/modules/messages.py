@@ -26,7 +26,7 @@ OUTDATED: Final = "TRYAGAIN The node does not have the latest metadata of module
 
 
 class ShardRequest(NamedTuple):
-    """A call of a shard function, for a client's ``command``, ``user`` and ``db``.
+    """A call of a module's per-shard function, for a client's ``command``, ``user`` and ``db``.
 
     - ``version``: the minimum version of the metadata that the node must have.
     - ``slots``: the slots that the node is to answer for.

@@ -39,8 +39,9 @@ UNREADABLE: Final = (
 class MixedReleases(Component):
     """Announces the features of this node's modules, and handles peers with other releases.
 
-    While a node of the shard runs a different release, results are logged instead of requests, and
-    writes that it could not read are refused.
+    While another node of the shard runs a different release of a module, the results of the
+    module's commands are replicated instead of the requests. Writes of values that the other node
+    could not read are refused.
     """
 
     def __init__(self, cluster: ClusterMode, modules: Modules) -> None:
@@ -69,9 +70,9 @@ class MixedReleases(Component):
     def _review(self) -> None:
         myself = self._state.myself
         myself.module_features = self._features
-        # Replicas also compare releases, since a replica may be promoted between two ticks. Peers
-        # are selected by shard ID, because right after a promotion the former master is not yet
-        # known as a replica.
+        # Replicas also compare releases, since a replica may be promoted between two ticks. Select
+        # the peers by shard ID and not from `myself.replicas`, because right after a promotion the
+        # former master is not yet known as a replica.
         others = {
             node: node.module_features.split(",")
             for node in self._state.nodes.values()

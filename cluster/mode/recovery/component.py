@@ -39,7 +39,8 @@ FSYNC_POLL_SECONDS: Final = 0.5
 class CutRecovery(TaskComponent):
     """Rolls back the transactions left incomplete when this shard lost the end of its log.
 
-    This class starts and coordinates the recovery. ``steps`` is the node's side as a participant.
+    This class starts and coordinates that rollback, the *recovery*. ``steps`` executes this node's
+    part of a recovery, whichever master coordinates it.
     """
 
     def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
@@ -117,10 +118,10 @@ class CutRecovery(TaskComponent):
         self._is_recovering = False
 
     async def _attempt(self, peers: list[RecoveryLink]) -> None:
-        """Make one attempt to close the log gaps of all shards. Raises MasterUnavailable.
+        """Make one attempt to roll back the transactions that lost log records left incomplete.
 
-        Do nothing if a master that comes earlier in ``peers`` also has gaps, since that master
-        coordinates the recovery.
+        Do nothing if a master that comes earlier in ``peers`` has also lost records (has *gaps*),
+        since that master coordinates the rollback. Raises MasterUnavailable.
         """
         state = self._cluster.state
         own = next((peer for peer in peers if peer.node is state.myself), None)
@@ -178,7 +179,7 @@ class CutRecovery(TaskComponent):
         return self._dependencies.commits != self._durable_commits and self.spawn(wait)
 
     async def _await_durability(self) -> None:
-        """Wait until no power cut can make any commit so far incomplete.
+        """Wait until the cross-shard transactions committed so far would survive a power cut.
 
         A commit may depend, through other transactions, on a write at any shard. So every master
         must have fsynced its log up to its current offset.

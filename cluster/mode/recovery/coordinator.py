@@ -24,7 +24,7 @@ LOCK_TIMEOUT_SECONDS: Final = 2.0
 NOTHING_TO_DO: Final = "no transaction across shards was incomplete"
 
 # A callback that logs the commit decision. Its arguments are one slot of each shard involved, the
-# LSNs of the prepared parts, the rollback flag (b"0" or b"1") and the report.
+# log sequence numbers of the prepared shards, the rollback flag (b"0" or b"1") and the report.
 Decide = Callable[[list[int], list[bytes], bytes, bytes], None]
 
 

@@ -30,7 +30,11 @@ class MasterUnavailable(Exception):
 
 
 class RecoveryStatus(NamedTuple):
-    """The reply to STATUS."""
+    """A master's reply to ``CLUSTER TRANSACTION_RECOVERY STATUS``.
+
+    It has the number of lost ranges (gaps) in the master's log, its replication offset, and the
+    offset up to which the log is on disk.
+    """
 
     gaps: int
     offset: int
@@ -66,7 +70,7 @@ class RecoveryLink:
             raise
 
     async def call(self, *words: bytes) -> Reply:
-        """Send a step, and return its reply."""
+        """Send ``CLUSTER TRANSACTION_RECOVERY`` with these arguments, and return the reply."""
         request = encode_requests([("CLUSTER", "TRANSACTION_RECOVERY", *words)])
         try:
             with trio.fail_after(REPLY_TIMEOUT_SECONDS):
@@ -89,7 +93,7 @@ class RecoveryLink:
         return reply
 
     async def aclose(self) -> None:
-        """Close the connection. The master then aborts its part, unless that is prepared."""
+        """Close the connection. The master then aborts the rollback, unless it has prepared it."""
         if self._stream is not None:
             await trio.aclose_forcefully(self._stream)
 

@@ -30,7 +30,8 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 BOOKMARK_BYTES: Final = 64 * 1024  # bytes of log between two bookmarks, at which a pass can begin
-# The limit for all restored values, because they are logged and applied in one step.
+# The limit for the total size of the restored values. It is needed because they are logged and
+# applied in one step.
 MAX_RESTORED_BYTES: Final = 256 * 1024 * 1024
 UNITS_PER_TURN: Final = 200
 
@@ -56,7 +57,11 @@ class ShardRollback:
         self._bookmarks: list[tuple[int, LogUnit]] = []
 
     async def trace(self, gaps: list[Gap], void: dict[bytes, Commit], window_ms: int) -> Trace:
-        """Find the writes that must be undone because of these log gaps and void transactions."""
+        """Find the writes that this shard must undo.
+
+        ``gaps`` are the ranges of their logs that shards have lost, and ``void`` has the
+        transactions that are already known to need a rollback.
+        """
         dependencies = self._cluster.transactions.participant.dependencies
         trace = self._trace = Trace(dependencies.shard, gaps, void, window_ms)
         if self._log is not None:
@@ -74,7 +79,7 @@ class ShardRollback:
         return trace
 
     async def _read_all(self, log: LogFiles, trace: Trace) -> None:
-        """Trace the whole log, and note where later passes can begin."""
+        """Pass the whole log to ``trace``, and note the offsets at which later reads can begin."""
         latest = 0
         marked = (0, 0)
 
@@ -92,7 +97,7 @@ class ShardRollback:
         await log.read(add)
 
     async def restore(self, scratch: ScratchEngine) -> None:
-        """Add the changes that undo the void writes to this shard's part of the transaction."""
+        """Add to ``part`` the commands that undo the writes which :meth:`trace` has found."""
         trace, log = self._trace, self._log
         if trace is None or log is None or not trace.tainted:
             return

@@ -38,7 +38,10 @@ FILE_NAME: Final = re.compile(rb"(rolled-back|incomplete)-\w+\.aof")
 
 
 class RecoverySteps(TaskComponent):
-    """A master's side of a recovery: executes the steps that the coordinator sends."""
+    """A master's side of the rollback of cross-shard transactions after a power cut.
+
+    It executes the steps (:mod:`.messages`) that the coordinating master sends.
+    """
 
     def __init__(self, server: Server, cluster: ClusterMode, aof: AppendOnlyFile) -> None:
         super().__init__(server.engine)
@@ -94,8 +97,8 @@ class RecoverySteps(TaskComponent):
 
     def _report_status(self) -> Reply:
         if self._participant.dependencies.gaps and not self.may_write():
-            # Refuse early. This shard could not log the closing of its gaps, so each attempt would
-            # lock the other shards and then fail.
+            # Refuse early. This shard has lost log records, but cannot log that the loss has been
+            # dealt with. So each rollback attempt would lock the other shards and then fail.
             raise ReplyError(NO_WRITES)
         offset = self._cluster.sync.written()
         # A shard that never syncs its log reports everything as durable, so that nobody waits for
@@ -105,7 +108,7 @@ class RecoverySteps(TaskComponent):
         return [len(self._participant.dependencies.gaps), offset, durable]
 
     def _send(self, link: Session, argv: list[bytes]) -> bytes:
-        """Pass a request to the participant, and return its status."""
+        """Execute a CLUSTER TRANSACTION request on this node, and return the reply's status."""
         reply = self._cluster.transactions.receive(link, TransactionRequest(argv), b"")
         return transactions.split_response(reply)[0]
 
@@ -125,7 +128,7 @@ class RecoverySteps(TaskComponent):
         return messages.encode_gaps(self._participant.dependencies.gaps)
 
     def _renew(self, txid: bytes) -> ShardRollback:
-        """Keep an attempt's lock from timing out, and return its rollback. Raises ReplyError."""
+        """Keep the rollback ``txid`` from timing out, and return its state. Raises ReplyError."""
         rollback, link = self._rollback, self._link
         if (
             rollback is None
@@ -173,10 +176,10 @@ class RecoverySteps(TaskComponent):
         rolls_back: bytes,
         report: bytes,
     ) -> bool:
-        """Prepare or commit this shard's part of a recovery, which closes the gaps in its log.
+        """Prepare or commit this shard's part of the rollback of incomplete transactions.
 
-        Return False if the part was released instead, because it has nothing to change. Raises
-        ReplyError.
+        The commit also marks the lost ranges (gaps) of this shard's log as dealt with. Return False
+        if the shard has nothing to change, and has released its locks instead. Raises ReplyError.
         """
         part = self._renew(txid).part
         if rolls_back != b"1":

@@ -41,7 +41,7 @@ class Baseline:
         # line overrides a rewritten file, so the next start may see either.
         self._started = self._read_values(DIRECTIVE) | self._read_values(USER)
         self._saved = dict(self._started)
-        self._stamps: dict[Key, int] = {}  # the last seen stamp of each catalog entry
+        self._stamps: dict[Key, int] = {}  # the last seen stamp (version) of each catalog entry
         # The stamps of the catalog entries that a local edit overrides.
         self._overridden: dict[Key, int] = {}
         self._is_dirty = False
@@ -54,7 +54,10 @@ class Baseline:
         return self._was_damaged or any(kind == USER for kind, _ in self._stamps)
 
     def load(self) -> dict[Key, int]:
-        """Read the file, and return the stamps of the catalog entries that local edits override."""
+        """Read the checksum file, and return the catalog entries that local edits override.
+
+        Each entry is returned with its stamp, which identifies the overridden version.
+        """
         server = self._server
         try:
             content = COMMENT_SEAL.check(read_file(self._path, server.files))
@@ -77,7 +80,7 @@ class Baseline:
         return dict(self._overridden)
 
     def add_to(self, scrub: Scrub) -> None:
-        """Register the file with the scrub, which verifies its checksum."""
+        """Register the file with the background integrity check, which verifies its checksum."""
         add_sealed_file(scrub, self._path, COMMENT_SEAL, self._rewrite, lambda: self._has_file)
 
     def _rewrite(self) -> None:
@@ -85,7 +88,7 @@ class Baseline:
         self.save()
 
     def record(self, stamps: dict[Key, int]) -> None:
-        """Record the stamps of the catalog's directives and users."""
+        """Record the stamps (versions) of the catalog's directives and users."""
         if stamps != self._stamps:
             self._stamps = stamps
             self._is_dirty = True

@@ -100,7 +100,10 @@ class Sharing(TaskComponent):
         return 0.0 if self._is_behind else MAX_IDLE_SECONDS
 
     def review(self) -> None:
-        """Apply the catalog's definitions by calling ``followers``, if that is safe now."""
+        """Apply the catalog's settings, users, libraries and module metadata, if that is safe.
+
+        The callbacks in ``followers`` do the work.
+        """
         if not self._cluster.machine.catalog.epoch:
             self._is_behind = False
         elif not self.is_trusted:
@@ -147,7 +150,7 @@ class Sharing(TaskComponent):
         return self._last_ms << PROPOSER_BITS | self._proposer
 
     def has_made(self, stamp: int) -> bool:
-        """Return whether this node issued the stamp."""
+        """Return whether this node issued the stamp (see :meth:`make_stamp`)."""
         return stamp % (1 << PROPOSER_BITS) == self._proposer
 
     def propose(self, proposals: Sequence[Proposal]) -> None:

@@ -46,7 +46,8 @@ States = dict[bytes, tuple[int, str]]  # the stamp and the state, by the library
 class SharedLibraries(Component):
     """Proposes changed function libraries to the catalog, and loads the catalog's libraries.
 
-    The libraries' stamps and states are a :class:`LoggedState`.
+    Each library's stamp (version) and state, such as ``ADOPTED``, are stored in the shard's log
+    (:class:`LoggedState`).
     """
 
     def __init__(self, state: State, sharing: Sharing, functions: Functions) -> None:
@@ -213,7 +214,7 @@ class SharedLibraries(Component):
 def _measure_growth(command: Command, argv: list[bytes]) -> int:
     """Return roughly how many bytes a request adds to the catalog."""
     if command.name == b"function|restore":
-        # FUNCTION RESTORE reports these errors.
+        # Ignore an invalid payload here. FUNCTION RESTORE reports the error when it runs.
         with contextlib.suppress(DumpError, RdbError):
             return sum(map(len, load_libraries(argv[2], verify_checksum=False)))
     return len(argv[-1]) if command.name == b"function|load" else 0

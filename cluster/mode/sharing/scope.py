@@ -1,4 +1,8 @@
-"""Decides which of a router's requests go through the catalog, and which go to each node."""
+"""Decides which of a router's requests go through the catalog, and which go to each node.
+
+The catalog is the record of the cluster that the sentinels keep. It includes the directives, users
+and function libraries that all nodes share.
+"""
 
 from __future__ import annotations
 
@@ -32,14 +36,14 @@ LIBRARY_CHANGES: Final = (
 
 
 def is_shared_directive(name: str, scope: str) -> bool:
-    """Return whether the catalog stores a directive."""
+    """Return whether a directive is shared with all nodes through the sentinels' catalog."""
     if scope == NO_PASSWORDS and name in PASSWORD_DIRECTIVES:
         return False
     return scope != NOTHING and not name.startswith(NODE_DIRECTIVES)
 
 
 def is_shared_user(name: bytes, scope: str) -> bool:
-    """Return whether the catalog stores a user.
+    """Return whether an ACL user is shared with all nodes through the sentinels' catalog.
 
     If the sentinels require no password, the catalog does not store the default user. Nodes stop
     trusting such a catalog once their default user is restricted, so a restriction that was shared
@@ -49,7 +53,10 @@ def is_shared_user(name: bytes, scope: str) -> bool:
 
 
 def is_shared(command: Command, argv: list[bytes], scope: str) -> bool:
-    """Return whether a request goes through the catalog, so a router sends it to only one node."""
+    """Return whether a request's change is shared with all nodes through the sentinels' catalog.
+
+    A router sends such a request to only one node.
+    """
     if scope == NOTHING:
         return False
     if command.name == b"config|set":

@@ -73,7 +73,7 @@ class SharedSettings(Component):
         self._sharing = sharing
         self._access = access
         self._scrub = scrub
-        # The stamps of the catalog entries that need not be applied again.
+        # The stamps (version numbers) of the catalog entries that need not be applied again.
         self._stamps: dict[Key, int] = {}
         self._reviewed = -1  # the version of the definitions that has been applied
         self._refusing_until_ns = 0
@@ -97,8 +97,9 @@ class SharedSettings(Component):
         self._baseline = Baseline(self._server, self._state.myself.name)
         self._stamps = self._baseline.load()
         self._baseline.add_to(self._scrub)
-        # If the default password was edited locally, remove it from the catalog. Otherwise a node
-        # that joins later would get the old password from the catalog.
+        # If the default user's password was edited in this node's own configuration, remove the
+        # password's entries from the catalog. Otherwise a node that joins later would get the old
+        # password from the catalog.
         self._removals = [
             Proposal(key, stamp, None, stamp)
             for key, stamp in self._stamps.items()
@@ -130,7 +131,7 @@ class SharedSettings(Component):
         ctx: Session,
         argv: list[bytes],
     ) -> Reply:
-        """Run a command's original handler, and propose the change if it came through a router."""
+        """Run a command's original handler, and propose a router's change to the catalog."""
         sharing = self._sharing
         scope = sharing.scope if ctx.is_proxy else NOTHING
         is_awaited = is_shared(command, argv, scope)
@@ -144,7 +145,7 @@ class SharedSettings(Component):
         if not changes:
             return reply
         # The result of an ACL change depends on the user's previous rules, so it is proposed as a
-        # compare-and-set.
+        # compare-and-set on the user's catalog entry.
         is_relative = is_awaited and command.name in USER_CHANGES
         proposals = []
         for key, content in changes.items():
@@ -181,7 +182,7 @@ class SharedSettings(Component):
         return restricted
 
     def _find_outcome(self, proposals: list[Proposal], is_relative: bool, reply: Reply) -> Reply:
-        """Return the reply to a change, or NO_REPLY while the sentinels have not decided on it."""
+        """Return a command's reply, or NO_REPLY until the sentinels decide on its proposals."""
         definitions = self._sharing.definitions
         if not set(proposals).isdisjoint(definitions.proposals):
             return NO_REPLY
@@ -259,7 +260,7 @@ class SharedSettings(Component):
             else:
                 self._apply_user(key[1], entry.content)
         except LoadingError:
-            return ""  # the entry is applied again later
+            return ""  # the node is loading its data, so the entry is applied later
         except (SetError, UsersFileError) as error:
             fault = str(error)
         self._stamps[key] = entry.stamp

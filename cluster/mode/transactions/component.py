@@ -49,8 +49,8 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
 
-# A longer gap between two ticks counts as a stall of this node. For the same time after a stall, no
-# coordinator is considered silent.
+# A longer gap between two ticks counts as a stall of this node. For this long after a stall, no
+# transaction's coordinator is timed out, because its requests may simply be unread.
 STALL_MS: Final = COORDINATOR_TIMEOUT_MS // 2
 MAX_QUESTIONS: Final = 1_000  # the most transactions in one CLUSTER TRANSACTION_STATUS
 # The timeout of CLUSTER TRANSACTION_STATUS. It is short, because the node may have failed, and the
@@ -84,10 +84,10 @@ class ShardTransactions(TaskComponent):
         self._is_guarding = False
         self._is_loaded = False
         self._needs_sync = False  # whether the append-only file must be synced before replying
-        # True while a commit may be running. A part may then have released its locks, but still
-        # needs its staged keys.
+        # True while a commit may be running. A transaction may then have released its locks, but
+        # still needs the temporary keys in which it has built large values.
         self._may_be_committing = False
-        # The time of the last tick, or of the guard's installation, in milliseconds.
+        # The time of the last tick, or of the LockGuard's installation, in milliseconds.
         self._ticked_at = 0
         self._stalled_at = 0  # the time of the last tick that came late
         self._dialer = MigrationDialer(server, cluster.state)
@@ -180,7 +180,10 @@ class ShardTransactions(TaskComponent):
     # Locks.
 
     def set_closed(self, is_closed: bool) -> None:
-        """Set whether requests for keys must wait for the rollback of incomplete transactions."""
+        """Set whether requests for keys must wait for the rollback of incomplete transactions.
+
+        After a power cut, cross-shard transactions that only some shards have on disk are undone.
+        """
         if is_closed != self.participant.locks.is_closed:
             self.participant.locks.is_closed = is_closed
             self._guard.is_due = True
@@ -216,8 +219,8 @@ class ShardTransactions(TaskComponent):
             return
         self._guard.resume()
         for part in self.participant.grant(self._now()):
-            # The coordinator of a recovery transaction polls for its locks, so it needs no push
-            # message.
+            # Tell the coordinator that it has the locks. The coordinator of a recovery transaction
+            # (see RECOVERY_PREFIX) polls for its locks instead.
             if not part.txid.startswith(RECOVERY_PREFIX):
                 self.engine.sessions[part.link].send(b"%b%b\r\n" % (GRANTED, part.txid))
 
@@ -252,8 +255,8 @@ class ShardTransactions(TaskComponent):
         state = cluster.state
         moves = cluster.machine.slot_moves
         leaving = moves.leaving if moves.all else 0
-        # Newly imported slots are unavailable too while routers renew their subscriptions, because
-        # a step may publish a message that those subscribers would miss.
+        # Newly imported slots cannot be locked either while routers renew their subscriptions,
+        # because a transaction may publish a message that those subscribers would miss.
         leaving |= self._migration.subscribers.slots
         shrinking = self._migration.list_shrinking_slots()
         for slot in locks:
@@ -308,9 +311,10 @@ class ShardTransactions(TaskComponent):
         self.engine.propagation.log_entry(LOG_NAME, entry)
 
     def logged(self, part: TransactionPart) -> None:
-        # The rollback after a power cut cannot undo a recovery transaction, FLUSHALL, FLUSHDB or
-        # SWAPDB. These are rare, so the AOF is fsynced before the reply, and a power cut cannot
-        # leave them incomplete.
+        # After a power cut, cross-shard transactions that only some shards have on disk are undone
+        # by a recovery transaction. It cannot undo FLUSHALL, FLUSHDB, SWAPDB or another recovery
+        # transaction. These are rare, so fsync the AOF before replying to them. A power cut then
+        # cannot leave them incomplete.
         if part.txid.startswith(RECOVERY_PREFIX) or changes_all_keys(part):
             self._needs_sync = bool(self.participant.dependencies.shard)
 
@@ -361,7 +365,10 @@ class ShardTransactions(TaskComponent):
             )
 
     def _check_script(self, command: Command, argv: list[bytes]) -> Reply:
-        """Return a script's source and the memory limit of Lua. Raises ReplyError."""
+        """Return the source of the script that a request calls, and Lua's memory limit.
+
+        Raises ReplyError.
+        """
         if command.name.startswith(b"fcall"):
             source = self._node.functions.find_source(argv[1])
         else:

@@ -25,7 +25,7 @@ class Expirations(KeyspaceObserver):
     def __init__(self, keyspace: Keyspace) -> None:
         super().__init__()
         self._keyspace = keyspace
-        self._times: dict[int, int] = {}  # by slot, or WHOLE_SHARD
+        self._times: dict[int, int] = {}  # by slot; WHOLE_SHARD has the latest of all
         self._known_since = 0
         keyspace.observe(self)
 

@@ -43,7 +43,7 @@ class GatheredCommands:
 
     Two attributes apply to the next command:
 
-    - ``given``: the keys of other shards, each with its value as encoded in a step.
+    - ``given``: the keys of other shards, each with its value as the coordinator has encoded it.
     - ``used``: the keys of this shard that the command may use without naming them.
     """
 
@@ -54,7 +54,8 @@ class GatheredCommands:
         self._transfers = transfers
         self._data_groups = data_groups
         self._scratch: ScratchEngine | None = None  # created on demand; most nodes never need it
-        # The values that the scratch engine has borrowed: database, key, value and accounted bytes.
+        # The values that the scratch engine uses without copying them: database, key, value, and
+        # the value's `accounted` memory, which is restored afterwards.
         self._lent: list[tuple[int, bytes, Collection, int]] = []
 
     def _get_scratch(self) -> ScratchEngine:
@@ -106,7 +107,7 @@ class GatheredCommands:
         """Execute a command that may write, and return its reply and the values to export.
 
         Small changes of this shard's keys are added to ``part``. Changes of other shards' keys, and
-        large values, are exported.
+        large values, are exported: they are returned to the transaction's coordinator.
         """
         scratch = self._get_scratch()
         try:

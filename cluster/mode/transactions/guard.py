@@ -77,7 +77,8 @@ class LockGuard:
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Postpone or refuse a request that conflicts with a lock."""
         if len(argv) == FIRST_STEP and command.name == b"cluster|transaction_ro":
-            # Note a RELEASE now, because a later guard may refuse it, for example with BUSY.
+            # RELEASE tells the node to release a transaction's locks, and is never resent. Record
+            # it now, because a later guard may refuse the request, for example with BUSY.
             if argv[ENDING_INDEX] == RELEASE:
                 self._participant.note_release(argv[2])
         if self._participant.parts or self._participant.outcomes or self._locks.is_closed:
@@ -107,8 +108,8 @@ class LockGuard:
         if slots:
             return -1
         if command.flags & NO_MANDATORY_KEYS:
-            # A script that declares no keys may use any key. A router's script need not wait,
-            # because it is rolled back if it hits a lock.
+            # A script that declares no keys may use any key, so it must wait for all locks. A
+            # router's script need not wait, because it is rolled back if it uses a locked slot.
             if session.is_proxy:
                 return -1
         elif not command.flags & WRITE:

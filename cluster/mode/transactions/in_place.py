@@ -1,8 +1,9 @@
 """Lets open transactions see their own changes, at a cost proportional to what they touch.
 
 A write whose reply is needed before the commit runs on the real key, under an undo log. The key's
-slot is locked, so no other request sees the change. The commands and events that the write would
-have logged and emitted become the *changes* of this shard's part of the transaction.
+slot is locked, so no other request sees the change. The commands that the write would have logged,
+and the events that it would have emitted, become the *changes* of this shard's part of the
+transaction.
 
 The list of changes is authoritative, and the in-place writes are only a cache of it. The writes are
 undone before the part is prepared or committed, and whenever something needs the committed data of
@@ -38,14 +39,17 @@ WORD_BYTES: Final = 48  # the memory overhead of each argument
 def add_change(
     part: TransactionPart, kind: bytes, db: int, protocol: int, words: list[bytes]
 ) -> None:
-    """Append a change to a part, and count its memory."""
+    """Append a change to this shard's part of a transaction, and count the change's memory."""
     for word in words:
         part.size += len(word) + WORD_BYTES
     part.changes.append([kind, b"%d" % db, b"3" if protocol == 3 else b"2", *words])
 
 
 class _Applied:
-    """Tracks that the first ``count`` changes of a part are applied. ``undo`` can revert them."""
+    """The uncommitted changes of one transaction that have been applied to the keyspace.
+
+    They are the first ``count`` of :attr:`TransactionPart.changes`, and ``undo`` can revert them.
+    """
 
     __slots__ = ("undo", "count")
 
@@ -66,12 +70,13 @@ class InPlaceWrites:
         self._engine = engine
         self._applied: dict[bytes, _Applied] = {}  # by transaction ID
         self._replaying = make_session(engine)
-        self._replaying.id = 0  # ID 0 marks commands that have already been accepted
+        # ID 0 marks a session that replays commands which were already accepted, as in AOF loading.
+        self._replaying.id = 0
 
     def write(
         self, part: TransactionPart, session: Session, command: Command, argv: list[bytes]
     ) -> Reply:
-        """Execute a write in place, add its changes to the part, and return its reply."""
+        """Execute a write on the real keys, add its changes to ``part``, and return its reply."""
         engine = self._engine
         self.catch_up(part)
         applied = self._begin(part)
@@ -96,7 +101,10 @@ class InPlaceWrites:
         return reply
 
     def try_write(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Execute a write, undo it at once, and return its reply. Earlier changes stay in place."""
+        """Execute a write, undo it at once, and return its reply.
+
+        The transaction's earlier uncommitted changes are not undone.
+        """
         engine = self._engine
         values = [session.db.stored(argv[at]) for at in command.key_positions(argv)]
         journals = [(each, each.journal) for each in values if isinstance(each, Collection)]
@@ -112,7 +120,7 @@ class InPlaceWrites:
                 value.journal = journal
 
     def catch_up(self, part: TransactionPart) -> None:
-        """Apply the part's changes that are not in place yet, so that its next step sees them."""
+        """Apply a transaction's remaining changes to the keys, so that its next step sees them."""
         applied = self._applied.get(part.txid)
         if len(part.changes) == (0 if applied is None else applied.count):
             return
@@ -131,7 +139,7 @@ class InPlaceWrites:
         applied.count = len(part.changes)
 
     def replay(self, db: Database, argv: list[bytes]) -> bool:
-        """Execute an effect as a replica would, without events. Return whether it has succeeded."""
+        """Execute a logged command as a replica would, without events. Return True on success."""
         engine, session = self._engine, self._replaying
         keyspace = engine.keyspace
         command = engine.table.find_logged(argv)
@@ -156,7 +164,7 @@ class InPlaceWrites:
         return is_done
 
     def undo(self, txid: bytes) -> None:
-        """Undo the in-place changes of one transaction."""
+        """Undo the uncommitted changes that one transaction has applied to the keys."""
         applied = self._applied.pop(txid, None)
         if applied is not None:
             applied.undo.roll_back()
@@ -187,7 +195,7 @@ class InPlaceWrites:
         applied.undo.resume()
 
     def _end(self, applied: _Applied) -> list[tuple[int, list[bytes]]]:
-        """Stop capturing, and return the commands that would have been logged since `_resume`."""
+        """Suspend the undo log, and return the commands held back from the log since `_resume`."""
         engine = self._engine
         applied.undo.suspend()
         effects = engine.propagation.clear_unit()
@@ -197,10 +205,10 @@ class InPlaceWrites:
 
 
 def _delete_expired_keys(db: Database, command: Command, argv: list[bytes]) -> None:
-    """Delete the command's keys that have expired, while a pause has suspended normal expiry.
+    """Delete the command's keys that have expired, while normal expiry is suspended.
 
-    The write treats these keys as missing. Without the deletions, its logged commands would be
-    replayed on the keys' old values.
+    The command treats these keys as missing. Without the deletions, the commands that it logs would
+    be replayed on the keys' old values.
     """
     try:
         positions = command.key_positions(argv)

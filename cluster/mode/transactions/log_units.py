@@ -32,13 +32,13 @@ UNCOUNTED_COMMANDS: Final = (b"select", b"publish", b"spublish")
 
 def changes_all_keys(part: TransactionPart) -> bool:
     """Return whether a transaction's part contains a FLUSHALL, FLUSHDB or SWAPDB."""
-    # A change is three header words and a command, and these commands have at most three words.
-    # Checking the length first skips longer changes cheaply.
+    # A change is three header words followed by a command, and the GLOBAL_COMMANDS have at most
+    # three words. Checking the length first skips longer changes cheaply.
     return any(len(each) <= 6 and each[3].lower() in GLOBAL_COMMANDS for each in part.changes)
 
 
 def read_entry(unit: LogUnit, entry: bytes) -> None:
-    """Parse a logged transaction entry, and store its commit and seen LSNs in ``unit``."""
+    """Parse a transaction's log entry, and store its `commit` and `seen` records in ``unit``."""
     records: list[list[bytes]] = []
     take_requests(entry, MAX_LOGGED_BULK_BYTES, records)
     for record in records:
@@ -49,11 +49,11 @@ def read_entry(unit: LogUnit, entry: bytes) -> None:
 
 
 class UnitParser:
-    """Parses one append-only file into units, from ``offset`` up to ``total`` bytes.
+    """Parses an append-only file into :class:`LogUnit` objects, from ``offset`` to ``total``.
 
     A unit must begin at ``offset``. ``start`` has the file's index, and the database and the time
-    at that offset. If a command computes a key from other keys, those keys are added to ``sources``
-    under that key.
+    at that offset. ``sources`` is filled in while parsing: it maps each key that a command computes
+    from other keys to those keys.
     """
 
     def __init__(
@@ -104,7 +104,11 @@ class UnitParser:
         return units
 
     def _close(self, units: list[LogUnit]) -> None:
-        """Turn the pending commands into units, one for each request that can be told apart."""
+        """Append the pending commands to ``units``, as one :class:`LogUnit` for each request.
+
+        A logged MULTI may combine several requests. It is split only if the log says where each
+        request begins.
+        """
         pending, self._pending = self._pending, []
         starts = _find_requests(pending) if len(pending) > 2 else []
         unit = LogUnit(self._file, self._db, self._time)
@@ -141,8 +145,8 @@ class UnitParser:
             if name == b"sort" and any(b"*" in word for word in argv[2:]):
                 for key in written:
                     self._sources.setdefault(key, set()).add(UNNAMED_KEYS)
-            # Temporary keys do not count as written, because unrelated transactions reuse their
-            # names.
+            # The temporary keys in which transactions build large values do not count as written,
+            # because unrelated transactions reuse their names.
             written = [key for key in written if not key.startswith(STAGED_PREFIX)]
             for db in _list_databases(self._db, name, argv):
                 unit.keys += [(db, key) for key in keys]
@@ -170,8 +174,9 @@ def _find_requests(commands: list[tuple[Command, list[bytes], int]]) -> list[int
             line = argv[1][len(REQUESTS_PREFIX) : argv[1].index(b"\n")]
             numbers = [int(word) for word in line.split()]
             if numbers[0] != len(counted):
-                # Do not split if the count differs. A replica may have logged different commands
-                # than the master that wrote the description.
+                # Do not split the MULTI if it has a different number of commands than described. A
+                # replica may have logged different commands than the master that wrote the
+                # description.
                 break
             inner: set[int] = set()
             for group in range(1, len(numbers), 2):

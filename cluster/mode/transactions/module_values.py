@@ -14,7 +14,7 @@ from sentrio.node.rdb.module import peek_module_format
 
 
 def check_readable(engine: Engine, payload: bytes) -> None:
-    """Raise StepRefused if a DUMP payload has a format that no module here reads."""
+    """Raise StepRefused if a DUMP payload has a module's value that no loaded module can read."""
     name = peek_module_format(payload)
     if name and name not in engine.module_formats:
         raise StepRefused(encode_error(refusals.SHARD_LACKS_FORMAT % name.encode()))

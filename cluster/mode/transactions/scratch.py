@@ -25,7 +25,8 @@ from sentrio.node.protocol.resp import (
 from sentrio.node.structures.collection import Value
 
 ALL_EVENTS: Final = (1 << 30) - 1
-# The ID is not 0, because 0 marks a client whose commands have already been accepted.
+# The ID is not 0, because 0 marks a session that replays commands which were already accepted, as
+# in AOF loading.
 SESSION_ID: Final = -1
 
 
@@ -36,8 +37,8 @@ def make_session(engine: Engine) -> Session:
     """
     session = Session(engine, SESSION_ID, engine.keyspace.databases[0])
     session.in_exec = True
-    # The router itself shows these commands to its MONITOR clients, and this name marks them as the
-    # router's.
+    # Use the router's client name, so that MONITOR does not send these commands to routers. A
+    # router shows them to its own MONITOR clients itself.
     session.info.name = ROUTER_NAME
     return session
 
@@ -164,7 +165,7 @@ class ScratchEngine(KeyspaceObserver):
         return type(self._engine.call(self._session, command, argv)) is not Error
 
     def begin_replay(self) -> Engine:
-        """Turn off events, logging and expiry for good. Return the engine, to replay a log."""
+        """Turn off events, logging and expiry for good, and return the engine for a log replay."""
         self.begin()
         self.keyspace.unobserve(self)
         self.keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, True)

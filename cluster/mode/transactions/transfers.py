@@ -48,8 +48,8 @@ from sentrio.node.protocol.resp import (
 )
 from sentrio.node.structures.collection import Collection, Value
 
-# A step that only reads a collection works on a copy if it has at most this many elements, and on
-# the original otherwise.
+# A transaction that only reads a collection works on a copy if it has at most this many elements,
+# and on the original otherwise.
 MAX_COPIED_ELEMENTS: Final = 512
 # The first byte of a chunk tells whether it ends with a whole request.
 WHOLE: Final = b"+"
@@ -59,7 +59,7 @@ PARTIAL: Final = b"-"
 class _Sender:
     """Splits the requests that recreate a value into chunks.
 
-    ``key`` is the key that stores the value, or None if the value is not borrowed from a key.
+    ``key`` is the key that stores the value, or None if the value is a copy or a command's result.
     """
 
     __slots__ = ("value", "deadline", "key", "_requests", "_batch", "_at")
@@ -71,7 +71,7 @@ class _Sender:
         self.deadline = deadline
         self.key = key
         self._requests = requests
-        self._batch = b""  # whole requests, which have been sent up to `_at`
+        self._batch = b""  # whole encoded requests; the first `_at` bytes have been sent
         self._at = 0
 
     def take_chunk(self, chunk_bytes: int) -> bytes:
@@ -108,7 +108,8 @@ class _PartTransfers:
         self.inputs: dict[bytes, Value] = {}
         self.staged = b""
         self.partial: list[bytes] = []
-        # Whether staged chunks are logged at once. If not, they are added to the part's changes.
+        # Whether the chunks of ``staged`` are executed and logged at once. If not, they are added
+        # to the changes that the transaction's commit executes.
         self.is_logging = True
 
     def list_values(self) -> list[Value]:
@@ -141,7 +142,10 @@ class Transfers:
     # Sending.
 
     def keep_result(self, part: TransactionPart, value: Value, deadline: int) -> bytes:
-        """Keep a command's large result, and return the source name with which to send it once."""
+        """Keep a command's large result, and return the ``source`` to pass to :meth:`send` for it.
+
+        The result can be sent only once.
+        """
         results = self._get(part).results
         results.append((value, deadline))
         return b"%b%d" % (RESULT_SOURCE, len(results) - 1)
@@ -182,8 +186,8 @@ class Transfers:
         value = db.peek(key)
         if value is None:
             raise TransferFailed
-        # Copy a value that this part has changed, because those changes may be undone and reapplied
-        # between two chunks.
+        # Copy a value that this transaction has changed, because those changes may be undone and
+        # reapplied between two chunks.
         is_changed = any(key in change for change in part.changes)
         is_lent = isinstance(value, Collection) and len(value) > MAX_COPIED_ELEMENTS
         if is_changed or (isinstance(value, Collection) and not is_lent):
@@ -215,7 +219,7 @@ class Transfers:
             state.inputs[name] = scratch.build(name, state.inputs.pop(name, None), requests)
 
     def get_input(self, part: TransactionPart, name: bytes) -> Value:
-        """Return a value that has been received. It is kept until the part ends."""
+        """Return a value that has been received. It is kept until the transaction ends."""
         value = self._get(part).inputs.get(name)
         if value is None:
             raise ValueError(f"{name!r} has not been received")
@@ -230,7 +234,7 @@ class Transfers:
         chunk: bytes,
         is_first: bool,
     ) -> None:
-        """Add a chunk to a temporary key.
+        """Add a chunk to the large value that is being built under the temporary key ``name``.
 
         Raises StepRefused if a client's key has that name, or if the value cannot be read here.
         """
@@ -244,9 +248,10 @@ class Transfers:
                 raise ValueError(f"{name!r} is not the name of a temporary key")
             if db.stored(name) is not None and db.deadline(name) != STAGED_DEADLINE_MS:
                 raise StepRefused(encode_error(refusals.RESERVED_KEY % name))
-            # The commit executes the part's earlier changes first, and a flush among them would
-            # delete the temporary key. In that case the chunks become changes too, instead of being
-            # logged now.
+            # The commit first executes the transaction's earlier changes. If one of them is a
+            # deferred command, such as FLUSHALL, or names the temporary key, it could destroy that
+            # key. In that case, add the chunks to the changes instead of executing and logging them
+            # now.
             state.is_logging = not any(each[0] == DEFERRED or name in each for each in part.changes)
             state.staged = name
             requests.insert(0, [b"UNLINK", name])  # an earlier attempt may have left the key
@@ -290,17 +295,17 @@ class Transfers:
     # Cleanup.
 
     def discard(self, part: TransactionPart) -> None:
-        """Free the values of a part that has no further steps. Its temporary keys stay."""
+        """Free the values of a transaction that has no further steps. Its temporary keys stay."""
         state = self._parts.pop(part.txid, None)
         if state is not None:
             for value in state.list_values():
                 self._engine.keyspace.trash.discard(value)
 
     def delete_leftovers(self) -> None:
-        """Delete the temporary keys in unlocked slots, including those that a former master left.
+        """Delete transactions' temporary keys in unlocked slots, even those of a former master.
 
-        These keys have expired, so looking one up deletes it. Waiting for active expiry could take
-        much longer, and a slot cannot be given away while it has a key.
+        These keys always have an expiry time in the past, so looking one up deletes it. Waiting for
+        active expiry could take much longer, and a slot cannot be given away while it has a key.
         """
         for db in self._engine.keyspace.databases:
             for name in list_staged(db) if db.volatile else ():

@@ -78,7 +78,7 @@ NO_LOGIN: Final = b"NOAUTH Authentication required."
 class Workspace:
     """Executes the steps of all transactions on one node.
 
-    ``check_script`` returns the reply to a CHECK step for a script.
+    ``check_script`` returns a script's source and Lua's memory limit, as the reply to a CHECK step.
     """
 
     def __init__(
@@ -96,7 +96,7 @@ class Workspace:
         self._check_script = check_script
         self._session = make_session(engine)
         self._link: Session | None = None
-        self._has_child = False  # whether a step of this request was offloaded to a child
+        self._has_child = False  # whether a child process runs a step of this request
         self._is_checked = False  # whether steps are checked against the ACL of the session's user
         self._origin = b""  # the context that ACL LOG shows for denied steps
         self._allows_oom = False  # whether steps may run although memory is full
@@ -111,7 +111,8 @@ class Workspace:
         limit = 0 if link is None else self._engine.output_limits.find_reply_limit(link)
         self._reply_limit = limit or MAX_REPLY_BYTES
         self._reply_room = MAX_REPLY_BYTES
-        self._session.stream = None if link is None else link.stream  # needed by PUBLISH
+        # PUBLISH uses the connection's RecordedStream to record its request like a write.
+        self._session.stream = None if link is None else link.stream
         self._session.socket.address = b"?:0" if link is None else link.socket.address
 
     def execute(
@@ -183,7 +184,8 @@ class Workspace:
         given, used = gathered.given, gathered.used
 
         def read() -> Reply:
-            # Restore these for each run, because an APPLY step consumes them.
+            # This function may be called more than once, so restore the input keys each time. An
+            # APPLY step clears them.
             gathered.given, gathered.used = given, used
             return self._run(part, kind, words)
 
@@ -231,10 +233,12 @@ class Workspace:
         return databases[index]
 
     def _log_in(self, name: bytes, password: bytes) -> User:
-        """Return a client's user. As on a connection, a login outlasts a change of the password.
+        """Return the ACL user of a router's client. Raises StepRefused.
 
-        The router has already verified the login, and is trusted. Demanding proof would add no
-        security, since the router may also send steps without any ACL check.
+        As on a direct connection, a login outlasts a change of the password. So a password that
+        does not match is usually accepted too, because the router has already verified the login.
+        Rejecting it would add no security, since the router may also send steps without any ACL
+        check.
         """
         users = self._engine.users
         if not name and not password:
@@ -265,7 +269,7 @@ class Workspace:
         return command
 
     def _admit(self, part: TransactionPart, argv: list[bytes], is_executed: bool = True) -> Command:
-        """Return the command of a step, if it may run. Raises StepRefused."""
+        """Return the command of a transaction's step. Raises StepRefused if it may not run."""
         engine, session = self._engine, self._session
         command = self._find_command(argv)
         if is_executed and not self._is_allowed(command, argv):
@@ -284,7 +288,10 @@ class Workspace:
         return command
 
     def _find_denial(self, command: Command, argv: list[bytes], context: bytes) -> bytes:
-        """Return why the user may not send a request, or b"". With a ``context``, log it."""
+        """Return the NOPERM error if the user's ACL denies a request, or else b"".
+
+        If ``context`` is not empty, a denial is added to ACL LOG with that context.
+        """
         session = self._session
         if context:
             denial = check_rights(session, command, argv, context)
@@ -311,7 +318,7 @@ class Workspace:
             raise _refuse(refusal.text)
 
     def _is_allowed(self, command: Command, argv: list[bytes]) -> bool:
-        """Return whether a command may run as a step.
+        """Return whether a command may run as a step of a transaction over several slots.
 
         A step must not bypass `rename-command` or `enable-debug-command`.
         """
@@ -342,7 +349,8 @@ class Workspace:
 
     def _read(self, part: TransactionPart, command: Command, argv: list[bytes]) -> Reply:
         session = self._session
-        # With `in_exec`, BGSAVE would only be scheduled.
+        # Clear `in_exec` for BGSAVE. Inside EXEC, it would only schedule a save instead of starting
+        # one.
         session.in_exec = command.name != b"bgsave"
         reply = self._engine.call(session, command, argv)
         session.in_exec = True
@@ -375,7 +383,10 @@ class Workspace:
     def commit(
         self, part: TransactionPart, make_entry: Callable[[list[bytes]], bytes]
     ) -> list[bytes]:
-        """Execute a part's changes, and log them atomically. Return deferred commands' replies."""
+        """Execute this shard's changes of a transaction, and log them atomically.
+
+        Return the replies of the commands that were deferred until the commit.
+        """
         engine = self._engine
         keyspace = engine.keyspace
         replies: list[bytes] = []

@@ -107,7 +107,7 @@ def _exec_as_root(name: str, *words: str) -> list[str]:
 
 
 def parse_disk(text: str) -> int:
-    """Return the size in bytes from `df -kP` of one file system. Raises Failed."""
+    """Return a file system's size in bytes, given the output of `df -kP`. Raises Failed."""
     words = text.splitlines()[-1].split() if text else []
     if len(words) < 6 or not words[1].isdigit():
         raise Failed("Cannot read the size of the disk from the output of df")

@@ -131,7 +131,7 @@ def find_node_problem(topology: Topology, size: ClusterSize, links: Mapping[str,
 
 
 def find_sync_problem(info: Mapping[str, str], replicas: int) -> str:
-    """Return why a master could not be replaced now, or an empty string.
+    """Return why a master could not be replaced if it failed now, or an empty string.
 
     ``info`` is the master's INFO replication. With synchronous replication, the master needs
     ``replicas`` replicas that are either in sync or asynchronous.

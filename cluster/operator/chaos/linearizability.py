@@ -252,7 +252,10 @@ class _ListChecker:
         return read.values == self._final.values[: len(read.values)]
 
     def _find_successor(self, rank: int, begin: float) -> ListAppend | ListRead | None:
-        """Return an operation of a higher rank that ended before ``begin``, or None."""
+        """Return an operation that ended before ``begin`` but comes later in the order, or None.
+
+        ``rank`` is the place in that order to compare with (see :class:`_ListChecker`).
+        """
         ended = bisect_left(self._ends, begin)
         found, operation = self._latest[ended - 1] if ended else (-math.inf, None)
         return operation if found > rank else None

@@ -44,7 +44,9 @@ CHAIN: Final = "SENTRIO-CHAOS"
 """The iptables chain for this program's rules."""
 DELAY: Final = ("delay", "150ms", "50ms", "distribution", "normal")
 LOSS: Final = ("-m", "statistic", "--mode", "random", "--probability", "0.2")
-"""Packet loss, the fallback for kernels without netem. TCP retransmits after 200 ms or more."""
+"""The iptables options that drop a fifth of the packets, to slow a network if the kernel has no
+netem. Each loss causes a delay, since TCP retransmits after 200 ms or more.
+"""
 CLOCK_JUMP_SECONDS: Final = 3600
 """Seconds by which a clock jumps ahead. It jumps back when the fault ends."""
 MAX_FILLED_DISK_BYTES: Final = 1 << 30
@@ -207,7 +209,7 @@ class LocalTarget:
         return pid
 
     def _find_clock(self, port: int) -> Path | None:
-        """Return the file that shifts the process's clock, or None if it has none."""
+        """Return the file from which the process reads a clock offset, or None if it uses none."""
         pid = find_process(self._homes[port], port)
         if pid is None:
             return None

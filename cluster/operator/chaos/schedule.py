@@ -90,8 +90,9 @@ def generate_schedule(
 
     The same arguments always give the same schedule. All faults end within ``seconds``, unless
     ``count`` is given: then there are exactly ``count`` faults. ``length`` is the minimum and
-    maximum duration of a fault, in seconds. ``kinds`` may include kinds that only one target
-    supports, and a kind that is listed twice is drawn twice as often.
+    maximum duration of a fault, in seconds. ``kinds`` may include kinds of faults beyond KINDS,
+    which a particular :class:`ChaosTarget` supports. A kind that is listed twice is drawn twice as
+    often.
     """
     source = random.Random(seed)
     faults: list[Fault] = []

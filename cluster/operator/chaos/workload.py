@@ -30,8 +30,8 @@ APPEND_PROBABILITY: Final = 0.6
 MAX_APPENDS_PER_LIST: Final = 50
 """After this many appends, a shard's clients switch to a new list, so that reads stay cheap."""
 EXTRA_TIMEOUT_SECONDS: Final = 4.0
-"""Half of the clients wait this much longer for a reply. They thus receive the late replies of a
-slow or paused master, while the other clients switch to the new master.
+"""Half of the clients wait this much longer than the usual timeout for a reply. They thus receive
+the late replies of a slow or paused master, while the other clients switch to the new master.
 """
 PROBE_TIMEOUT_SECONDS: Final = 0.5
 WAIT_TIMEOUT_MS: Final = 500
@@ -44,10 +44,11 @@ DELETE_BATCH_KEYS: Final = 100
 class Workload:
     """Concurrent clients on every shard. Each client uses one shard, and never retries.
 
-    Each of the ``routes`` reaches all masters. The routes are assigned to the clients round-robin.
-    The first route also probes the shards, every ``probe_interval`` seconds, and reads the final
-    data. ``rate`` is the maximum number of operations per second of all clients together.
-    ``replicas`` is how many replicas must confirm a write (WAIT) before it counts as acknowledged.
+    Each of the ``routes`` is a :class:`MasterClient` that reaches all masters. The routes are
+    assigned to the clients round-robin. The first route also probes the shards, every
+    ``probe_interval`` seconds, and reads the final data. ``rate`` is the maximum number of
+    operations per second of all clients together. ``replicas`` is how many replicas must confirm a
+    write (WAIT) before it counts as acknowledged.
     """
 
     def __init__(
@@ -107,8 +108,9 @@ class Workload:
         due = trio.current_time() + source.random() * self._period
         while True:
             await trio.sleep_until(due)
-            # Skip missed turns, so that a slow cluster does not cause a burst afterwards. The
-            # intervals vary, so that the operations of any two clients sometimes overlap.
+            # Skip the operations that are overdue, so that a slow cluster does not cause a burst
+            # afterwards. The intervals vary, so that the operations of any two clients sometimes
+            # overlap.
             due = max(due + self._period * source.uniform(0.5, 1.5), trio.current_time())
             operate = self._append if source.random() < APPEND_PROBABILITY else self._read
             begin = self.now()

@@ -75,7 +75,7 @@ class Display:
     def table(
         self, columns: Sequence[str], rows: Sequence[Sequence[object]], title: str = ""
     ) -> None:
-        """Print a table. Columns whose name ends in `#` hold numbers."""
+        """Print a table. Columns whose name ends in `#` hold numbers, and are aligned right."""
         table = Table(
             title=title or None,
             title_justify="left",
@@ -229,7 +229,10 @@ class ProgressMeter:
         self._show()
 
     def estimate(self, source: str, keys: int) -> None:
-        """Record about how many keys ``source`` has sent that :meth:`add` has not counted yet."""
+        """Record about how many keys the node ``source`` has sent in its running migration.
+
+        The estimate is shown in addition to the keys that :meth:`add` has counted.
+        """
         self._estimates[source] = keys
         self._show()
 

@@ -72,7 +72,7 @@ class CommandRunner:
             self.pool.entry = await find_entry(self.pool, self.entries)
 
     async def observe(self) -> DeploymentObserver:
-        """Log in, and return an observer that has reached the entry server.
+        """Log in, and return a :class:`DeploymentObserver` that has reached the entry server.
 
         Raises Refused, Unreachable.
         """
@@ -83,7 +83,7 @@ class CommandRunner:
         return observer
 
     def create_observer(self) -> DeploymentObserver:
-        """Return an observer for the entry and the credentials that :meth:`log_in` has chosen."""
+        """Return a :class:`DeploymentObserver` with the entry and login from :meth:`log_in`."""
         pool = self.pool
         return DeploymentObserver(self.network, [pool.entry], pool.credentials, pool.timeout)
 

@@ -202,9 +202,10 @@ class Accounts:
             account.close()
 
     async def _verify(self, credentials: Credentials) -> None:
-        """Check the password, and that the user may run the commands that the observer runs.
+        """Check the password, and that the user may run INFO and, in a cluster, CLUSTER NODES.
 
-        Raises Refused if either check fails.
+        The console shows every user the results of these commands. Raises Refused if either check
+        fails.
         """
         name = credentials.user or "default"
         requests = [("INFO", "cluster")]

@@ -176,7 +176,7 @@ class KeyBrowser:
     async def search(
         self, pattern: bytes, kind: str, database: int, start: ScanPosition | None
     ) -> SearchResult:
-        """Return about PAGE_KEYS keys that match a glob pattern, and the type ``kind`` if given."""
+        """Return about PAGE_KEYS keys that match a glob pattern, of the type ``kind`` if given."""
         if self._observer.survey.is_cluster and not re.search(rb"[*?\[\\]", pattern):
             found = await self.describe([KeyRef(pattern, database, self.find_owner(pattern))])
             return SearchResult([each for each in found if kind in ("", each.kind)])

@@ -55,7 +55,7 @@ class Playground:
         nursery.start_soon(self._follow_supervisor)
 
     async def request(self, *words: str, log: EventCallback = ignore) -> Any:
-        """Send a request to the supervisor (see `up/requests.py`). Raises ToolError."""
+        """Send a request (`up/requests.py`) to the supervisor of `sentrio up`. Raises ToolError."""
         return await ask(self._folder, *words, log=log)
 
     async def open_shop(self, pool: NodePool) -> None:
@@ -97,7 +97,7 @@ class Playground:
             self._on_change()
 
     async def _follow_supervisor(self) -> None:
-        """Keep the state of the processes current. The supervisor logs an event for each change."""
+        """Refresh ``processes`` whenever the supervisor of `sentrio up` logs an event."""
 
         async def listen() -> None:
             with contextlib.suppress(*EXPECTED_ERRORS):

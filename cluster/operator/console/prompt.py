@@ -20,7 +20,8 @@ MAX_OUTPUT_LINES: Final = 1000
 MAX_OUTPUT_CHARACTERS: Final = 200_000
 MAX_PROMPTS: Final = 20
 """The maximum number of open prompts per user. Opening another closes the least recently used."""
-# These commands change the logged-in user, or need a lasting connection to the browser.
+# The commands that the console refuses, because they change the logged-in user, end the connection,
+# or need a lasting connection to the browser.
 TERMINAL_ONLY: Final = frozenset(["auth", "reset", "quit", *STREAMING])
 # A read-only console refuses these commands although servers flag them as `readonly`, because a
 # script can block a node until someone kills the script.
@@ -68,7 +69,7 @@ HARMLESS: Final = frozenset(
 
 
 class Outcome(NamedTuple):
-    """A formatted reply, and the prompt's label after the command."""
+    """A formatted reply, and the prompt text (``label``) to show before the next command."""
 
     output: str
     is_error: bool

@@ -28,10 +28,13 @@ from sentrio.node.client.info import parse_info
 T = TypeVar("T")
 
 MIN_AGE_SECONDS: Final = 2.0
-"""How long a cached report is kept even if fetching it failed or the deployment has changed."""
+"""The minimum time between two fetches of a report. It applies if the last fetch has failed or the
+deployment has changed.
+"""
 MAX_FETCH_SECONDS: Final = 60.0
 LOAD_SAMPLE_SECONDS: Final = 1.0
-KEY_PATTERN_FIELD: Final = "router_cross_shard_"  # the prefix of these fields in a router's INFO
+# The prefix of the fields in a router's INFO that list key patterns used together across shards.
+KEY_PATTERN_FIELD: Final = "router_cross_shard_"
 
 
 class SlotLoads(NamedTuple):

@@ -10,8 +10,8 @@ from sentrio.node.client.address import Address
 
 WINDOW_SECONDS: Final = 300
 MIN_INTERVAL_SECONDS: Final = 0.9
-"""The minimum time between samples. The observer normally reports once a second, but more often
-while the deployment changes.
+"""The minimum time between samples. :class:`DeploymentObserver` normally reports once a second, but
+more often while the deployment changes.
 """
 
 
@@ -70,7 +70,7 @@ class Samples:
         hits = misses = 0
         for address, now in nodes.items():
             then = self._previous.get(address)
-            # A restart and CONFIG RESETSTAT reset the counters.
+            # Skip a node whose counters have fallen, as after a restart or CONFIG RESETSTAT.
             if then is not None and now.hits >= then.hits and now.misses >= then.misses:
                 hits += now.hits - then.hits
                 misses += now.misses - then.misses

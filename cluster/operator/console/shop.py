@@ -27,7 +27,7 @@ MAX_RUN_SECONDS: Final = 1800.0
 AUDIT_INTERVAL_SECONDS: Final = 1.0
 LEDGER_ORDERS: Final = 400
 LEDGER_AUDIT_SECONDS: Final = 120.0
-"""How long after its last write a ledger of orders is still audited."""
+"""How long after its last write a list of orders is still checked for lost and duplicate orders."""
 TTL_SECONDS: Final = 3600
 CUSTOMERS: Final = 2000
 PRODUCTS: Final = ("lamp", "desk", "chair", "shelf", "rug", "mirror", "clock", "vase")
@@ -35,7 +35,11 @@ PRODUCTS: Final = ("lamp", "desk", "chair", "shelf", "rug", "mirror", "clock", "
 
 @dataclass(slots=True)
 class _Ledger:
-    """The Redis list to which one client appends its orders, and the result of its last audit."""
+    """The Redis list to which one client appends its orders.
+
+    ``lost`` and ``duplicated`` count the anomalies that were found when the list was last read
+    back.
+    """
 
     key: str
     sent: int = 0
@@ -46,10 +50,10 @@ class _Ledger:
 
 
 class Shop:
-    """One run of the sample shop. ``connect`` returns a new connection to the router.
+    """Sample traffic: clients that place orders, and an audit that reads the orders back.
 
-    ``failed`` counts the orders that got an error or no reply. ``max_wait`` is how many seconds the
-    slowest order took.
+    ``connect`` returns a new connection to the router. ``failed`` counts the orders that got an
+    error or no reply. ``max_wait`` is how many seconds the slowest order took.
     """
 
     def __init__(self, connect: Callable[[], AsyncConnection]) -> None:
@@ -65,12 +69,12 @@ class Shop:
 
     @property
     def lost(self) -> int:
-        """The number of acknowledged orders that were missing at the last audit."""
+        """The number of acknowledged orders that were missing when they were last read back."""
         return sum(ledger.lost for ledger in self._ledgers)
 
     @property
     def duplicated(self) -> int:
-        """The number of duplicate orders at the last audit."""
+        """The number of duplicates that were found when the orders were last read back."""
         return sum(ledger.duplicated for ledger in self._ledgers)
 
     @property
@@ -84,7 +88,7 @@ class Shop:
         self.is_running = False
 
     async def run(self) -> None:
-        """Serve customers until :meth:`stop`, or for MAX_RUN_SECONDS. Then audit once more."""
+        """Place orders until :meth:`stop` or for MAX_RUN_SECONDS, then check them a last time."""
         with closing(self._connect()) as auditor:
             async with trio.open_nursery() as nursery:
                 for number in range(CLIENTS):
@@ -128,8 +132,8 @@ class Shop:
     async def _audit(self, connection: AsyncConnection) -> None:
         cutoff = trio.current_time() - LEDGER_AUDIT_SECONDS
         ledgers = [ledger for ledger in self._ledgers if ledger.written_at > cutoff]
-        # Copy the sets before reading, since an order that is acknowledged during the read may be
-        # missing from the reply.
+        # Copy the sets of acknowledged orders before reading the lists, since an order that is
+        # acknowledged during the read may be missing from the reply.
         expected = [set(ledger.acknowledged) for ledger in ledgers]
         with suppress(Unreachable):
             replies = await connection.pipeline(("LRANGE", each.key, 0, -1) for each in ledgers)

@@ -21,8 +21,8 @@ WATCH_SECONDS: Final = 10.0
 class Console:
     """The shared state of a console, whose tasks run in ``nursery``.
 
-    ``operation`` runs the jobs that change the deployment, one at a time. ``playground`` is None
-    unless the cluster belongs to `sentrio up`.
+    ``operation`` runs the jobs that change the deployment, one at a time. ``playground`` injects
+    faults, and is None unless the cluster belongs to `sentrio up`.
     """
 
     def __init__(
@@ -46,7 +46,7 @@ class Console:
 
     @property
     def survey(self) -> Survey:
-        """The latest state of all servers. It is empty until the observer has polled them once."""
+        """The latest state of all servers. It is empty until they have been polled once."""
         return self.observer.survey
 
     def notify(self) -> None:

@@ -329,7 +329,7 @@ def make_plan(request: DeployRequest) -> tuple[DeploymentPlan, Sequence[Host]]:
 
 
 def _retire_hosts(request: DeployRequest, plan: DeploymentPlan) -> DeploymentPlan:
-    """Replace and remove hosts, except those that an earlier run has retired. Raises Refused."""
+    """Apply --replace and --remove, skipping hosts that have left the plan. Raises Refused."""
     for name, successor in request.replaced:
         if (old := _find_host(plan, name)) in plan.hosts:
             memory = request.memory if "memory" in request.given else old.memory
@@ -381,7 +381,11 @@ def _add_names(plan: DeploymentPlan, names: Sequence[str]) -> DeploymentPlan:
 
 
 def _resolve_hosts(names: Sequence[tuple[str, str]], memory: int) -> tuple[Host, ...]:
-    """Resolve host names on this machine, since a host may resolve its own name to loopback."""
+    """Return a Host for each name and zone. Raises Refused.
+
+    The names are resolved on this machine and not on the hosts, since a host may resolve its own
+    name to a loopback address.
+    """
     hosts = []
     for name, zone in names:
         try:

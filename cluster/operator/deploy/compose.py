@@ -17,7 +17,7 @@ from sentrio.cluster.operator.deploy.services import (
 )
 
 OWNER: Final = 999
-"""The user and group of the image (`deploy/Dockerfile`)."""
+"""The user ID and group ID under which the image runs (`deploy/Dockerfile`)."""
 HEADER: Final = """\
 name: sentrio
 
@@ -59,7 +59,7 @@ def _describe(plan: DeploymentPlan, service: Service) -> Iterator[str]:
     yield "volumes:"
     yield f"  - {service.folder}:{service.folder}"
     if not service.config:
-        # The router's folder has the record of changed credentials, which this service reads.
+        # `form` and the archiver read a changed password from a file in the router's folder.
         yield f"  - {ROUTER_FOLDER}:{ROUTER_FOLDER}:ro"
     if service.archive:
         yield f"  - {service.archive}:{service.archive}"

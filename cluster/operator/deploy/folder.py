@@ -117,7 +117,7 @@ def _read_authority(folder: Path) -> KeyPair | None:
 
 
 def _read_archive_variables(folder: Path) -> dict[str, str]:
-    """Return the environment, with the archiver's earlier settings as defaults.
+    """Return the environment, with the variables of the newest `archiver.env` as defaults.
 
     The archiver thus keeps the access keys for its object store when it moves to another host.
     """

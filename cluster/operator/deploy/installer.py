@@ -34,7 +34,9 @@ ROUTER_TIMEOUT_SECONDS: Final = 60
 own timeout for the handover.
 """
 VISIBLE_MEMORY: Final = 0.9
-"""MemTotal shows at least this fraction of the memory. The kernel reserves the rest."""
+"""MemTotal in /proc/meminfo shows at least this fraction of a host's memory. The kernel reserves
+the rest.
+"""
 
 
 class ShellTemplate(Template):

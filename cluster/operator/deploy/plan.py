@@ -120,7 +120,7 @@ class DeploymentPlan:
 
 
 def lay_out(draft: DeploymentPlan, shards: int | None) -> DeploymentPlan:
-    """Return the plan with its nodes, sentinels and `maxmemory`. Raises Refused.
+    """Complete a draft plan: place its nodes and sentinels, and set `maxmemory`. Raises Refused.
 
     By default there are as many shards as hosts.
     """

@@ -121,9 +121,10 @@ class Rollout:
             await forming.check_memory(pool, plan.shards)
 
     def _has_retired_members(self, topology: Topology) -> bool:
-        """Return whether the cluster still has nodes on retired hosts, which `form` must prune.
+        """Return whether the cluster still has nodes on hosts that were removed from the plan.
 
-        Raises Refused if pruning would also remove other nodes that are not in the plan.
+        `sentrio cluster form` must then prune these nodes. Raises Refused if pruning would also
+        remove other nodes that are not in the plan.
         """
         retired = {host.ip for host in self._plan.retired}
         lines = topology.lines()
@@ -174,7 +175,8 @@ class Rollout:
     async def _form(self, pool: NodePool) -> None:
         plan, prune = self._plan, False
         if plan.retired:
-            # Use an existing member as the entry node, since a new node knows only itself.
+            # Enter through a node that already belongs to the cluster, since a new node knows only
+            # itself.
             for node in plan.nodes:
                 if len((await pool.inspect(node)).view.members()) > 1:
                     pool.entry = node

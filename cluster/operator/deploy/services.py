@@ -40,8 +40,8 @@ FORM_ENVIRONMENT: Final = f"{CONFIG_FOLDER}/form.env"
 ARCHIVER_ENVIRONMENT: Final = f"{CONFIG_FOLDER}/archiver.env"
 ROUTER_FOLDER: Final = f"{DATA_FOLDER}/router"
 FOLLOW_LINE: Final = f"{FOLLOW_VARIABLE}={ROUTER_FOLDER}/{CREDENTIALS_NAME}"
-"""The environment setting that lets `form` and the archiver pick up a changed password from the
-router's credentials file. Every host has a router.
+"""The environment setting that lets `sentrio cluster form` and the archiver pick up a changed
+password from the router's credentials file. Every host has a router.
 """
 ARCHIVE_VARIABLES: Final = (
     *("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_ENDPOINT_URL", "AWS_REGION"),
@@ -54,7 +54,9 @@ SENTINEL_METRICS_PORT: Final = 9120
 FIRST_NODE_METRICS_PORT: Final = 9121
 FAILOVER_TIMEOUT_MS: Final = 10_000
 FORM_WAIT_SECONDS: Final = 60
-"""How long one run of `form` waits for the other hosts. It is started again if it fails."""
+"""How long one run of `sentrio cluster form` waits for the other hosts. It is started again if it
+fails.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -63,7 +63,11 @@ def _is_ready(topology: Topology, replica: Member) -> bool:
 def _find_moves(
     shards: list[list[Member]], chosen: list[Member], zones: Mapping[str, str]
 ) -> list[tuple[int, Member]]:
-    """Return the shortest chain of failovers that takes a master off a crowded host or zone."""
+    """Return the shortest chain of failovers that takes a master off a crowded host or zone.
+
+    ``chosen`` has the planned master of each shard. A failover is a shard's index and its new
+    master.
+    """
     masters = Counter(member.address.host for member in chosen)
     in_zone = Counter(zones[member.address.host] for member in chosen)
     for start, count in masters.most_common():

@@ -1,4 +1,4 @@
-"""Finds the problems of a cluster that `check` reports."""
+"""Finds the problems that `sentrio cluster check` reports."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ MAX_RANGES_SHOWN: Final = 12
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A problem of a cluster. `fix` repairs all findings of :func:`diagnose` except warnings."""
+    """A problem of a cluster.
+
+    `sentrio cluster fix` repairs all findings of :func:`diagnose` except warnings.
+    """
 
     kind: str
     text: str
@@ -110,7 +113,7 @@ def _find_diverged(topology: Topology) -> list[Finding]:
 
 
 def blocking(findings: list[Finding]) -> list[Finding]:
-    """Return the findings that must be fixed before slots move or members change."""
+    """Return the findings that must be fixed before slots move, or nodes join or leave."""
     return [finding for finding in findings if not finding.warning]
 
 

@@ -60,7 +60,7 @@ def describe_error(error: ToolError | Unreachable) -> dict[str, object]:
 
 
 def find_failure(error: BaseException) -> BaseException:
-    """Return the most important error of the exception groups that nurseries raise.
+    """Return the most important error in an exception group, or ``error`` if it is no group.
 
     An interrupt comes first, then unexpected errors, then expected ones.
     """

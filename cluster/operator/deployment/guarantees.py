@@ -71,7 +71,7 @@ class SyncReport:
         return 2 * self.voters_ok > self.voters
 
     def describe(self) -> str:
-        """Return the guarantee of a master in words."""
+        """Describe in words how safe a master's acknowledged writes are."""
         if self.guarantee == REPLICAS:
             return f"synchronous: acknowledged writes are on {len(self.members)} nodes"
         if self.guarantee == DISK:
@@ -162,8 +162,8 @@ def find_sync_problems(
         if report.has_lost_voters and report.shard not in serving | stopped:
             stopped.add(report.shard)
             problems.append(_explain_lost_voters(name, reports))
-    # A node that is rejoining also reports that it waits for other nodes. That is a problem only if
-    # its shard has no master.
+    # Report nodes that wait for other nodes, but only if their shard has no master. A node that is
+    # merely rejoining its shard also reports that it is waiting.
     settled = {report.shard for report in masters.values() if report.state in ACTING_STATES}
     for name, report in reports.items():
         if report.waiting_for and report.shard not in settled | stopped:

@@ -85,7 +85,7 @@ class NodePool:
         self._known: list[Address] = []
         self._ids: set[str] = set()  # all node IDs in the last survey, reachable or not
         self._idle: dict[tuple[Address, str, int], list[AsyncConnection]] = {}
-        self._dialects: dict[str, Dialect | None] = {}  # cached dialects, by node ID
+        self._dialects: dict[str, Dialect | None] = {}  # results of find_dialect, by node ID
 
     @property
     def credentials(self) -> Credentials:
@@ -138,7 +138,8 @@ class NodePool:
     ) -> list[Reply]:
         """Like :meth:`pipeline`, but retry at once if the node closes the connection.
 
-        Sentinels disconnect the clients of a demoted master, even though the node is healthy.
+        The requests must be safe to repeat. The retry is needed because sentinels disconnect the
+        clients of a demoted master, even though the node is healthy.
         """
         key = (address, get_node_id(address), database)
         deadline = trio.current_time() + self.timeout
@@ -214,7 +215,7 @@ class NodePool:
         return answers
 
     async def fetch_link_states(self, topology: Topology) -> dict[str, str]:
-        """Return the `master_link_status` of each reachable member by ID; "" for masters."""
+        """Return the `master_link_status` of each reachable node by ID; "" for masters."""
         answers = await self.broadcast(topology.members.values(), [["INFO", "replication"]])
         return {
             node_id: parse_info(replies[0]).get("master_link_status", "")
@@ -223,7 +224,7 @@ class NodePool:
         }
 
     async def fetch_zones(self, members: Iterable[Member]) -> dict[str, str]:
-        """Return the `availability-zone` of each reachable member that has one, by ID."""
+        """Return the `availability-zone` of each reachable node that has one, by ID."""
         answers = await self.broadcast(members, [["INFO", "server"]])
         return {
             node_id: zone
@@ -423,7 +424,7 @@ class NodePool:
         return {slot: count for slot, count in found if isinstance(count, int) and count}
 
     async def find_databases(self, members: Iterable[Member]) -> dict[int, list[Member]]:
-        """Return the members that have keys in each database, by database number.
+        """Return the nodes that have keys in each database, by database number.
 
         Empty databases are omitted. Apart from Sentrio, only Valkey 9 and later support more than
         database 0 in cluster mode. Raises Failed, Unreachable.
@@ -441,7 +442,7 @@ class NodePool:
         return dict(sorted(found.items()))
 
     async def find_dialect(self, member: Member) -> Dialect | None:
-        """Return the node's dialect of atomic slot migration, or None if it supports none.
+        """Return the command set (:class:`Dialect`) that a node has for atomic slot migration.
 
         Raises Unreachable.
         """

@@ -1,8 +1,8 @@
 """Lets a program that runs next to a server pick up a rotated password or cluster secret.
 
-The archiver, the console and `form` read their password once, from a file that is never rewritten.
-If FOLLOW_VARIABLE names a server's `credentials.json`, each new connection looks up the password in
-that file, and uses its replacement if it has been rotated.
+The archiver, the console and `sentrio cluster form` read their password once, from a file that is
+never rewritten. If FOLLOW_VARIABLE names a server's `credentials.json`, each new connection looks
+up the password in that file, and uses its replacement if it has been rotated.
 """
 
 from __future__ import annotations

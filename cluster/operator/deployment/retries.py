@@ -47,7 +47,7 @@ class StaleTopology(Exception):
 
 
 def classify(text: str) -> str:
-    """Classify an error reply to MIGRATE or SETSLOT, by how the move should handle it.
+    """Classify an error reply to MIGRATE or SETSLOT, by how a slot move should handle it.
 
     >>> classify("TRYAGAIN Multiple keys request") == TRANSIENT
     True

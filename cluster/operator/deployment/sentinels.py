@@ -15,7 +15,7 @@ from sentrio.node.client.codec import Reply, parse_pairs
 from sentrio.node.client.errors import ErrorReply
 
 SENTINEL: Final = "sentinel"
-"""The kind of findings about sentinels. `fix` ignores them."""
+"""The :attr:`Finding.kind` of problems with sentinels. `sentrio cluster fix` ignores them."""
 DOWN_FLAGS: Final = ("o_down", "s_down")
 
 

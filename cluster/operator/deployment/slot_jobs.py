@@ -72,16 +72,16 @@ class Dialect:
     on_target: bool
 
     def start_words(self, slots: Iterable[int], target: str) -> list[Word]:
-        """Return the request that starts a job."""
+        """Return the request that starts a migration of ``slots`` to the node ID ``target``."""
         ends: list[Word] = [end for ends in list_ranges(slots) for end in ends]
         if self.on_target:
             return ["CLUSTER", "MIGRATION", "IMPORT", *ends]
         return ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *ends, "NODE", target]
 
     def cancel_words(self, job: SlotJob) -> list[Word]:
-        """Return the request that cancels a job.
+        """Return the request that cancels a slot migration.
 
-        In Valkey's dialect, the request cancels all jobs of the same source.
+        Valkey's command cancels all migrations from the same source node.
         """
         if self.on_target:
             return ["CLUSTER", "MIGRATION", "CANCEL", "ID", job.id]
@@ -124,4 +124,5 @@ REDIS: Final = Dialect(
     on_target=True,
 )
 DIALECTS: Final = (VALKEY, REDIS)
-"""The slot migration dialects in order of preference. Sentrio nodes support both."""
+"""The command sets for atomic slot migration, in order of preference. Sentrio nodes support both.
+"""

@@ -38,7 +38,7 @@ class Member:
 
     @property
     def me(self) -> NodeLine:
-        """The node's own line in its view."""
+        """The node's own line in its CLUSTER NODES."""
         return self.view.own
 
     @property
@@ -54,7 +54,7 @@ class Member:
 
 @dataclass(slots=True)
 class Topology:
-    """The result of one survey. All dicts are keyed by node ID.
+    """The result of asking every node for its view of the cluster. Dicts are keyed by node ID.
 
     ``members`` are the nodes that answered. ``absent`` has the entry node's line for each node that
     did not, and ``reasons`` the error. ``loading`` is the subset of absent nodes that are loading
@@ -78,7 +78,11 @@ class Topology:
         )
 
     def lines(self) -> list[NodeLine]:
-        """Return each member's own line, and the entry node's lines for the absent nodes."""
+        """Return one CLUSTER NODES line for each node.
+
+        For a reachable node, that is its own line. For an unreachable node, it is the entry node's
+        line about it.
+        """
         return [*(member.me for member in self.members.values()), *self.absent.values()]
 
     def is_caught_up(self, node_id: str) -> bool:
@@ -104,7 +108,7 @@ class Topology:
         )
 
     def in_order(self) -> Iterator[Member]:
-        """Yield each master followed by its replicas, then all other members."""
+        """Yield each master followed by its replicas, then all other reachable nodes."""
         rest = dict(self.members)
         for master in self.masters():
             for member in [master, *self.replicas_of(master.id)]:
@@ -145,7 +149,7 @@ class Topology:
         return self.effective_owners().get(slot, "")
 
     def is_owner(self, node_id: str) -> bool:
-        """Return whether any member believes that this node has slots."""
+        """Return whether any reachable node believes that this node has slots."""
         return any(
             node_id in member.view.lines and bool(member.view.lines[node_id].slots)
             for member in self.members.values()
@@ -178,7 +182,7 @@ class Topology:
         return dict(sorted(found.items()))
 
     def agreed(self) -> bool:
-        """Return whether all members agree on the owners of the slots."""
+        """Return whether all reachable nodes agree on the owners of the slots."""
         return len({member.view.ownership() for member in self.members.values()}) <= 1
 
     def name(self, node_id: str) -> str:

@@ -41,8 +41,8 @@ def plan_failover(
 ) -> PendingAction:
     """Return the action that promotes ``node``, or its best replica if it is a master.
 
-    If ``call`` is given, the action sends its requests through ``call`` and not through the
-    observer. Raises Refused if there is no suitable replica.
+    If ``call`` is given, the action sends its requests through ``call`` instead of
+    ``observer.call``. Raises Refused if there is no suitable replica.
     """
     call = call or observer.call
     survey = observer.survey

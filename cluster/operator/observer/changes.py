@@ -20,7 +20,7 @@ RECENT: Final = dt.timedelta(seconds=5)
 
 
 def compare(before: Survey, after: Survey, now: dt.datetime) -> list[tuple[str, Severity]]:
-    """Return the events between two surveys. Changes in statistics are ignored."""
+    """Describe what has changed between two :class:`Survey` snapshots, except for statistics."""
     events: list[tuple[str, Severity]] = []
     promoted = {failover.new for failover in after.failovers if now - failover.at < RECENT}
     changes: dict[tuple[str, Severity], list[NodeStatus]] = {}

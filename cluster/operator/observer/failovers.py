@@ -156,7 +156,10 @@ class FailoverDetector:
             incident.has_left_orphans |= any(node.polled_at >= sign for sign in signs)
 
     def _forget(self, seen: Mapping[Address, NodeObservation]) -> None:
-        """Drop the incidents that are over, and the successors of masters that are back."""
+        """Drop the record (:class:`_Incident`) of each master's failure that is over.
+
+        Also drop the entries in ``successors`` of replaced masters that answer again or have left.
+        """
         for address, incident in list(self._incidents.items()):
             followers = [seen[a] for a, m in self._followed.items() if m == address and a in seen]
             is_answering = address in seen and seen[address].silent_since is None
@@ -178,7 +181,7 @@ class FailoverDetector:
         assert new.writable_since is not None
         incident = self._incidents.pop(old, _Incident())
         requested_at = self._requested.pop(old, None)
-        if old not in seen:  # the old master had failed before the observer started
+        if old not in seen:  # the old master had failed before polling began
             return DetectedFailover(old, new.address, Cause.UNRESPONSIVE)
         if not incident.has_left_orphans and not (incident.down_at and incident.elected_at):
             cause = Cause.HANDOVER if requested_at is None else Cause.REQUESTED
@@ -196,7 +199,11 @@ class FailoverDetector:
 
 
 def _find_failure_time(incident: _Incident) -> float | None:
-    """Return when a master failed. The observer notices an exit at once, and a hang only later."""
+    """Return when a master failed, or None if that is unknown.
+
+    This program notices an exit at once. It may notice a hang later than a sentinel does, so the
+    earlier of their two times is used for a hang.
+    """
     if incident.has_exited:
         return incident.silent_since
     return min(filter(None, (incident.silent_since, incident.suspected_since)), default=None)

@@ -24,7 +24,7 @@ FORGET_AFTER_SECONDS: Final = 300.0
 
 
 class NodeTracker:
-    """Tracks all nodes of a deployment, with one probe for each.
+    """Tracks all nodes of a deployment, with one polling task (:class:`NodeProbe`) for each.
 
     ``lines`` is the CLUSTER NODES output of one up-to-date node, or empty without cluster mode.
     Nodes for which ``is_kept`` returns true are shown even if no other node reports them.
@@ -41,15 +41,15 @@ class NodeTracker:
         self._view_source: NodeProbe | None = None
         self._reporter = Address("", 0)  # the node that ``lines`` came from
         # Maps a node's other addresses, as replicas or the cluster report them, to the address at
-        # which the node is probed.
+        # which the node is polled.
         self._aliases: dict[Address, Address] = {}
 
     def resolve(self, address: Address) -> Address:
-        """Return the address at which a node is probed, given any of its addresses."""
+        """Return the address at which a node is polled, given any of its addresses."""
         return self._aliases.get(address, address)
 
     def locate(self, line: NodeLine) -> Address:
-        """Return the address at which the node of a CLUSTER NODES line is probed."""
+        """Return the address at which the node of a CLUSTER NODES line is polled."""
         # For the reporting node's own line, use the address at which that node was reached. A new
         # node may not know its own address yet.
         is_own = "myself" in line.flags
@@ -64,7 +64,7 @@ class NodeTracker:
         return [a for a, probe in self.probes.items() if probe.has_answered and not probe.fault]
 
     def add(self, address: Address, nursery: trio.Nursery) -> None:
-        """Start probing the node at ``address``, unless it already has a probe."""
+        """Start polling the node at ``address``, unless it is already being polled."""
         address = self.resolve(address)
         if address not in self.probes and address.host and address.port:
             connection = self._pool.open(address, self._pool.timeout)
@@ -107,7 +107,7 @@ class NodeTracker:
             yield from list_replicas(probe.info)
 
     def _merge(self) -> None:
-        """Keep only one probe for each node that is known by several addresses.
+        """Keep only one :class:`NodeProbe` for each node that is known by several addresses.
 
         Prefer the address that other nodes report, since the address that the operator gave may
         belong to a load balancer. Fall back to the operator's address if the reported address is

@@ -53,11 +53,14 @@ from sentrio.node.client.topology import NodeLine, parse_view
 from sentrio.node.system.network import Connector
 
 DEBOUNCE_SECONDS: Final = 0.05
-"""How long to wait for more replies after a poll or a change, before building a survey."""
+"""How long to wait for more replies after a poll or a change, before building a :class:`Survey`."""
 IDLE_INTERVAL_SECONDS: Final = 15.0
-"""The interval between polls while nobody is watching. Exits and events are still seen at once."""
+"""The interval between polls while no browser shows the console. Process exits and sentinel events
+are still seen at once.
+"""
 ALERT_SECONDS: Final = 20.0
-"""How long after a change the nodes are polled at the normal interval, even if nobody is watching.
+"""How long after a change the nodes are polled at the normal interval, even if no browser shows the
+console.
 """
 SETTLING_TIME: Final = dt.timedelta(seconds=1)
 REENTRY_INTERVAL_SECONDS: Final = 5.0
@@ -140,7 +143,7 @@ class DeploymentObserver:
         return None
 
     def find_node(self, address: Address) -> Address | None:
-        """Return the address at which a node is probed, or None if the node is unknown.
+        """Return the address at which a node is polled, or None if the node is unknown.
 
         ``address`` is the IP address or host name, with the port, by which the cluster refers to
         the node.
@@ -159,7 +162,7 @@ class DeploymentObserver:
     def poll_normally_for(self, seconds: float) -> None:
         """Poll at the normal interval for ``seconds``, and then at the cheaper idle interval.
 
-        If this is never called, the observer always polls at the normal interval.
+        If this is never called, the normal interval is always used.
         """
         self._watched_until = trio.current_time() + seconds
         if seconds and self._interval > PROBE_INTERVAL_SECONDS:
@@ -260,14 +263,14 @@ class DeploymentObserver:
                 with contextlib.suppress(ErrorReply, Unreachable):
                     if not self._nodes.answering() and entry not in self._nodes.probes:
                         await self._pool.call(entry, "INFO", "server")
-                        # Give the probes time to get an answer.
+                        # Give the known nodes time to answer a poll, before forgetting them.
                         await trio.sleep(2 * PROBE_INTERVAL_SECONDS)
                         if not self._nodes.answering():
                             self._nodes.clear()
                             self._nodes.add(entry, nursery)
 
     async def _load_history(self) -> None:
-        """Add the failovers that the sentinels recorded before this run."""
+        """Add the failovers that the sentinels recorded before this program started."""
         found = await self._sentinels.fetch_history(self._nodes.names)
         known = {(failover.old, failover.new) for failover in self._failovers}
         found = [failover for failover in found if (failover.old, failover.new) not in known]
@@ -306,7 +309,7 @@ class DeploymentObserver:
                 await trio.sleep(PROBE_INTERVAL_SECONDS)
 
     def _wake(self) -> None:
-        """Build a survey now, because something has changed."""
+        """Have :meth:`run` build a new :class:`Survey` now, because something has changed."""
         self._changed_at = trio.current_time()
         self._changed.set()
 
@@ -422,8 +425,8 @@ class DeploymentObserver:
 async def observe_once(observer: DeploymentObserver) -> Survey:
     """Return the first survey that has all nodes, and all sentinels if they answer in time.
 
-    The live view marks a server as unresponsive after a second of silence, and can correct that
-    later. This survey is final, so each server gets the full timeout.
+    A continuous display marks a server as unresponsive after a second of silence, and can correct
+    that later. This survey is never corrected, so each server gets the full timeout.
     """
     with trio.CancelScope() as scope:
 

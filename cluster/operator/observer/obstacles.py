@@ -44,7 +44,7 @@ def list_obstacles(
     sentinels: Collection[SentinelProbe] | None,
     resolve: Callable[[Address], Address],
 ) -> list[str]:
-    """Return one sentence for each obstacle, with its masters and its remedy.
+    """Return a sentence for each obstacle to a failover, with the affected masters and a remedy.
 
     ``sentinels`` is None until all sentinels have been discovered. ``resolve`` maps an address that
     a server reports to the address used in the survey.

@@ -8,7 +8,7 @@ from sentrio.node.client.address import Address
 
 
 class ProcessOwner(Protocol):
-    """Starts and kills servers. Calls for addresses that it does not own have no effect."""
+    """A program that starts and kills servers. Calls for other programs' servers have no effect."""
 
     def owns(self, address: Address) -> bool:
         """Return whether the server at an address was started by this program."""

@@ -69,7 +69,7 @@ class ServerProbe:
         raise NotImplementedError
 
     def accept(self, replies: Sequence[Reply]) -> bool:
-        """Store the replies. Return whether they show a change that warrants a new survey."""
+        """Store a poll's replies. Return whether they show a change to report to ``on_change``."""
         raise NotImplementedError
 
     @property
@@ -147,7 +147,8 @@ class ServerProbe:
         """Wait until the next poll is due, or until the server closes the connection."""
         now = trio.current_time()
         interval = FAST_POLL_INTERVAL_SECONDS if self.is_fast_polling else self.interval
-        # All probes wake at the same moments, which is cheaper than staggered wakeups.
+        # Align the polls of all servers to the same moments, which is cheaper than staggered
+        # wakeups.
         due = (math.floor(now / interval) + 1) * interval
         self._sleep_scope.deadline = due
         with self._sleep_scope:
@@ -168,10 +169,11 @@ def _is_busy(reply: Reply) -> bool:
 class NodeProbe(ServerProbe):
     """Polls a node with INFO and, in cluster mode, CLUSTER INFO.
 
-    ``lines`` is the node's CLUSTER NODES, if the last poll asked for it. Polls do so at first,
-    during a failure, and while ``is_view_source`` is set. ``own`` is the node's own line, as last
-    seen. ``master_since`` is when the node was first seen as a master, and ``writable_since`` when
-    it was first seen to accept writes.
+    ``lines`` is the node's CLUSTER NODES, if the last poll asked for it. It is requested in the
+    first poll, during a failure, and while ``is_view_source`` says that this node's view of the
+    cluster is the one displayed. ``own`` is the node's own line, as last seen. ``master_since`` is
+    when the node was first seen as a master, and ``writable_since`` when it was first seen to
+    accept writes.
     """
 
     def __init__(
@@ -246,7 +248,7 @@ class NodeProbe(ServerProbe):
         return self.cluster.get("cluster_state", "ok") == "ok"
 
     def _summarize(self) -> tuple[object, ...]:
-        """Return the values that trigger an immediate survey when they change."""
+        """Return the values whose change is reported to ``on_change`` at once."""
         has_view = self.is_view_source and bool(self.lines)
         return self.role, self._is_cluster_up, self.writable_since, self.is_master_down, has_view
 

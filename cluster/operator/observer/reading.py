@@ -38,7 +38,7 @@ def read_node(
     now: float,
     end: str,
 ) -> NodeStatus:
-    """Return a node's row of the survey.
+    """Return a node's status, from the replies to its last poll.
 
     ``line`` is the node's line in the cluster's view. ``master`` is the master that the node
     follows, or the node's successor if it was replaced. ``offset`` is the replication offset of
@@ -148,7 +148,7 @@ def describe_version(server: Mapping[str, str]) -> str:
 def read_sentinel(
     address: Address, probe: SentinelProbe, masters: Iterable[Address], now: float, end: str
 ) -> NodeStatus:
-    """Return a sentinel's row. ``masters`` are the masters that are shown."""
+    """Return a sentinel's status. Only its reports about ``masters`` affect its state."""
     silence = probe.measure_silence(now)
     shown = set(masters)
     watched = [master for master in probe.masters if master.address in shown]
@@ -174,7 +174,7 @@ def read_sentinel(
 
 
 def read_router(report: RouterReport, is_any_up: bool, end: str) -> NodeStatus:
-    """Return a router's row. A router that is down is less severe while another router is up."""
+    """Return a router's status. A router that is down is less severe while another router is up."""
     if report.is_up and not end:
         return NodeStatus(report.address, ServerRole.ROUTER)
     return NodeStatus(

@@ -119,7 +119,8 @@ class SentinelTracker:
     async def _ask(self, node: Address, nursery: trio.Nursery) -> bool:
         """Add the sentinels in a node's `sync-sentinels`, and return whether it has any.
 
-        This is needed in a large cluster, whose nodes get no hello messages.
+        This is needed in a large cluster, in which the sentinels do not publish hello messages on
+        the nodes.
         """
         (reply,) = await self._pool.pipeline(node, [("CONFIG", "GET", "sync-sentinels")])
         words = reply[1].decode().split() if isinstance(reply, list) and reply else []

@@ -16,7 +16,7 @@ POLL_INTERVAL_SECONDS: Final = 0.2
 
 
 class SupervisedProcesses:
-    """The processes that a supervisor has started.
+    """The processes that the supervisor of `sentrio up` has started.
 
     ``formed`` is set when the cluster has been formed. ``paused`` has the processes that the
     supervisor has paused, and ``router`` the router's address, if there is one.

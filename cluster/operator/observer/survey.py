@@ -44,8 +44,9 @@ class NodeStatus:
     - ``memory``, ``memory_limit`` and the replication ``lag`` are in bytes.
     - ``silent`` is how many seconds ago the server stopped answering, or None.
     - ``detail`` is shown after the state, and gives its duration or progress.
-    - ``guarantee`` is the guarantee of a master's shard, as in `deployment/guarantees.py`. For a
-      replica, it is `asynchronous` if the replica takes no part in synchronous replication.
+    - ``guarantee`` says where the acknowledged writes of a master's shard are stored, as in
+      `deployment/guarantees.py`. For a replica, it is `asynchronous` if the replica takes no part
+      in synchronous replication.
     - ``is_in_sync`` is whether a replica is in the in-sync set, and ``is_eligible`` whether it may
       join the set.
     - ``hits`` and ``misses`` count key lookups since the node started.
@@ -117,7 +118,7 @@ class Cause(Enum):
     HANDOVER = "handover"
     """Another program requested the failover, or the master was shutting down."""
     UNKNOWN = "unknown"
-    """The failover happened before the observer started."""
+    """The failover happened before this program started."""
 
     @property
     def is_planned(self) -> bool:
@@ -176,7 +177,7 @@ class Survey:
 
     @property
     def archive_age(self) -> int | None:
-        """The age of the archive's newest restorable time, in seconds.
+        """The age in seconds of the newest restore point in the point-in-time recovery archive.
 
         It is -1 if the archive is empty, and None if there is no archive.
         """

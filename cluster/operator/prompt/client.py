@@ -37,7 +37,7 @@ class PromptClient(PromptSession):
     async def find_node(self, address: Address, name: str) -> Address | None:
         """Return ``address`` if a redirect to it can be trusted, or else None.
 
-        A script can return any redirect, so its redirects are followed only to nodes in CLUSTER
+        A Lua script can return any redirect, so its redirects are followed only to nodes in CLUSTER
         SLOTS. All other redirects come from the server itself.
         """
         if name not in SCRIPTS:

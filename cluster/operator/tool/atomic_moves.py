@@ -30,23 +30,25 @@ from sentrio.node.client.info import parse_info
 from sentrio.node.protocol.slots import SLOTS
 
 JOB_BYTES: Final = 1 << 30
-"""The approximate size of one job's data."""
+"""The approximate amount of data that one atomic slot migration (a job) moves."""
 MAX_JOBS: Final = 8
-"""About how many jobs it may take to drain one master. If a master has too much data for that, its
-jobs are made larger than JOB_BYTES.
+"""About how many migration jobs it may take to move all slots off one master. If a master has too
+much data for that, its jobs are made larger than JOB_BYTES.
 """
 MIN_POLL_INTERVAL_SECONDS: Final = 0.01
-"""The interval at which a new job's status is polled."""
+"""The interval at which the status of a new migration job is polled."""
 POLL_INTERVAL_RATIO: Final = 0.02
-"""The polling interval as a fraction of the job's age, between the minimum and the maximum."""
+"""The polling interval as a fraction of the migration job's age. The interval stays between
+MIN_POLL_INTERVAL_SECONDS and MAX_POLL_INTERVAL_SECONDS.
+"""
 MAX_POLL_INTERVAL_SECONDS: Final = 0.1
 ESTIMATE_INTERVAL_SECONDS: Final = 1.0
 SAMPLE_SLOTS: Final = 64
 """How many slots' keys are counted on the target, to estimate the progress."""
 MAX_RETRIES: Final = 3
-"""Failed attempts after which a job is cancelled. Redis would retry indefinitely."""
+"""Failed attempts after which a migration job is cancelled. Redis would retry indefinitely."""
 CANCEL_TIMEOUT_SECONDS: Final = 5.0
-"""How long cancelling a job may take."""
+"""How long cancelling a migration job may take."""
 
 _OTHER_JOB: Final = ("already in progress", "already migrating")
 _REFUSALS: Final = ("NOAUTH", "WRONGPASS", "NOPERM", "ERR unknown")
@@ -69,7 +71,7 @@ class _JobRoute:
 
     @property
     def manager(self) -> Member:
-        """The node that starts and cancels the jobs."""
+        """The node that gets the commands to start and cancel a migration."""
         return self.target if self.dialect.on_target else self.source
 
 
@@ -139,7 +141,7 @@ class AtomicMover:
         return not (isinstance(reply, ErrorReply) and _NO_DATABASE in reply.text)
 
     async def _max_keys(self, source: Member) -> int:
-        """Return the maximum number of keys per job, based on the source's mean key size."""
+        """Return the maximum number of keys per migration job, from the source's mean key size."""
         memory = parse_info(await self._pool.call(source.address, "INFO", "memory"))
         used = max(int(memory.get("used_memory", 0)), 1)
         return max(source.keys, 1) * max(JOB_BYTES, used // MAX_JOBS) // used + 1
@@ -161,7 +163,7 @@ class AtomicMover:
 
     @asynccontextmanager
     async def _reserved(self, route: _JobRoute) -> AsyncIterator[None]:
-        """Hold both nodes' locks if they are Redis nodes, which run only one job at a time."""
+        """Hold both nodes' locks if they are Redis nodes, which run one migration at a time."""
         nodes = {route.source.id, route.target.id} if route.dialect.on_target else set()
         async with AsyncExitStack() as stack:
             for node_id in sorted(nodes):
@@ -169,7 +171,7 @@ class AtomicMover:
             yield
 
     async def _await_others(self, route: _JobRoute, slots: list[int]) -> list[int]:
-        """Wait for jobs that are already running, and return the slots that the source still owns.
+        """Wait for running migration jobs, and return the ``slots`` that the source still owns.
 
         An earlier run of the tool may have started such jobs, even for the same slots.
         """
@@ -187,7 +189,7 @@ class AtomicMover:
     async def _run(
         self, route: _JobRoute, slots: list[int], keys: Mapping[int, int]
     ) -> SlotJob | None:
-        """Start a job and return it once it has ended. Return None if another job was running."""
+        """Run a migration job to its end, and return it. Return None if another was running."""
         earlier = {job.id for job in await self._pool.list_jobs(route.manager)}
         words = route.dialect.start_words(slots, route.target.id)
         try:
@@ -209,7 +211,7 @@ class AtomicMover:
     async def _watch(
         self, route: _JobRoute, earlier: Collection[str], slots: list[int], keys: Mapping[int, int]
     ) -> SlotJob:
-        """Poll until the new job (whose ID is not in ``earlier``) has ended, and return it."""
+        """Poll until the new migration job (its ID is not in ``earlier``) ends, and return it."""
         databases = list(await self._pool.find_databases([route.source]))
         begin = estimated = trio.current_time()
         try:
@@ -289,7 +291,7 @@ class AtomicMover:
             await trio.sleep(MAX_POLL_INTERVAL_SECONDS)
 
     async def _explain(self, route: _JobRoute, job: SlotJob) -> Exception:
-        """Return the exception for a job that has not succeeded."""
+        """Return the exception for a migration job that has not succeeded."""
         reasons = [job.message]
         # The other node may have a more specific error.
         other = route.source if route.dialect.on_target else route.target
@@ -307,7 +309,7 @@ class AtomicMover:
 async def await_jobs(
     pool: NodePool, members: Sequence[Member], display: Display, source: str = ""
 ) -> bool:
-    """Wait until these nodes have no active jobs. Return whether there were any.
+    """Wait until these nodes have no active migration jobs. Return whether there were any.
 
     With ``source``, only jobs from the node with that ID count.
     """
@@ -331,7 +333,7 @@ async def await_jobs(
 
 
 async def _cancel_if_stuck(pool: NodePool, member: Member, job: SlotJob) -> bool:
-    """Cancel a job that has used up its retries. Return whether it was cancelled."""
+    """Cancel a migration job that has used up its retries. Return whether it was cancelled."""
     if not job.will_retry or job.retries < MAX_RETRIES:
         return False
     await pool.call(member.address, *REDIS.cancel_words(job))

@@ -13,9 +13,11 @@ from dataclasses import dataclass
 from typing import Final
 
 ROUND_SECONDS: Final = 0.01
-"""The target duration of a round on an idle machine. Other clients are blocked for that long."""
+"""The target duration of a round (the MIGRATE requests that are sent together) on an idle machine.
+Other clients are blocked for that long.
+"""
 RTT_SAMPLES: Final = 8
-"""The window of the moving average of round-trip times."""
+"""The number of samples that the moving average of round-trip times roughly covers."""
 INITIAL_KEYS: Final = 32
 MAX_KEYS: Final = 1000
 ROUND_BYTES: Final = 512 * 1024
@@ -32,10 +34,11 @@ class KeyBatch:
 class RoundSizer:
     """Adapts the number of keys per round (``count``) to the measured duration of MIGRATE.
 
-    On an overloaded machine, scheduling delays make every MIGRATE slow, however few keys it has.
-    Smaller rounds would then slow the move down without helping other clients. So a MIGRATE may
-    always take three times the *RTT*: the time to PING both nodes. Since other clients wait for the
-    whole round, a high RTT reduces the number of slots per round instead.
+    A round is the set of MIGRATE requests that are sent together. On an overloaded machine,
+    scheduling delays make every MIGRATE slow, however few keys it has. Smaller rounds would then
+    slow the move down without helping other clients. So a MIGRATE may always take three times the
+    *RTT*: the time to PING both nodes. Since other clients wait for the whole round, a high RTT
+    reduces the number of slots per round instead.
     """
 
     __slots__ = ("count", "_max_keys", "_rtt")
@@ -80,9 +83,10 @@ def take_round(
     max_bytes: int = ROUND_BYTES,
     max_slots: int = MAX_KEYS,
 ) -> list[KeyBatch]:
-    """Remove the next round from the front of ``waiting`` and return it; it has at least one key.
+    """Remove and return the keys to migrate next, from the front of ``waiting``.
 
-    A key that is missing in ``sizes`` counts as 0 bytes.
+    The first key is taken even if it exceeds the limits. A key that is missing in ``sizes`` counts
+    as 0 bytes.
     """
     taken: list[KeyBatch] = []
     count = 0

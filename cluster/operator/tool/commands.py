@@ -63,8 +63,8 @@ RISKS = (
     "certificate",
     "scrub",
 )
-"""The kinds of risk in `deployment/risks.py`. They are repeated here because that module is too
-slow to import for shell completion.
+"""The kinds of risk that `check --ignore` accepts, as defined in `deployment/risks.py`. They are
+repeated here because that module is too slow to import for shell completion.
 """
 
 
@@ -189,7 +189,7 @@ def form(
 
     moves = take_move_options(options, REPORT)
     runner = start_run(options, nodes[0])
-    # The first node may not be up yet, so do not require an entry to answer.
+    # The first node may not be up yet, so skip the runner's search for an entry node that answers.
     runner.entries.clear()
     places = [runner.place(node) for node in nodes]
     voters = [runner.place(sentinel) for sentinel in sentinels]

@@ -64,8 +64,8 @@ async def check_transfers(
 ) -> None:
     """Like :func:`check_moves`, for transfers given as (source, target, slots)."""
     sources: dict[str, Member] = {}
-    # For each source ID, the slots that each check must cover. Merging them means that each check
-    # scans a source only once.
+    # For each source ID, the slots that each check must cover. The slots of all transfers are
+    # merged, so that each check scans a source only once.
     leaving: dict[str, dict[Check, set[int]]] = defaultdict(lambda: defaultdict(set))
     for source, target, slots in transfers:
         async with pool.connected(target) as connection:

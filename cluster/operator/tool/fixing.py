@@ -98,7 +98,7 @@ async def fix(
 
 
 async def settle(pool: NodePool, limit: float = SETTLE_TIMEOUT_SECONDS) -> Topology:
-    """Return the topology once gossip has resolved all disputes, or after ``limit`` seconds."""
+    """Return the topology once no slot owners or epochs conflict, or after ``limit`` seconds."""
     deadline = trio.current_time() + limit
     while True:
         topology = await pool.survey()
@@ -310,7 +310,7 @@ async def _settle_disputes(pool: NodePool) -> None:
 async def _settle_epochs(pool: NodePool) -> None:
     """Give new config epochs to masters whose epochs conflict.
 
-    Gossip then spreads the new epoch to all nodes.
+    One master of each conflict bumps its epoch. Gossip then spreads the new epoch to all nodes.
     """
     topology = await settle(pool)
     for finding in diagnose(topology):

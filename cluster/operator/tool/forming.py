@@ -5,7 +5,7 @@ run whenever a host starts. The steps, in order:
 
 1. Create the cluster if there is none. All nodes must answer for this, since any of them may
    already belong to a cluster.
-2. Make the listed sentinels the voters of all shards (:mod:`.quorum`).
+2. Make all shards use the listed sentinels as their quorum (:mod:`.quorum`).
 3. Add the new nodes, and forget the members that they replace.
 4. Move all slots away from the shards that will be removed.
 5. Give each shard its replicas (:mod:`.placement`).
@@ -105,7 +105,7 @@ async def form(
 async def _reconcile(
     pool: NodePool, request: FormRequest, options: MoveOptions, display: Display
 ) -> tuple[dict[str, Any], bool]:
-    """Query the nodes, and carry out the steps that are still needed. Return as :func:`form`."""
+    """Query the nodes, and carry out the steps that are still needed. See :func:`form`."""
     roll = await _await_nodes(pool, request, display)
     async with _take_turns(pool, next(iter(roll.answering)), display):
         roll = await _call_roll(pool, request.nodes)
@@ -155,14 +155,14 @@ class _Roll:
     entry: Member | None
 
     def require_all(self, consequence: str) -> None:
-        """Raise Unreachable if a node does not answer."""
+        """Raise Unreachable if a node does not answer. ``consequence`` begins the error message."""
         if self.silent:
             reasons = "; ".join(self.silent.values())
             raise Unreachable(f"{consequence} until all nodes answer: {reasons}")
 
 
 async def _call_roll(pool: NodePool, nodes: Sequence[Address]) -> _Roll:
-    """Ask all listed nodes for their views. Raises Refused, WrongPassword."""
+    """Ask all listed nodes for their views of the cluster. Raises Refused, WrongPassword."""
     found: dict[Address, Member] = {}
     silent: dict[Address, str] = {}
     resolved: dict[Address, Address] = {}
@@ -201,8 +201,8 @@ def _is_at(line: NodeLine, address: Address) -> bool:
 async def _await_nodes(pool: NodePool, request: FormRequest, display: Display) -> _Roll:
     """Wait up to ``request.wait`` seconds for the listed nodes to answer.
 
-    Existing cluster members are awaited only when pruning or replacing sentinels. Raises
-    Unreachable if no node answers at all.
+    Nodes that already belong to the cluster are awaited only if the request removes unlisted nodes
+    or replaces the sentinels. Raises Unreachable if no node answers at all.
     """
     deadline = trio.current_time() + request.wait
     reported: list[Address] = []
@@ -383,7 +383,8 @@ class _Formation:
         """Divide the slots evenly among ``masters``.
 
         The journal records that this rebalancing is unfinished, so that a later run resumes it.
-        That run could not tell from uneven shares alone, since the operator may have chosen them.
+        Uneven slot counts alone would not show that it is unfinished, since the operator may have
+        chosen them.
         """
         journal = self._open_journal(topology)
         try:

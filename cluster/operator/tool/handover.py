@@ -26,7 +26,7 @@ from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import NotClusterNodes, parse_view
 
 GOSSIP_TIMEOUT_SECONDS: Final = 5.0
-"""How long a node may take to receive a claim, which the new owner broadcasts immediately."""
+"""How long a node may take to learn of a slot's new owner, which announces itself immediately."""
 MIN_POLL_INTERVAL_SECONDS: Final = 0.001
 
 
@@ -53,7 +53,7 @@ async def await_epoch(
 
 
 async def _read_epochs(node: AsyncConnection) -> tuple[int, int]:
-    """Return a master's config epoch, and the greatest epoch that it knows."""
+    """Return a master's config epoch, and the greatest epoch that the master knows."""
     try:
         fields = parse_info(await node.call("CLUSTER", "INFO"))
     except ErrorReply as error:

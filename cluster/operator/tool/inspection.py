@@ -239,7 +239,7 @@ async def call_all(
             display.say(f"{member.name}: {' '.join(words)}")
         return {"nodes": [member.id for member in chosen]}, True
     # Use new connections, because the command is not safe to retry. After a failover, the sentinels
-    # may have closed the pooled ones.
+    # may have killed the pooled connections.
     pool.close()
     answers = await pool.broadcast(chosen, [list(words)])
     replies = []

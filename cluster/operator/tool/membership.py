@@ -111,8 +111,8 @@ async def create(
     # store. That is much cheaper than a handshake for every pair.
     is_star = len(nodes) > MAX_MESHED_NODES and all(m.sync.takes_part for m in members.values())
     if is_star:
-        # Make the replicas before the shards meet, so that the role changes need not be announced
-        # to all nodes.
+        # Attach the replicas to their masters before the shards meet each other, so that the role
+        # changes need not be announced to all nodes.
         display.step("Forming the shards")
         await _make_replicas(pool, places, members, introduces=True)
         await _await_catalog(pool, nodes[0])
@@ -133,7 +133,7 @@ async def create(
 
 
 def describe_members(members: Any) -> list[dict[str, Any]]:
-    """Return the members for `--json`."""
+    """Describe cluster nodes for the `--json` output."""
     return [describe_member(member) for member in members]
 
 
@@ -150,7 +150,7 @@ def describe_line(line: NodeLine) -> dict[str, Any]:
 
 
 def describe_member(member: Member) -> dict[str, Any]:
-    """Return one member for `--json`."""
+    """Describe one cluster node for the `--json` output."""
     return {
         **describe_line(member.me),
         "address": str(member.address),
@@ -285,7 +285,7 @@ async def _make_replicas(
     *,
     introduces: bool,
 ) -> None:
-    """Attach the planned replicas. With ``introduces``, each first meets its master."""
+    """Attach the planned replicas. With ``introduces``, first send each of them CLUSTER MEET."""
     pairs = [(place.address, members[place.master]) for place in places if place.master]
     pairs = [(node, master) for node, master in pairs if members[node].me.master != master.id]
     for node, master in pairs if introduces else ():
@@ -429,8 +429,8 @@ async def add_node(
                 "you make it a replica."
             )
     elif new.view.members().keys() - {new.id, *topology.members}:
-        # Only nodes outside this cluster count. The new node may already know this cluster's nodes,
-        # if an earlier handshake succeeded only on its side.
+        # Refuse the new node only if it knows nodes outside this cluster. It may already know this
+        # cluster's nodes, if an earlier handshake succeeded only on its side.
         raise Refused(
             f"{new.name} belongs to another cluster. To use it here, send it CLUSTER RESET."
         )

@@ -83,9 +83,10 @@ class MoveResult:
 class _KeyRoute:
     """The source and target for moving the keys of one database.
 
-    ``source`` is a connection to that database. ``trusted`` has the slots that have been open for
-    the whole move. In these slots, the source's copy of a key wins a conflict. ``trusted`` is None
-    if the source does not own the slots.
+    ``source`` is a connection to that database. ``trusted`` has the slots in which the target had
+    no keys, or that were already in the MIGRATING and IMPORTING states. In these slots, the
+    source's copy of a key wins if both nodes have the key. ``trusted`` is None if the source does
+    not own the slots.
     """
 
     source: AsyncConnection
@@ -120,8 +121,9 @@ async def measure_rtt(pool: NodePool, source: AsyncConnection, target: Address) 
 class Mover:
     """Moves slots between masters, based on one survey of the cluster.
 
-    Slots are offered to ``atomic`` first, if it is given. The rest move key by key. After a
-    failover, the caller needs a new survey and a new Mover, as in :func:`execute_moves`.
+    If ``atomic`` is given, it first moves as many slots as it can atomically. The rest move key by
+    key. After a failover, the caller needs a new survey and a new Mover, as in
+    :func:`execute_moves`.
     """
 
     def __init__(
@@ -169,7 +171,7 @@ class Mover:
         return problems
 
     async def collect(self, holder: str, owner: str, slots: Sequence[int]) -> None:
-        """Move stray keys of these slots from ``holder`` to their owner.
+        """Move the keys of these slots from ``holder``, which does not own them, to ``owner``.
 
         Raises Failed, StaleTopology, Unreachable.
         """
@@ -222,7 +224,8 @@ class Mover:
             await self._set_slots(to, slots, "NODE", target.id)
             others = self._list_masters({target.id, *self._late} - {source.id})
             self._late |= await await_claim(pool, others, target.id, slots)
-            # A source without slots may have become a replica by now.
+            # If the source has lost its last slot, it may have become a replica, which refuses
+            # SETSLOT.
             with contextlib.suppress(StaleTopology):
                 await self._set_slots(from_, slots, "NODE", target.id)
         await self.announce(dict.fromkeys(slots, target.id), {source.id, target.id})
@@ -264,7 +267,7 @@ class Mover:
             if waiting:
                 await backoff.wait()
 
-    # Moving the keys of open slots.
+    # Moving the keys of slots that are in the MIGRATING or IMPORTING state.
 
     async def _move_keys(
         self,
@@ -280,9 +283,9 @@ class Mover:
         """
         # Repeat, because MOVE and COPY may put a key into a database that was empty before.
         while await self._pool.count_keys([source], slots):
-            # Move database 0 last. Once it is empty, a Sentrio node tries to move the other
-            # databases' keys by itself, and that attempt fails if authentication or conflict
-            # resolution is needed.
+            # Move database 0 last. Once database 0 has no keys in a slot, a Sentrio node tries to
+            # move the other databases' keys by itself, and that attempt fails if authentication or
+            # conflict resolution is needed.
             for database in reversed(await self._pool.find_databases([source])):
                 async with self._pool.connected(source.address, database) as connection:
                     await self._empty_database(_KeyRoute(connection, target, trusted), slots)
@@ -455,9 +458,9 @@ class Mover:
     async def _compare(
         self, route: _KeyRoute, dumps: Mapping[bytes, bytes]
     ) -> tuple[list[bytes], list[bytes]]:
-        """Split the keys into those that can be merged and those whose values differ.
+        """Split the keys into those that are safe to overwrite on the target and those that differ.
 
-        Keys that the target does not have can be merged, too.
+        A key is safe to overwrite if the target has the same value, or does not have the key.
         """
         keys = list(dumps)
         same: list[bytes] = []
@@ -479,7 +482,7 @@ class Mover:
 
 
 def successor(topology: Topology, node_id: str) -> str:
-    """Return the ID of a former master's current master: itself, or its promoted replica.
+    """Return ``node_id`` if that node is still a master, or else the ID of its new master.
 
     Return an empty ID if the node does not answer.
     """
@@ -540,7 +543,10 @@ async def execute_moves(
 
 
 async def await_agreement(pool: NodePool, slots: set[int]) -> Topology:
-    """Wait until all nodes agree on the owners and none of these slots is open. Raises Failed."""
+    """Wait until all nodes agree on the slot owners, and none of ``slots`` is still migrating.
+
+    Raises Failed.
+    """
 
     def settled(topology: Topology) -> bool:
         return topology.agreed() and not slots & set(topology.open_slots())

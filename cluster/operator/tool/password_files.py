@@ -42,8 +42,8 @@ class CredentialFiles:
                 replace_file(str(self.readable), f"cluster-secret {new}\n".encode(), 0o600)
                 return
             # Edit the files in place, because regenerating the folder would issue new certificates
-            # and lose the archive's keys. `deployment.json` is changed last, since a repeated run
-            # reads the old value from it.
+            # and lose the archiver's access keys for its object store. `deployment.json` is changed
+            # last, since a repeated run reads the old value from it.
             paths = [path for path in self.folder.rglob("*") if path.suffix in TEXT_SUFFIXES]
             for path in (*filter(Path.is_file, paths), self.folder / PLAN_NAME):
                 content = path.read_bytes()

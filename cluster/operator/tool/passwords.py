@@ -65,11 +65,12 @@ class PasswordRequest:
 
 @dataclass(slots=True)
 class _PasswordHolder:
-    """A server, its last credential change, and the hashes of its current and former values.
+    """A server, and the state of the last change of its password or cluster secret.
 
-    ``value`` is the new password or secret of that change. Only nodes report ``value`` and
-    ``hashes``. A sentinel or router is instead asked to check the values that the nodes reported,
-    and its ``value`` stays empty if none matches.
+    ``stage`` is how far that change has come (one of STAGES), and ``value`` is its new password or
+    secret. ``hashes`` has the hashes of the server's current and former values. Only nodes report
+    ``value`` and ``hashes``. A sentinel or router is instead asked to check the values that the
+    nodes reported, and its ``value`` stays empty if none matches.
     """
 
     role: str
@@ -96,8 +97,8 @@ async def change_password(
 class _Rotation:
     """One run of `password add` or `password retire`.
 
-    It keeps one connection to each server, which stays logged in even after the old value is
-    retired.
+    It keeps one connection to each server. The connections stay logged in even after the old
+    password or secret is retired.
     """
 
     def __init__(
@@ -151,7 +152,7 @@ class _Rotation:
         self._report(files)
         return document
 
-    # Finding all servers, and the stage that each has reached.
+    # Finding all servers, and how far each has come in changing the password or secret.
 
     async def _survey(self) -> None:
         """Connect to all servers. Raises Refused, Unreachable."""
@@ -176,7 +177,10 @@ class _Rotation:
         )
 
     async def _add_server(self, role: str, address: Address) -> AsyncConnection:
-        """Connect to a server, and record its rotation stage. Raises Refused, Unreachable."""
+        """Connect to a server, and record how far it has come in changing the password or secret.
+
+        Raises Refused, Unreachable.
+        """
         connection = await self._log_in(address)
         try:
             fields = parse_pairs(await connection.call("CREDENTIALS", self._request.kind))
@@ -202,8 +206,8 @@ class _Rotation:
     async def _log_in(self, address: Address) -> AsyncConnection:
         """Return an authenticated connection. Raises Unreachable.
 
-        The rotation's new value is tried too, since a recently added server may know only that
-        value.
+        If the operator's password is refused, try the new passwords or secrets that other servers
+        have reported, since a recently added server may know only the new value.
         """
         pool = self._pool
         logins = [pool.credentials, *(Credentials("", value) for value in self._list_values())]
@@ -266,7 +270,7 @@ class _Rotation:
         lists = [await fetch_routers(self._pool, [node]) or [] for node in nodes]
         routers: list[RouterReport] = max(lists, key=len)
         # With `protected-control`, a router leaves password checks to the nodes and logs in with
-        # the secret. So an unreachable router does not prevent a password change.
+        # the cluster secret. So an unreachable router does not prevent a password change.
         is_optional = (
             self._request.kind == PASSWORD and self._settings["protected-control"] == "yes"
         )
@@ -297,7 +301,7 @@ class _Rotation:
     # Choosing the new password or secret.
 
     def _find_pending(self) -> str:
-        """Return the new value of an unfinished rotation, or "". Raises Refused."""
+        """Return the new password or secret of an unfinished change, or "". Raises Refused."""
         pending = {each.value for each in self._servers if each.stage in (ADD, USE)}
         if (len(pending) > 1 or "" in pending) and not self._request.new:
             raise Refused(
@@ -307,7 +311,7 @@ class _Rotation:
         return pending.pop() if len(pending) == 1 else ""
 
     def _choose_new(self, files: Sequence[CredentialFiles]) -> str:
-        """Return the value to add. Raises Refused."""
+        """Return the password or secret to add. Raises Refused."""
         given, pending = self._request.new, self._find_pending()
         if pending and given not in ("", pending):
             raise Refused(
@@ -327,7 +331,7 @@ class _Rotation:
         return new
 
     def _check(self, new: str) -> None:
-        """Raise Refused unless a change to this value is safe."""
+        """Raise Refused unless it is safe to change the password or secret to ``new``."""
         password, secret = self._settings["requirepass"], self._settings.get("cluster-secret", "")
         if not VALID_VALUE.fullmatch(new):
             raise Refused(
@@ -354,7 +358,7 @@ class _Rotation:
             )
 
     def _choose_retained(self) -> str:
-        """Return the value that stays valid after `retire`. Raises Refused."""
+        """Return the password or secret that stays valid after `retire`. Raises Refused."""
         pending = self._find_pending()
         values = Counter(
             server.value
@@ -369,10 +373,10 @@ class _Rotation:
             )
         return values.most_common(1)[0][0]
 
-    # Final steps, after all servers have passed the stages.
+    # Final steps, after the password or secret has been changed on all servers.
 
     async def _update_catalog(self) -> None:
-        """Update the passwords in the catalog, from which starting nodes take their settings.
+        """Update the passwords in the catalog, the cluster-wide settings that nodes load at start.
 
         This concerns only the settings that were changed through a router.
         """
@@ -389,9 +393,10 @@ class _Rotation:
             await node.call("ACL", "SETUSER", "default")
 
     async def _rewrite_configs(self) -> None:
-        """Run CONFIG REWRITE on all nodes, to remove the retired value from their config files.
+        """Run CONFIG REWRITE on all nodes, to remove the old password or secret from their files.
 
-        A node that loses its data would otherwise start with the retired value.
+        A node that loses its data would otherwise start with the retired value from its config
+        file.
         """
         for server in self._servers:
             if server.role == "node":

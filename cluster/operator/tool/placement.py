@@ -14,7 +14,10 @@ from typing import NamedTuple
 
 @dataclass(frozen=True, slots=True)
 class PlacedNode:
-    """A member of the cluster. ``master`` is its master's ID, and ``slots`` its slot count."""
+    """A node of the cluster. ``master`` is its master's ID, and ``slots`` its slot count.
+
+    ``domain`` is its failure domain: its availability zone, or else its host.
+    """
 
     id: str
     domain: str
@@ -44,7 +47,8 @@ def choose_masters(nodes: Sequence[PlacedNode], shards: int) -> list[str]:
     spares = [n for n in nodes if n.is_up and not (n.slots or n.master or n.is_leaving)]
     while spares and len(chosen) < shards:
         masters = Counter(node.domain for node in chosen)
-        # Prefer a spare that already has replicas: an interrupted run has chosen it before.
+        # Prefer an empty master that already has replicas, since an interrupted run has probably
+        # chosen it before.
         best = min(spares, key=lambda node: (-staying[node.id], masters[node.domain]))
         spares.remove(best)
         chosen.append(best)
@@ -54,7 +58,7 @@ def choose_masters(nodes: Sequence[PlacedNode], shards: int) -> list[str]:
 def plan_attachments(
     nodes: Sequence[PlacedNode], masters: Sequence[str], replicas: int
 ) -> list[Attachment]:
-    """Return the steps that give each master its replicas, in other domains if possible.
+    """Return the steps that give each master its replicas, in other zones or hosts if possible.
 
     Nodes that are leaving do not count as copies of a shard, but nodes that are down do. If each
     step is finished before the next begins, a shard's number of running copies never drops below

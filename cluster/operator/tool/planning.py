@@ -166,7 +166,11 @@ def plan_drain(slots: Slots, source: str) -> list[Move]:
 
 @dataclass(frozen=True, slots=True)
 class LoadShare:
-    """A master in a rebalance by load: its shares are fractions of the cluster's total load."""
+    """A master in a rebalance by load.
+
+    ``now``, ``expected`` and ``after`` are its fractions of the cluster's total load: at present,
+    according to its weight, and after the planned moves.
+    """
 
     id: str
     weight: float
@@ -186,14 +190,15 @@ def plan_by_load(
 
     Each move takes a slot from the master with the largest surplus to the master with the largest
     deficit. If a single slot can remove the surplus, the one with the fewest keys is chosen.
-    Otherwise the heaviest slot that fits is chosen. This keeps the number of moves low.
+    Otherwise the heaviest slot that does not overshoot either master's share is chosen. This keeps
+    the number of moves low.
     """
     now = {node_id: sum(loads.get(slot, 0.0) for slot in slots[node_id]) for node_id in involved}
     whole, weights = sum(now.values()), sum(involved.values())
     expected = {node_id: whole * weight / weights for node_id, weight in involved.items()}
     surplus = {node_id: now[node_id] - expected[node_id] for node_id in involved}
     slack = {node_id: expected[node_id] * threshold / 100 for node_id in involved}
-    # Sorted by load, so that the slots that fit form a prefix.
+    # Sorted by load, so that the slots that are light enough to move can be found by bisection.
     held = {
         node_id: SortedList((loads.get(slot, 0.0), slot) for slot in slots[node_id])
         for node_id in involved

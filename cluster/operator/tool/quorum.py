@@ -27,7 +27,7 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 
 DIRECTIVE: Final = "sync-sentinels"
 TIMEOUT_SECONDS: Final = 120.0
-"""Seconds that masters may take to replace their voters, or a sentinel to find the others."""
+"""Seconds that masters may take to switch to new sentinels, or a sentinel to find its peers."""
 
 
 async def check_majority_without(pool: NodePool, topology: Topology, host: str) -> None:
@@ -67,7 +67,7 @@ async def find_outdated_nodes(
 ) -> list[Member]:
     """Return the nodes whose `sync-sentinels` differs from ``sentinels``, replicas first.
 
-    Raises Refused if a shard could not make the change, and Unreachable.
+    Raises Refused if a shard would be unable to switch to ``sentinels``, and Unreachable.
     """
     outdated = []
     for member in sorted(topology.members.values(), key=lambda member: member.is_master):
@@ -76,8 +76,8 @@ async def find_outdated_nodes(
         present = await _read_sentinels(pool, member)
         if present == set(sentinels):
             continue
-        # A majority of the current voters must remain: they decide on the change, and a node only
-        # asks the sentinels in its configuration.
+        # A majority of the current sentinels must remain, because they vote on the change, and a
+        # node only asks the sentinels in its configuration.
         if 2 * len(kept := present.intersection(sentinels)) <= len(present):
             raise Refused(
                 f"Only {len(kept)} of the {len(present)} sentinels of {member.name} would remain, "
@@ -95,14 +95,15 @@ async def find_outdated_nodes(
 async def replace_voters(
     pool: NodePool, outdated: Sequence[Member], sentinels: Sequence[Address], display: Display
 ) -> None:
-    """Configure the nodes, and wait until all of these sentinels vote for every shard.
+    """Set `sync-sentinels` on the nodes, and wait until every shard uses all of ``sentinels``.
 
     Raises ErrorReply, Failed, Unreachable.
     """
     for sentinel in sentinels:
         await pool.call(sentinel, "PING")
     for member in outdated:
-        # One pipeline, so that an interrupted run does not leave the change unsaved.
+        # Send both commands in one pipeline, so that an interrupted run does not leave the change
+        # unsaved.
         requests = [
             ["CONFIG", "SET", DIRECTIVE, " ".join(map(str, sentinels))],
             ["CONFIG", "REWRITE"],

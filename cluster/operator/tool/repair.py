@@ -26,8 +26,9 @@ from sentrio.cluster.operator.deployment.topology import Topology
 class SlotState:
     """A slot's state on all masters.
 
-    ``migrating`` and ``importing`` map a node's ID to its peer's. ``keys`` has key counts by node
-    ID.
+    ``migrating`` maps the ID of each node that is migrating the slot to its target's ID, and
+    ``importing`` maps the ID of each importing node to its source's ID. ``keys`` has key counts by
+    node ID.
     """
 
     slot: int
@@ -106,7 +107,8 @@ def decide(
     if collect:
         reasons.append("stray keys")
     opened = (set(state.migrating) | set(state.importing)) & set(masters)
-    # Finishing a migration closes the slot on both sides.
+    # Finishing a migration clears the MIGRATING and IMPORTING states of its two nodes, so they need
+    # no SETSLOT STABLE.
     close = tuple(sorted(opened - ({owner, finish} if finish else set())))
     if close and not reasons:
         reasons.append("open without a migration")
@@ -116,7 +118,7 @@ def decide(
 
 
 def slots_to_examine(topology: Topology) -> list[int]:
-    """Return the slots that may need a repair, apart from stray keys."""
+    """Return the slots that are unassigned, migrating, or claimed by several masters."""
     return sorted(topology.uncovered() | set(topology.open_slots()) | set(topology.contested()))
 
 

@@ -49,8 +49,8 @@ T = TypeVar("T")
 BY_SLOTS: Final = "slots"
 DEFAULT_THRESHOLD_PERCENT: Final = 2.0
 DEFAULT_LOAD_THRESHOLD_PERCENT: Final = 10.0
-"""The default imbalance that is tolerated. The load fluctuates, so correcting a smaller imbalance
-would have no lasting effect.
+"""The default imbalance that a rebalance by load tolerates. The load fluctuates, so correcting a
+smaller imbalance would have no lasting effect.
 """
 MEASURE_SECONDS: Final = 5.0
 
@@ -147,7 +147,7 @@ async def reshard(
 
 @dataclass(slots=True)
 class RebalanceRequest:
-    """The operator's options. ``by`` is `slots` or one of the measures in :mod:`.loads`.
+    """The options of `rebalance`. ``by`` is `slots` or one of the measures in :mod:`.loads`.
 
     A ``threshold`` (percent) of None selects the default. ``seconds`` is how long the load is
     measured.
@@ -186,7 +186,7 @@ def _plan_by_slots(
     request: RebalanceRequest,
     display: Display,
 ) -> tuple[list[Move], list[dict[str, Any]]]:
-    """Return the moves, and the balance for `--json`."""
+    """Return the moves, and each master's current and target slot counts for `--json`."""
     threshold = DEFAULT_THRESHOLD_PERCENT if request.threshold is None else request.threshold
     shares = compute_shares(slots, weights, request.use_empty)
     display.table(
@@ -211,7 +211,7 @@ async def _plan_by_load(
     request: RebalanceRequest,
     display: Display,
 ) -> tuple[list[Move], list[dict[str, Any]]]:
-    """Measure the load. Return the moves, and the balance for `--json`."""
+    """Measure the load. Return the moves, and each master's share of the load for `--json`."""
     threshold = DEFAULT_LOAD_THRESHOLD_PERCENT if request.threshold is None else request.threshold
     display.step("Measuring the load of each slot")
     loads, stats = await measure_loads(pool, topology, request.by, request.seconds)

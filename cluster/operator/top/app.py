@@ -55,7 +55,7 @@ MARGIN: Final = 1
 
 
 class Top(App[int]):
-    """The Textual app of `sentrio top`. It shows surveys until ``work`` returns.
+    """The Textual app of `sentrio top`. It shows the servers' state until ``work`` returns.
 
     ``work`` is a trio function that runs alongside the display. It receives the app, and calls
     :meth:`observe`, or :meth:`show` and :meth:`show_event`. If it raises, the error is stored in
@@ -118,7 +118,7 @@ class Top(App[int]):
                 await self._guest.wait()
 
     async def _follow(self, guest: TrioGuest) -> None:
-        """Exit the app when the work ends."""
+        """Exit the app when the trio function that ``guest`` runs has ended."""
         try:
             self.exit(await guest.wait())
         except BaseException as error:
@@ -128,17 +128,20 @@ class Top(App[int]):
     # The methods that the ``work`` function calls.
 
     async def observe(self, observer: DeploymentObserver) -> None:
-        """Run an observer until cancelled: show its surveys, and enable the node actions."""
+        """Poll the servers through ``observer`` and show their state and events, until cancelled.
+
+        The failover, slow log and clients actions also use ``observer`` to reach the nodes.
+        """
         self._observer = observer
         await observer.run(self.show, self.show_event)
 
     def show(self, survey: Survey) -> None:
-        """Show a survey."""
+        """Show the state of all servers from one round of polling."""
         self.survey = survey
         self._draw()
 
     def show_event(self, event: LogEvent) -> None:
-        """Show an event."""
+        """Add an event to the top of the event list."""
         self._events.insert(0, event)
         del self._events[self.size.height :]
         self._draw_events()
@@ -199,15 +202,15 @@ class Top(App[int]):
         return True
 
     def action_leave(self) -> None:
-        """Call ``on_leave``, which ends ``work`` and thereby the app."""
+        """Quit by calling the constructor's ``on_leave``. The app exits once its ``work`` ends."""
         self._on_leave()
 
     async def action_quit(self) -> None:
-        """Leave on Ctrl-Q."""
+        """Handle Ctrl-Q like the `q` key."""
         self.action_leave()
 
     def action_help_quit(self) -> None:
-        """Leave on Ctrl-C."""
+        """Handle Ctrl-C like the `q` key."""
         self.action_leave()
 
     def _cancel(self) -> None:

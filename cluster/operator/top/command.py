@@ -132,7 +132,7 @@ def status(entry: Address | None, wait: float, **options: Any) -> None:
 
 
 async def await_health(run: CommandRunner, seconds: float) -> Survey:
-    """Poll for up to ``seconds`` until the deployment is healthy, and return the last survey.
+    """Poll for up to ``seconds`` until the deployment is healthy, and return its last state.
 
     Raises Refused, Unreachable.
     """
@@ -149,19 +149,19 @@ async def await_health(run: CommandRunner, seconds: float) -> Survey:
 
 
 async def observe(observer: DeploymentObserver, app: Top) -> int:
-    """Show the observer's surveys until the view is closed."""
+    """Poll the servers through ``observer``, and show their state until the view is closed."""
     await app.observe(observer)
     return EXIT_DONE
 
 
 def format_plain(survey: Survey) -> str:
-    """Return the survey as plain text."""
+    """Return the state of all servers as plain text."""
     width = shutil.get_terminal_size((PLAIN_WIDTH, 0)).columns
     return "\n".join(line.plain.rstrip() for line in format_lines(survey, width))
 
 
 def describe_survey(survey: Survey) -> dict[str, Any]:
-    """Return the survey for `--json`."""
+    """Return the state of all servers for `--json`."""
     return {
         "cluster": survey.is_cluster,
         **assess(survey).as_json(),

@@ -47,12 +47,12 @@ class TrioGuest:
         return code
 
     def cancel(self) -> None:
-        """Cancel the work. :meth:`wait` returns when it has ended."""
+        """Cancel the trio function ``work``. :meth:`wait` returns when the function has ended."""
         if not self._done.done() and self._token is not None:
             self._token.run_sync_soon(self._scope.cancel)
 
     async def wait(self) -> int:
-        """Wait for the end of the run, and return the result of its work, or raise its error."""
+        """Wait until the trio function ``work`` ends, and return its result or raise its error."""
         return (await asyncio.shield(self._done)).unwrap()
 
     async def call(self, function: Callable[[*Ts], Awaitable[T]], *args: *Ts) -> T:

@@ -66,7 +66,7 @@ class ListingPage(Screen[None]):
         self.run_worker(self.action_update())
 
     async def action_update(self) -> None:
-        """Read the table again."""
+        """Fetch the table from the node, and show it."""
         listing = self.query_one("#listing", Static)
         try:
             found = await self._read()

@@ -1,4 +1,4 @@
-"""A survey on one screen, for `sentrio status`: a line for each shard, and what is wrong."""
+"""The output of `sentrio status`: a line for each shard, and what is wrong, on one screen."""
 
 from __future__ import annotations
 

@@ -161,7 +161,7 @@ def _draw_lag(node: NodeStatus, _: int) -> Text:
 
 
 def draw_state(node: NodeStatus) -> Text:
-    """Return a node's state, followed by its duration or else its replication guarantee."""
+    """Return a node's state, followed by the state's duration or the replication guarantee."""
     text = Text(node.state, STYLES[node.level])
     if node.detail:
         text.append(f" {node.detail}")
@@ -253,7 +253,7 @@ def draw_row(columns: Sequence[TableColumn], node: NodeStatus) -> Text:
 
 
 def format_lines(survey: Survey, width: int) -> list[Text]:
-    """Return the whole survey as lines, for output without a terminal."""
+    """Return the state of all servers as lines, for output without a terminal."""
     columns = choose_columns(survey, width)
     lines = [draw_title(survey, width), Text(), draw_header(columns)]
     lines += [draw_row(columns, node) for node in survey.all()]

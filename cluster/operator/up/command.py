@@ -334,7 +334,8 @@ async def restart_exited(folder: Path, name: str, log: EventCallback) -> None:
 async def resize_running(folder: Path, given: Mapping[str, Any], log: EventCallback) -> Any:
     """Give a running cluster the number of shards in ``given``, and return its status.
 
-    Raises ToolError, including when its other options differ from ``given``.
+    ``given`` has the options from the command line. Raises ToolError, including when the cluster's
+    other options differ from them.
     """
     await compare_options(folder, {name: given[name] for name in given if name != "shards"})
     return await ask(folder, "resize", str(given["shards"]), log=log)

@@ -29,7 +29,7 @@ REPLY_TIMEOUT_SECONDS: Final = 5.0
 
 
 async def await_result(pid: int, connected: socket.socket, log: EventCallback) -> Any:
-    """Return the answer of a supervisor that has just started, and report its events.
+    """Return a newly started supervisor's reply to its first request, and log its events.
 
     Signals are passed on to the supervisor, which stops the cluster. Raises ToolError.
     """
@@ -107,7 +107,8 @@ class Foreground:
             await self._run_until_stopped(log, read_result, partial(app.observe, self._observer))
             return EXIT_DONE
 
-        # The view handles signals itself, and calls `on_leave` for them too.
+        # Signals need no forwarding here, because the view handles them itself. It calls `on_leave`
+        # both on a signal and when the user quits.
         run_app(Top(work, self._processes, on_leave=partial(os.kill, self._pid, signal.SIGINT)))
         self._log(last)
 
@@ -117,7 +118,7 @@ class Foreground:
         await_end: Callable[[socket.socket, EventCallback], Awaitable[Any]],
         observe: Callable[[], Awaitable[None]],
     ) -> None:
-        """Observe the cluster until it stops."""
+        """Run ``observe``, and log the supervisor's events, until the cluster stops."""
 
         def pass_on(event: str) -> None:
             log(event)
@@ -146,7 +147,7 @@ class Foreground:
     async def _await_ready(self) -> None:
         with contextlib.suppress(*EXPECTED_ERRORS):
             description = await ask(self._folder, "ready")
-            # Report readiness only after the first survey, because a failover can be timed only if
-            # the nodes were observed before it.
+            # Report readiness only after the nodes have been polled once. A failover's duration can
+            # be measured only if the nodes' state before the failover is known.
             await self._observer.has_surveyed.wait()
             self._on_ready(description)

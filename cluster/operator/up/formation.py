@@ -61,7 +61,10 @@ async def form(pool: NodePool, plan: ClusterPlan, folder: Path, log: Callable[[s
 
 
 def _has_masters(topology: Topology) -> bool:
-    """Return whether all slots have a master that serves. A master may wait for the sentinels."""
+    """Return whether every slot has a master that serves requests.
+
+    A master with synchronous replication may not serve yet, because it waits for the sentinels.
+    """
     states = [master.sync.state for master in topology.masters() if master.me.slots]
     return not topology.uncovered() and set(states).isdisjoint(UNAVAILABLE_STATES)
 

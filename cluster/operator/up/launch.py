@@ -124,8 +124,8 @@ async def _supervise(
         print(f"{dt.datetime.now().astimezone():%Y-%m-%d %H:%M:%S} {event}", flush=True)
         control.log(event)
 
-    # After a password rotation, the supervisor, the console and the archiver read the new password
-    # from the first node's credentials file.
+    # This variable makes the supervisor, the web console and the archiver read the current password
+    # from the first node's credentials file, so that they follow a password change.
     os.environ[FOLLOW_VARIABLE] = str(node_home(folder, plan.addresses[0]) / CREDENTIALS_NAME)
     supervisor = ClusterSupervisor(plan, folder, claims, log)
     control = ControlServer(ControlHandlers(supervisor).handlers, FOLLOWING_REQUESTS)
@@ -149,7 +149,8 @@ async def _supervise(
             control_socket = trio.socket.from_stdlib_socket(listener)
             nursery.start_soon(control.accept, control_socket)
             nursery.start_soon(partial(control.serve, follows=True), wrap(owner), lose_owner)
-            # Wait for the request of `sentrio up`, so that it receives every event.
+            # Start the cluster only after `sentrio up` has sent its request, so that `sentrio up`
+            # receives every event.
             await control.asked.wait()
             await supervisor.run()
             # Release the control socket and the ports before the final replies, so that a client

@@ -73,7 +73,7 @@ def find_given(context: click.Context, options: Mapping[str, Any]) -> dict[str, 
         name: value
         for name, value in options.items()
         if context.get_parameter_source(name) is ParameterSource.COMMANDLINE
-        # `auto` accepts any port.
+        # Leave out a port option whose value is `auto`, since any port matches it.
         and (name, value) not in (("port", 0), ("router", ANY_PORT), ("console", ANY_PORT))
     }
 

@@ -57,7 +57,7 @@ class ManagedProcess:
 
     @property
     def pid(self) -> int:
-        """The ID of the process that serves new connections."""
+        """The process ID. After a router was replaced in place, it is the newest process's ID."""
         return self.successors[-1] if self.successors else self.handle.pid
 
     @property

@@ -150,7 +150,7 @@ async def find_readiness_problem(
 
 
 def check_in_sync(topology: Topology) -> str:
-    """Return why an in-sync set is incomplete, or "" if all are complete."""
+    """Return why a node is not ready for synchronous replication, or "" if all nodes are."""
     for member in topology.in_order():
         status = member.sync
         if status.damage:
@@ -171,8 +171,8 @@ def check_nodes(topology: Topology, links: Mapping[str, str]) -> str:
     ``links`` has the `master_link_status` of each node.
     """
     for finding in diagnose(topology):
-        # Ignore open slots, which are still served, and equal epochs, which the nodes resolve
-        # themselves.
+        # Ignore slots in migration, which are still served, and equal config epochs, which the
+        # nodes resolve themselves.
         if finding.kind not in (OPEN, EPOCHS):
             return finding.text
     for member in topology.in_order():

@@ -119,7 +119,7 @@ class ControlHandlers:
         return document
 
     async def list_options(self, _: Sequence[str]) -> dict[str, Any]:
-        """Return the plan, with the credentials that are valid now."""
+        """Return the cluster's options, with the password and cluster secret that are valid now."""
         plan = self._supervisor.plan
         plan = replace(plan, cluster_secret=renew_value(plan.cluster_secret, (SECRET,)))
         password = renew_value(plan.requirepass, (PASSWORD,))

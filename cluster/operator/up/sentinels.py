@@ -37,7 +37,8 @@ FAILOVER_TIMEOUT_MS: Final = 10_000
 def prepare(folder: Path, plan: ClusterPlan) -> bool:
     """Create the missing config files of the sentinels.
 
-    Return whether the sentinels' catalog of users and settings was deleted.
+    Return whether the catalog (the cluster-wide users and settings that the sentinels store) was
+    deleted.
 
     Call this only while none of the cluster's processes is running. Raises OSError.
 
@@ -47,8 +48,8 @@ def prepare(folder: Path, plan: ClusterPlan) -> bool:
     in-sync set. The same happens when synchronous replication is switched off, since the in-sync
     sets would become stale.
 
-    If the password has changed, or TLS was switched on or off, the files are regenerated and keep
-    only their votes.
+    If the password has changed, or TLS was switched on or off, the config files are regenerated,
+    and keep only each sentinel's ID, epoch and votes.
     """
     homes = [sentinel_home(folder, address) for address in plan.sentinel_addresses]
     old = {path.absolute() for path in folder.glob(f"{SENTINEL_PREFIX}*")}

@@ -114,7 +114,7 @@ class ClusterSupervisor:
         """
         self.stopped = trio.Event()
         self.failure: ToolError | Unreachable | None = None
-        """Why the cluster stopped without a request."""
+        """The error that has stopped the cluster, or None if there was no such error."""
         self._claims = claims
         self._claimed_nodes = plan.nodes
         self._resize_scope: trio.CancelScope | None = None
@@ -126,7 +126,7 @@ class ClusterSupervisor:
 
     @property
     def processes(self) -> list[ManagedProcess]:
-        """All servers that were started."""
+        """The nodes, sentinels and router that were started, including any that have exited."""
         return [*self.nodes, *self.sentinels, *self.routers]
 
     @property
@@ -176,7 +176,8 @@ class ClusterSupervisor:
             for helper in helpers:
                 if helper.poll() and not self.stopping:
                     self.log(f"The {name} has ended ({helper.ended}). Its log: {helper.tail()}")
-        # Keep running if a node was stopped on request, since the user may start it again.
+        # The supervisor stops once all nodes have exited, unless one was stopped on request. The
+        # user may want to start that node again.
         if self.nodes and all(node.ended and not node.is_dismissed for node in self.nodes):
             self._all_nodes_exited.set()
 
@@ -209,7 +210,7 @@ class ClusterSupervisor:
 
     async def replace_router(self, router: ManagedProcess) -> None:
         """Restart the running router in place, so that no client notices. Raises Failed."""
-        # A router that is still starting would miss the signal.
+        # Wait until the router answers, because it would miss SIGUSR2 while it is still starting.
         await await_router(self.pool, router)
         old_pid, log_path = router.pid, router.folder / LOG_NAME
         logged_bytes = log_path.stat().st_size
@@ -275,7 +276,7 @@ class ClusterSupervisor:
                 await self._resize(replace(self.plan, shards=shards))
                 return
         except Unreachable:
-            raise  # an OSError, but not a fault of the folder
+            raise  # a subclass of OSError, but not a file error
         except OSError as error:
             raise Failed(f"{self.folder}: {error.strerror or error}") from None
         finally:
@@ -409,8 +410,8 @@ class ClusterSupervisor:
     def _start(self, words: Sequence[str], home: Path, address: Address) -> ManagedProcess:
         changes = node_home(self.folder, self.plan.addresses[0]) / CREDENTIALS_NAME
         try:
-            # A new server's command line has the credentials from before any rotation. Give it the
-            # first node's credentials file, which records the current ones.
+            # A new server's command line has the credentials from before any password change. Give
+            # it the first node's credentials file, which records the current ones.
             if changes.exists() and not (home / CREDENTIALS_NAME).exists():
                 home.mkdir(parents=True, exist_ok=True)
                 replace_file(str(home / CREDENTIALS_NAME), changes.read_bytes(), 0o600)
@@ -431,7 +432,10 @@ class ClusterSupervisor:
             self.sentinels.append(self._start(words, home, address))
 
     async def _adjust_sentinels(self) -> None:
-        """Wait until all sentinels answer, and set the options of this plan. Raises Failed."""
+        """Wait until all sentinels answer, and set their `down-after-milliseconds`.
+
+        Raises Failed.
+        """
         await await_answers(self.pool, self.sentinels)
         for process in self.sentinels:
             await set_down_after(self.pool, process, self.plan.down_after)

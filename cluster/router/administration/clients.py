@@ -82,7 +82,7 @@ class IdFilter:
 
 
 class ClusterClients:
-    """Routes the subcommands of CLIENT that concern other clients. ``start`` begins a task."""
+    """Routes the subcommands of CLIENT that concern other clients. ``start`` spawns a task."""
 
     def __init__(
         self,
@@ -127,7 +127,8 @@ class ClusterClients:
 
     async def _list(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         session = client.session
-        # On a single server, CLIENT LIST would not show its own caller as blocked.
+        # The caller is blocked while this coroutine runs. Hide that, because CLIENT LIST on a
+        # single server would not show its own caller as blocked.
         wait, session.blocked = session.blocked, None
         try:
             own = command.handler(session, argv)
@@ -161,7 +162,8 @@ class ClusterClients:
             connection: AsyncConnection, node: UpstreamNode, process: ServerInstance
         ) -> PlainReply:
             found = _select_lines(await self._peers.list_clients(node), process, ids)
-            # If no client matches, send an unused ID, so that the node still checks the options.
+            # If no client matches, send an unused ID, so that the node still validates the other
+            # options.
             numbers = list(found) or [MAX_INTEGER]
             return await connection.call("CLIENT", "KILL", "ID", *numbers, *ids.others)
 
@@ -233,7 +235,7 @@ class ClusterClients:
             pass  # Even if CLIENT KILL is denied, the nodes refuse the deleted users' requests.
 
     def flush_scripts_elsewhere(self, client: Client, argv: list[bytes], wire: bytes) -> None:
-        """Repeat SCRIPT FLUSH at the other routers, which keep scripts for EVALSHA, too."""
+        """Repeat SCRIPT FLUSH at the other routers, since each caches scripts for EVALSHA."""
 
         async def repeat() -> None:
             with suppress(ErrorReply):

@@ -55,7 +55,10 @@ class _MasterReport:
     moves: list[dict[str, Reply]]
 
     def is_settled(self, earlier: _MasterReport | None) -> bool:
-        """Return whether the master is healthy, and none of its slots moved since ``earlier``."""
+        """Return whether the master serves with synchronous replication, and its slots are stable.
+
+        It must have the same slots as in ``earlier``, and no migration in progress.
+        """
         line = self.line
         return (
             earlier is not None
@@ -96,7 +99,8 @@ class _MasterReport:
 class _Schedule:
     """Exponential backoff for colocation attempts that move nothing.
 
-    ``earlier`` is the survey from the previous sampling window, or empty.
+    Time is counted in sampling windows of WINDOW_SECONDS each. ``earlier`` has the masters' reports
+    from the previous window, or is empty.
     """
 
     def __init__(self) -> None:
@@ -104,7 +108,10 @@ class _Schedule:
         self._pause = self._elapsed = 0  # both in sampling windows since the last attempt
 
     def is_due(self, has_groups: bool) -> bool:
-        """Count one sampling window, and return whether to survey the masters now."""
+        """Count one elapsed sampling window, and return whether to query the masters now.
+
+        ``has_groups`` says whether any slots that are used together are on different shards.
+        """
         self._elapsed += 1
         if has_groups and self._elapsed > self._pause:
             return True
@@ -141,8 +148,9 @@ class Colocation:
         self._log = dispatcher.engine.log
         self._is_running = False
         self._has_warned = False
-        # The groups that were colocated recently. Their requests no longer cross shards and so are
-        # not sampled, but these groups must not be split to colocate another group.
+        # The groups of slots that were recently moved to one shard. Their requests no longer cross
+        # shards and so are not sampled, but these groups must not be split to colocate another
+        # group.
         self._colocated: deque[SlotGroup] = deque(maxlen=MAX_REMEMBERED_GROUPS)
 
     def tick(self) -> None:
@@ -152,7 +160,7 @@ class Colocation:
             self._start(self._watch)
 
     async def _watch(self) -> None:
-        """Evaluate the samples of each window, until a window has no samples."""
+        """Evaluate the sampled requests every WINDOW_SECONDS, until there are no new samples."""
         schedule = _Schedule()
         try:
             while True:
@@ -167,7 +175,11 @@ class Colocation:
             self._is_running = False
 
     async def _attempt(self, groups: list[SlotGroup], schedule: _Schedule) -> None:
-        """Survey the masters, and try to move a group once there are two consecutive surveys."""
+        """Query the masters, and try to move one of the slot ``groups`` to a single shard.
+
+        A move needs the masters' reports from two consecutive calls, so the first call only stores
+        them.
+        """
         try:
             reports = await self._survey()
             if schedule.earlier:
@@ -211,7 +223,7 @@ class Colocation:
         earlier: dict[UpstreamNode, _MasterReport],
         reports: dict[UpstreamNode, _MasterReport],
     ) -> bool:
-        """Start moving the first group that may be moved, and return whether there was one."""
+        """Start colocating the first slot group that may move, and return whether there was one."""
         if not all(report.is_settled(earlier.get(node)) for node, report in reports.items()):
             return False
         masters = {node: report.summarize(earlier[node]) for node, report in reports.items()}

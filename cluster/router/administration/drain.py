@@ -96,7 +96,7 @@ class Drain:
         return self._server.config.integer("router-drain-timeout") / 1000
 
     async def run(self) -> None:
-        """Wait for a shutdown or a successor, close all connections, and stop the server."""
+        """Wait until the router shuts down or is replaced, close all connections, and stop."""
         server = self._server
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._retire)
@@ -120,7 +120,7 @@ class Drain:
         server.finish_shutdown(self._request)
 
     async def _retire(self) -> None:
-        """Wait until a successor takes over, give the clients time to leave, and shut down."""
+        """Wait until a new router process takes over, give clients time to leave, and shut down."""
         await self._server.replaced.wait()
         self._peers.leave_address()
         await self._wait_for_clients(self._timeout_seconds)

@@ -28,8 +28,8 @@ DEFAULT_REQUESTS: Final = frozenset((b"default", b"all", b"everything"))
 ADDED_SECTIONS: Final = ("TLS", ROUTER_SECTION)
 NUMBER: Final = re.compile(r"-?\d+(\.\d+)?")
 
-# The sections that describe the router itself, since the client is connected to it. Fields that
-# match SOFTWARE are the exception, and come from the masters.
+# The sections whose values come from the router, since the client is connected to the router.
+# Fields that match SOFTWARE are the exception, and come from the masters.
 OWN_SECTIONS: Final = ("Server", "Clients")
 SOFTWARE: Final = re.compile(r"(redis|sentrio)_(?!mode).*|total_blocking_.*")
 OWN_FIELDS: Final = frozenset(
@@ -139,7 +139,8 @@ def _count_hosts_once(memory: dict[str, list[str]], hosts: Sequence[str]) -> Non
 
 
 def _merge_section(title: str, fields: dict[str, list[str]], own: Sections) -> dict[str, str]:
-    # Report a master without replicas, as ROLE does. Replication IDs and offsets cannot be merged.
+    # Present the deployment as one master without replicas, as the router's ROLE does. Replication
+    # IDs and offsets cannot be merged.
     if title == "Replication":
         return {
             "role": "master",

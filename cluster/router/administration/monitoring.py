@@ -85,7 +85,7 @@ class MonitorRouting:
         return NO_REPLY
 
     def forget(self, session: Session) -> None:
-        """Stop tracking a client that has disconnected or sent RESET, and end its feed."""
+        """Forget a client that has disconnected or sent RESET, and end its MONITOR output."""
         self._last_requests.pop(session, None)
         feed = self._feeds.pop(session, None)
         if feed is not None:
@@ -104,7 +104,8 @@ class MonitorRouting:
             return NO_KEYSPACE
         last = self._last_requests.get(session, [])
         self._last_requests[session] = argv
-        # After a login, HELLO is routed a second time without `AUTH user password`.
+        # Report a request only once. A postponed request comes here again, and after a login, HELLO
+        # is routed a second time without `AUTH user password`.
         is_hello = command.name == b"hello"
         if argv is last or (is_hello and last[:2] == argv[:2] and len(last) == len(argv) + 3):
             return None
@@ -213,7 +214,7 @@ class MonitorFeed:
                 if self._session.monitor and self._session.close is not None:
                     self._session.close()
         except Unreachable:
-            pass  # the next update reconnects if the server is still listed
+            pass  # `_update` reconnects later if the server is still part of the deployment
         finally:
             del self._sources[source]
             settled.set()

@@ -77,14 +77,14 @@ class Peers:
         return client_id >> CLIENT_BITS == self.id_base >> CLIENT_BITS
 
     async def run(self) -> None:
-        """Announce this router periodically."""
+        """Register this router with all nodes periodically, so that other programs can find it."""
         await self._discovery.known.wait()
         while True:
             await self.find_routers()
             await trio.sleep(ANNOUNCE_INTERVAL_SECONDS)
 
     def leave_address(self) -> None:
-        """Stop announcing this router, because a successor listens at its address."""
+        """Stop announcing this router, because a new router process has taken over its address."""
         self._is_announcing = False
         self._own_addresses.clear()
 
@@ -116,7 +116,7 @@ class Peers:
             await self._discovery.known.wait()
 
     async def identify(self, nodes: Iterable[UpstreamNode]) -> dict[UpstreamNode, ServerInstance]:
-        """Return the server instance of each node that answers and belongs to the cluster."""
+        """Return the :class:`ServerInstance` of each node that answers and is in the cluster."""
         found = dict.fromkeys(nodes, UNKNOWN)
 
         async def ask(node: UpstreamNode) -> None:
@@ -205,7 +205,9 @@ class Peers:
         password = client.password
         is_operator = self._dispatcher.logins.is_operator(client.user, password)
         if client.user == DEFAULT and not is_operator and has_own_password(self._config):
-            password = self._config.raw_bytes("requirepass")  # `password` is valid only at nodes
+            # The client's stored password is valid only at the nodes, so use the routers' own
+            # password.
+            password = self._config.raw_bytes("requirepass")
         connection, client_id = await self._log_in_as(client, address, password)
         if not self.is_own(client_id):
             return connection
@@ -218,7 +220,8 @@ class Peers:
     ) -> tuple[AsyncConnection, int]:
         """Log in as the client, falling back to its login token if the password is refused.
 
-        The password may have been removed since the client logged in.
+        The password may have been removed since the client logged in. The router then signs a token
+        that vouches for that earlier login (:mod:`sentrio.node.acl.tokens`).
         """
         try:
             return await self._log_in(address, client.user, password)

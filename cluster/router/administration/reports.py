@@ -110,7 +110,7 @@ def _get_age(fields: dict[bytes, bytes]) -> float:
 
 
 def merge_memory_stats(parts: list[bytes]) -> bytes:
-    """Add the sizes of MEMORY STATS, and compute its ratios from the sums."""
+    """Sum the sizes in the masters' MEMORY STATS, and recompute the ratios from the sums."""
     fields = read_pairs(_add_maps(parts))
     sizes = {name: read_number(wire) for name, wire in fields.items() if wire[0] == INTEGER}
     sizes[b"net"] = sizes[b"total.allocated"] - sizes[b"startup.allocated"]
@@ -157,7 +157,7 @@ def merge_function_stats(parts: list[bytes]) -> bytes:
 
 
 def merge_latency_histogram(parts: list[bytes]) -> bytes:
-    """Add the calls and the cumulative distributions of each command."""
+    """Merge LATENCY HISTOGRAM: sum the calls and the cumulative counts of each command."""
     commands = {}
     for name, reports in _group(parts).items():
         fields = _group(reports)
@@ -184,7 +184,8 @@ def merge_latency_latest(parts: list[bytes]) -> bytes:
     items = []
     for reports in events.values():
         latest = max(reports, key=lambda fields: list(map(read_number, fields[1:3])))
-        _, _, _, worst, *totals = map(list, zip(*reports, strict=False))  # Valkey has two totals
+        # Valkey adds two more fields, the sum and the count of the spikes.
+        _, _, _, worst, *totals = map(list, zip(*reports, strict=False))
         items.append(write_items([*latest[:3], merge_max(worst), *map(merge_sum, totals)]))
     return write_items(items)
 

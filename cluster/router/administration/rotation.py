@@ -16,9 +16,13 @@ if TYPE_CHECKING:
 
 
 class RouterRotation(CredentialRotation):
-    """Credential rotation that checks `protected-control` itself, as no node sees the request."""
+    """The router's CREDENTIALS command, which changes its password or cluster secret.
 
-    section = ROUTER_SECTION  # the only section that a router shows without asking the nodes
+    No node sees the request, so the router itself enforces `protected-control`: only a client that
+    has logged in with the cluster secret may then use the command.
+    """
+
+    section = ROUTER_SECTION  # the only INFO section that a router shows without asking the nodes
 
     def authorize(self, session: Session) -> None:
         client = session.promises

@@ -6,8 +6,8 @@ from __future__ import annotations
 from typing import Final
 
 MAX_GROUP_SLOTS: Final = 32
-# The number of samples in one window that a slot needs to count as busy. At a high request rate, a
-# single sample may be chance.
+# The number of sampled requests that must use a slot in one time window for the slot to count as
+# busy. At a high request rate, a single sample may be chance.
 MIN_SAMPLES: Final = 2
 
 SlotGroup = frozenset[int]
@@ -41,7 +41,8 @@ class Affinity:
     def end_window(self, min_requests: int) -> list[SlotGroup]:
         """Return the groups of hot slots that at least ``min_requests`` requests used together.
 
-        The most frequent group comes first. Requests that use more cold slots than hot ones are
+        This starts a new sampling window. A slot is hot if it was busy in the last two windows. The
+        most frequent group comes first. Requests that use more cold slots than hot ones are
         ignored, because they would still span shards after their hot slots were moved together.
         """
         samples, self.samples = self.samples, []

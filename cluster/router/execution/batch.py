@@ -60,14 +60,16 @@ from sentrio.node.protocol.slots import key_slot
 
 # How long an attempt waits for a lock before it releases the locks that it holds.
 MAX_LOCK_WAIT_NS: Final = 2_000_000_000
-# The lock timeout for a batch of several jobs, in round trips. It amounts to at least 200 ms.
+# The lock timeout for a batch of several jobs, as a multiple of the measured round-trip time. It
+# amounts to at least 200 ms.
 MAX_SHARED_LOCK_WAIT_ROUND_TRIPS: Final = 400
 # A job that meets lock conflicts is retried for at least this long, even if `router-timeout` is
 # shorter.
 MIN_CONFLICT_TIMEOUT_NS: Final = 5_000_000_000
 MAX_IMMEDIATE_RETRIES: Final = 3
-# After this many lock conflicts, a batch of several jobs is dissolved, and a single job locks all
-# shards, since it may otherwise keep running into keys that it has not locked.
+# After this many lock conflicts, a batch of several jobs is given up, and its jobs start again
+# alone. A single job instead locks all shards, since it may otherwise keep running into keys that
+# it has not locked.
 MAX_CONFLICTS: Final = 8
 # After this many round trips' worth of time, a batch commits and leaves its remaining jobs to the
 # next batch. The limit is not a fixed time, because a slow network would then allow only one job
@@ -92,10 +94,11 @@ class BatchDriver:
         self.patterns = KeyPatterns()
         self.affinity = Affinity()
         self.retries = 0  # attempts that have met a conflict or an outage
-        self.mispredictions = 0  # attempts in which a predicted reply has misled a script
+        # Attempts aborted because a script acted on a wrongly predicted reply.
+        self.mispredictions = 0
 
     def note_out_of_turn(self, jobs: list[Job]) -> None:
-        """Note that interleaving these jobs' plans broke their serial order."""
+        """Record that interleaving these jobs could give a different result than a serial run."""
         raise NotImplementedError
 
     def end(self, batch: TransactionBatch, unexecuted: list[Job]) -> None:
@@ -114,7 +117,9 @@ class TransactionBatch:
         self.attempt: Coordinator | None = None
         self.missing = 0  # the number of outstanding replies in the current round
         self.held_back: list[Job] = []  # later jobs that wait for this batch's locks
-        self.chunks: list[bytes] = []  # the long reply of an offloaded read, once fetched
+        # The chunks of the long reply to a slow read that a node has run in a child process. Empty
+        # until the reply has been fetched.
+        self.chunks: list[bytes] = []
         self._driver = driver
         self._dispatcher = driver.masters.dispatcher
         self._began_ns = self._kept_alive_ns = self.created_ns  # both are reset for each attempt
@@ -122,12 +127,14 @@ class TransactionBatch:
         # so does not measure the round-trip time.
         self._sent_ns = 0
         # The first client's connections. A batch of one job uses them for the requests that it
-        # sends outside the transaction protocol. Counting a reference keeps the pool open even if
-        # the client disconnects.
+        # sends outside the transaction protocol. Incrementing `ref_count` keeps the pool open even
+        # if the client disconnects.
         self._pool = jobs[0].client.pool
         self._pool.ref_count += 1
         self._commits: list[Request] = []  # messages of the attempt that may have changed something
-        self._is_serial = not self.is_shared  # each plan ends before the next one starts
+        # If set, each job's plan ends before the next one starts, instead of being interleaved with
+        # it.
+        self._is_serial = not self.is_shared
         self._may_speculate = True
         self._planned = 0  # the number of jobs whose plans this attempt has started
         self._replies: list[bytes] = []  # the replies so far, in the order of `jobs`
@@ -239,8 +246,8 @@ class TransactionBatch:
                     return
                 continue
             if self._may_speculate and (is_waiting or not failure.is_conflict):
-                # Retry without speculation, since a wrong prediction may be the only reason why the
-                # script needed the unavailable slot.
+                # Retry without predicting the replies to the script's calls, since a wrong
+                # prediction may be the only reason why the script needed the unavailable slot.
                 self._may_speculate = False
                 known = KnownLocks()
             if conflicts >= MAX_CONFLICTS and failure.is_conflict and not is_waiting:
@@ -267,7 +274,7 @@ class TransactionBatch:
         return attempt
 
     def _lock_remaining(self) -> None:
-        """Add the remaining jobs' locks to the first lock request.
+        """Add the locks of the jobs that have not started yet to the attempt's first lock request.
 
         Only an attempt's first lock request may wait for a lock. A later request fails at once if
         the lock is taken.
@@ -405,7 +412,11 @@ class TransactionBatch:
         dispatcher.send(pool, request)
 
     def note_commit(self, node: object) -> None:
-        """Record the commit for the clients' WAIT, unless the node replicates synchronously."""
+        """Record that the jobs' clients have written to ``node``.
+
+        A later WAIT uses this to detect that the node was lost since the write. Nothing is recorded
+        for a node with synchronous replication.
+        """
         assert isinstance(node, UpstreamNode)
         upstream = self.masters.pool.upstreams.get(node)
         if upstream is not None and not upstream.stream:
@@ -423,7 +434,9 @@ class _Delivery(Receiver):
     def take(self, request: Request, wire: bytes) -> None:
         batch, message = self.batch, self.message
         message.origin = batch.masters.dispatcher.origin.run_id
-        if wire == DISCARDED:  # the client has been disconnected, and the status is unknown
+        # DISCARDED means that the client was disconnected and the reply dropped, so the request's
+        # outcome is unknown.
+        if wire == DISCARDED:
             batch.jobs[0].is_cancelled = True
             wire = UNBOUND
         if message.delivery == PINNED and message.argv[3] == WAIT and wire.startswith(QUEUED, 4):
@@ -463,4 +476,6 @@ async def _continue_later(delivery: _Delivery) -> None:
     dispatcher = delivery.batch.masters.dispatcher
     dispatcher.engine.refresh()
     delivery.finish(b"")
-    dispatcher.flush()  # the event loop flushes after it handles input, but not after this task
+    # Send the buffered requests. The event loop does that after it handles input, but not after
+    # this task.
+    dispatcher.flush()

@@ -12,7 +12,7 @@ from sentrio.node.protocol.replies import ERROR
 
 
 class ReplyCollector:
-    """Collects the replies to the parts of a request, and merges them.
+    """Collects and merges the replies to a request that was sent to several nodes (its *parts*).
 
     ``on_end`` is called with the merged reply, or with the first error. If long arrays are
     concatenated and ``on_chunks`` is set, ``on_chunks`` is called instead, with the merged reply as
@@ -35,11 +35,12 @@ class ReplyCollector:
         self.merge = merge
         self.one_success_suffices = False  # if set, errors are ignored unless all parts fail
         self.on_chunks: Callable[[list[bytes]], None] | None = None
-        # By part: a long reply's chunks, except the first chunk, which is in `parts`.
+        # The chunks of each long reply, by the number of its part. The first chunk is in `parts`
+        # instead.
         self._chunks: dict[int, list[bytes]] = {}
 
     def take_chunks(self, number: int, chunks: list[bytes]) -> None:
-        """Take a long reply to one part."""
+        """Record a long reply, given as a list of chunks, to the part with this ``number``."""
         if self.on_chunks is None or self.merge is not concatenate or chunks[0][:1] != b"*":
             self.take(number, b"".join(chunks))
             return
@@ -48,7 +49,10 @@ class ReplyCollector:
         self.take(number, chunks[0])
 
     def take(self, number: int, wire: bytes) -> None:
-        """Take the reply to one part. A reply of SKIPPED leaves the part out of the merge."""
+        """Record the reply to one part of the request, and merge the replies once all have arrived.
+
+        A part whose reply is SKIPPED (its master has failed) is left out of the merge.
+        """
         self.size += len(wire)
         self.parts[number] = wire if self.client.admit(self.size) else DISCARDED
         self.missing -= 1

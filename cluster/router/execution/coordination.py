@@ -64,9 +64,9 @@ class Coordination(BatchDriver):
         # The jobs for the next batches. None of them has to wait for an earlier request of its
         # client.
         self._queue: deque[Job] = deque()
-        # A counter for each script (`identify_script`) that has broken the serial order. Each
-        # violation raises it, and each run lowers it. While the counter is above CAUTIOUS_RUNS, the
-        # script waits for conflicting requests.
+        # A counter for each script (`identify_script`) whose interleaved run did not match a serial
+        # order. Each such violation raises the counter, and each run lowers it. While the counter
+        # is above CAUTIOUS_RUNS, the script is not interleaved with requests for the same keys.
         self._cautious: dict[int, int] = {}
         # The running batch that delays the queued jobs.
         self._current: TransactionBatch | None = None
@@ -92,7 +92,7 @@ class Coordination(BatchDriver):
         return job
 
     def tick(self, now_ns: int) -> None:
-        """Keep long transactions alive, end waits for locks, and start a batch that is overdue."""
+        """Keep long transactions alive, time out waits for locks, and start an overdue batch."""
         for batch in self.batches:
             batch.tick(now_ns)
             if not self._may_hold_back(batch):
@@ -153,7 +153,7 @@ class Coordination(BatchDriver):
     def _start_next(self) -> None:
         """Start the next batch, unless the current one is younger than MAX_DELAY_NS.
 
-        The dispatcher calls this just before it flushes.
+        The dispatcher calls this just before it sends its buffered requests to the nodes.
         """
         now_ns = self.dispatcher.engine.ended_ns
         while self._queue:
@@ -252,7 +252,8 @@ class Coordination(BatchDriver):
             elif executed or job.regroupings >= MAX_REGROUPINGS or not self._try_to_hold_back(job):
                 self._enqueue(job)
             else:
-                # `_try_to_hold_back` has held the job back, because another job of the dissolved
-                # batch already waits for the same locks. Let it join a batch again afterwards.
+                # `_try_to_hold_back` has held the job back, because a running batch needs the same
+                # locks, such as another job of this failed batch that has restarted alone. Let the
+                # job join a batch again afterwards.
                 job.regroupings += 1
                 request.may_share = True

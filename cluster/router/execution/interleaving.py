@@ -77,7 +77,7 @@ class Interleaving:
         attempt.collects_steps = True
 
     def must_wait(self, job: Job) -> bool:
-        """Return whether the waiting plans must advance before a job's plan starts."""
+        """Return whether ``job`` cannot start until the plans that await replies have advanced."""
         if len(self.waiting) >= MAX_WAITING:
             return True
         for running in self.waiting:
@@ -88,7 +88,10 @@ class Interleaving:
         return False
 
     def start(self, running: RunningPlan) -> Rounds:
-        """Run a plan until it needs a reply. Raises OutOfTurn."""
+        """Run a plan until it needs a reply.
+
+        Raises OutOfTurn if the result could differ from running the plans one after the other.
+        """
         attempt = self._attempt
         if not self.waiting:
             attempt.turns = None  # without earlier plans, the order needs no checking

@@ -22,7 +22,7 @@ class Job:
     - ``is_read``: the request is a single command that changes nothing.
     - ``may_be_slow``: it is a read that a node may want to offload to a child process.
     - ``is_optimistic``: it is a script that may be interleaved with other scripts on the same keys.
-    - ``regroupings``: how often the job has joined another batch after its batch was dissolved.
+    - ``regroupings``: how often the job has joined another batch after its own batch failed.
     - ``read_keys``: for a client with tracking, the keys that the last attempt has read.
     - ``commits``: the messages of its transaction that may have changed something.
     """
@@ -113,4 +113,6 @@ class Job:
     def _invalidate(self) -> None:
         tracker = self.client.tracker
         if tracker is not None and self.read_keys:
-            tracker.invalidate_keys(self.read_keys)  # no node tracks what a transaction reads
+            # Nodes do not apply CLIENT TRACKING to a cross-shard transaction's reads, so invalidate
+            # these keys at once.
+            tracker.invalidate_keys(self.read_keys)

@@ -22,7 +22,10 @@ SKIPPED_BATCHES: Final = 32
 
 
 class Linger:
-    """Decides when the next batch starts. All times are monotonic."""
+    """Briefly delays the next batch of transactions, so that more requests can join it.
+
+    All times come from the monotonic clock.
+    """
 
     def __init__(self, hub: Hub) -> None:
         self._hub = hub

@@ -60,7 +60,7 @@ class Masters(CoordinatorDriver):
         self.pool.identity = Identity(user if password else b"", password, 3, 0)
 
     def make_id(self) -> bytes:
-        """Return the ID of a new attempt."""
+        """Return a unique transaction ID for a new attempt."""
         self._serial += 1
         return b"%b%x" % (self._secret, self._serial)
 
@@ -100,7 +100,10 @@ class Masters(CoordinatorDriver):
         self.pool.open(node).post(request)
 
     def send_heartbeat(self, node: object) -> None:
-        """Schedule a heartbeat to a node for the next tick."""
+        """Schedule a heartbeat to a node for the next tick.
+
+        The heartbeat is a TRANSACTION_FORGET request, which :meth:`tick` sends even without IDs.
+        """
         assert isinstance(node, UpstreamNode)
         self._forgotten.setdefault(node, [])
 

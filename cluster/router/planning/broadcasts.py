@@ -87,15 +87,16 @@ class Broadcasts:
         return command.name in self.names or ALL_SHARDS in tips or ALL_NODES in tips
 
     def is_shared(self, command: Command, argv: list[bytes]) -> bool:
-        """Return whether a request changes the shared catalog, so that one node is enough."""
+        """Return whether a request needs only one node, which shares the change with the rest."""
         return is_shared(command, argv, self._dispatcher.sharing)
 
     def fan_out(self, command: Command, argv: list[bytes], to_one: bool) -> tuple[Parts, Merge]:
         """Return a (first slot, request) pair for each master, and the replies' merge function.
 
-        Failed masters are left out if the request does not need their data. If no master is known,
-        the list is empty, and the caller must forward the request to any node to get an error
-        reply. With ``to_one``, only the first live master is returned.
+        The first slot of a master serves to address it. Failed masters are left out if the request
+        does not need their data. If no master is known, the list is empty, and the caller must
+        forward the request to any node to get an error reply. With ``to_one``, only the first live
+        master is returned.
         """
         masters = self._dispatcher.masters()
         alive = [(slot, target) for slot, target in masters if not target.is_failed]

@@ -21,9 +21,10 @@ KEYSPACE_SECTIONS: Final = (b"keyspace", b"default", b"all", b"everything")
 
 
 class Coverage:
-    """Collects the slots that each master's reply covers, in one attempt of a broadcast.
+    """Checks that the masters' replies to a broadcast such as DBSIZE count each slot once.
 
-    It does nothing unless the command counts or lists keys.
+    A slot that moves between two masters' replies could otherwise be counted twice or not at all.
+    The check does nothing unless the command counts or lists keys.
     """
 
     def __init__(self, command: Command, argv: list[bytes]) -> None:

@@ -57,7 +57,8 @@ class ScanStep:
         # Set if the reply ends a SCAN. Nodes never redirect SCAN, so the caller must refresh the
         # slot map to detect moved slots, and then call `confirm`.
         self.needs_refresh = False
-        self.has_next_master = False  # the reply ends one master's part, and another follows
+        # The reply ends the scan of one master, and another master follows.
+        self.has_next_master = False
         self.argv = argv
         try:
             self._position, self._tag = divmod(scan_cursor(argv[at]), TAG_RANGE)
@@ -77,7 +78,8 @@ class ScanStep:
     def _make_tag(self, master_index: int, position: int) -> int:
         """Return the tag for the node cursor ``position``, issued by the node that has answered.
 
-        Cursor 0 is valid at every node, so its tag does not depend on the run ID.
+        The tag is the part of the client's cursor that identifies the master, its run ID and the
+        slot layout. Cursor 0 is valid at every node, so its tag does not depend on the run ID.
         """
         run_id = self._run_id if position else ""
         count = self._count
@@ -106,7 +108,7 @@ class ScanStep:
         return self._write(master_index, position, elements)
 
     def confirm(self, wire: bytes) -> bytes:
-        """Return the rewritten reply, or restart a finished SCAN if slots have just moved."""
+        """Return the reply ``wire``, but restart a finished SCAN if slots have just moved."""
         if not self.needs_refresh or self._find_layout() == self._layout:
             return wire
         return self._write(0, 0, read_items(wire)[1])

@@ -95,7 +95,8 @@ def plan_list_move(
         test = _read(execution, b"LLEN", target)
         yield from execution.run([check, peek, test])
         if ahead.moves > 1 and find_error([peek]):
-            # Reading ahead may have made the reply too large, so try again without it.
+            # Prefetching elements for later moves may have made the reply too large, so try again
+            # without prefetching.
             return (yield from plan_list_move(execution, command, argv, positions))
         if problem := find_error([check, peek]):
             return reply_with(problem)
@@ -160,7 +161,8 @@ def plan_stream_read(
     ]
     limits = _find_limits(argv, kind == WRITE)
     if kind == WRITE:
-        # If the command fails for one stream, it must deliver nothing from the others.
+        # If XREADGROUP fails for one stream, it must deliver nothing from the other streams. So
+        # test all streams first.
         check = execution.make(CHECK, argv, reads[0].slots[0])
         group = argv[[word.lower() for word in head].index(b"group") + 1]
         tests = [_list_tests(execution, group, read) for read in reads]
@@ -196,7 +198,8 @@ def _read_in_turn(execution: Execution, reads: list[Step], limits: ReadOptions) 
             break
         rest: list[bytes] = []  # appended options, which override the client's
         if is_full:
-            rest = [b"COUNT", b"1"]  # XREAD still reports the errors of this stream
+            # The limits are reached, but XREAD must still report any error for this stream.
+            rest = [b"COUNT", b"1"]
         elif limits.max_count:
             left = limits.max_count - count
             rest = [b"MAXCOUNT", b"%d" % left, b"COUNT", b"%d" % min(left, limits.count)]

@@ -110,7 +110,9 @@ def plan_at_one_shard(
         if error:
             return reply_with(error)
         if command.name in MOVING_COMMANDS and inputs.values[argv[1]].startswith(SOURCES):
-            inputs.values[argv[1]] = EXISTING  # a placeholder; `_adopt` sends the value if needed
+            # The command only moves the value, so give it a placeholder. `_adopt` transfers the
+            # real value if needed.
+            inputs.values[argv[1]] = EXISTING
     elif not command.flags & WRITE and not unnamed:
         return (yield from _read(execution, READ, argv, keys, []))
     local = [key for key in keys if execution.group(key_slot(key)) == execution.group(slot)]
@@ -137,7 +139,8 @@ def plan_undeclared(execution: Execution, command: Command, argv: list[bytes]) -
     while True:
         export = execution.make(EXPORT, argv, slot)
         export.is_write = command.flags & WRITE != 0
-        export.is_global = True  # so that it runs after all deferred steps
+        # The command may use any key, so it must run after all earlier steps that were deferred.
+        export.is_global = True
         steps = yield from _provide(execution, inputs, inputs.keys, slot, True)
         yield from execution.run([*steps, export])
         items = [] if find_error([export]) else read_items(export.reply)
@@ -174,8 +177,9 @@ def plan_sort(
     keys = [each.prefix + element + each.suffix for each in patterns for element in elements]
     for key in keys:
         execution.lock(key_slot(key), False)
-    # Pass at least one unnamed key. Otherwise the command would run as a plain request, for which
-    # cluster mode restricts the BY and GET patterns.
+    # Pass at least one key as `unnamed` (read, but not named in the arguments). Otherwise the
+    # command would run as a plain request, for which cluster mode restricts the BY and GET
+    # patterns.
     return (yield from plan_at_one_shard(execution, command, argv, keys or [argv[1]]))
 
 
@@ -199,7 +203,10 @@ def _fetch(
 
 
 def _fetch_medium(execution: Execution, inputs: _Inputs, keys: list[bytes]) -> Rounds:
-    """Fetch as many large values as fit in MAX_HELD_BYTES. The rest will be sent in chunks."""
+    """Fetch as many of these keys' values into the router as fit in MAX_HELD_BYTES.
+
+    The remaining values are later passed from shard to shard in chunks.
+    """
     chosen: list[bytes] = []
     room = MAX_HELD_BYTES
     for key in keys:
@@ -227,8 +234,8 @@ def _fetch_large(
 ) -> Generator[Round, None, bytes]:
     """Fetch the large values that the shard of ``slot`` needs from other shards.
 
-    For an intersection or a difference, the values are filtered first. Return an error reply or
-    b"".
+    For an intersection or a difference, only the members that can affect the result are fetched.
+    Return an error reply or b"".
     """
     runner = execution.group(slot)
     foreign = [key for key in inputs.sizes if execution.group(key_slot(key)) != runner]
@@ -257,16 +264,17 @@ def _fetch_large(
 def _filter(
     execution: Execution, command: Command, inputs: _Inputs, keys: list[bytes], probe: bytes
 ) -> Generator[Round, None, bytes]:
-    """Fetch the members of sets or sorted sets that ``probe`` has, too. Return an error or b"".
+    """Fetch from each of ``keys`` only the members that the key ``probe`` also contains.
 
-    Each key is intersected with ``probe`` at the key's own shard.
+    Each set or sorted set is intersected with ``probe`` at its own shard. Return an error reply, or
+    b"".
     """
     context, execution.context = execution.context, execution.context.allow_oom()
     steps: list[Step] = []
     for key in keys:
         slot = key_slot(key)
-        # It does no harm if real keys have these temporary names, because a key from a GIVE step
-        # hides the shard's key of the same name.
+        # It does no harm if real keys have these temporary names, because a key that a GIVE step
+        # provides as input hides the shard's own key of the same name.
         result, members = key + b":result", key + b":members"
         argv = [b"SINTERSTORE", result, key, members]
         if command.name.startswith(b"z"):
@@ -294,7 +302,7 @@ def _filter(
 def _send(
     execution: Execution, inputs: _Inputs, key: bytes, name: bytes, slot: int
 ) -> Generator[Round, None, bytes]:
-    """Return an input's value for a GIVE step at ``slot``.
+    """Return a key's value for a GIVE step, which passes it to a command at ``slot``'s shard.
 
     A large value is first transferred to that shard, and a reference to it is returned.
     """
@@ -346,7 +354,10 @@ def _read(
 
 
 def _adopt(execution: Execution, export: Step) -> Plan:
-    """Send the keys that an EXPORT has changed to their shards, and return its reply."""
+    """Store the keys that a command has changed at their own shards, and return its reply.
+
+    ``export`` is the step that has run the command at one shard, on copies of other shards' keys.
+    """
     if error := find_error([export]):
         raise StepRefused(error)  # the reply is too large, so no shard may keep its changes
     reply, *changes = read_items(export.reply)

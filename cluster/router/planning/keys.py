@@ -18,7 +18,10 @@ from sentrio.node.protocol.slots import key_slot
 
 
 def is_divisible(command: Command) -> bool:
-    """Return whether a command can be split by key. JSON.MGET can, although it has no such tip."""
+    """Return whether a command can be split by key, as its `multi_shard` command tip says.
+
+    JSON.MGET can be split too, although it lacks that tip.
+    """
     return "request_policy:multi_shard" in command.spec.tips or command.name == b"json.mget"
 
 
@@ -38,7 +41,10 @@ def merge_replies(steps: list[Step], merge: Merge) -> Finish:
 def divide(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Finish:
-    """Split a write by slot or a read by shard, and defer one step for each part."""
+    """Split a multi-key write by slot, or a read by shard, and defer one step for each part.
+
+    Return a function that merges the parts' replies into the command's reply.
+    """
     spec = command.spec.keys[0]
     is_write = command.flags & commands.WRITE != 0
     end = positions[-1] + spec.step

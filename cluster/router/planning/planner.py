@@ -44,7 +44,7 @@ def is_script(command: Command) -> bool:
 def is_setting(command: Command) -> bool:
     """Return whether a command is a keyless admin, SCRIPT or ACL command.
 
-    Such a command concerns no data, so a transaction sends it after the commit.
+    Such a command concerns no data, so a transaction sends it to the nodes only after the commit.
     """
     if command.spec.keys or command.name in LISTINGS:
         return False
@@ -185,7 +185,8 @@ class Planner:
             return self._select(execution, command, argv)
         is_global = command.name in FLUSHES or command.name in LISTINGS
         if command.name == b"publish":
-            # Use the node that gets the client's other messages, so that they stay in order.
+            # Use the node that gets the client's other PUBLISH commands, so that they stay in
+            # order.
             slots = [execution.home_slot]
         elif command.name == b"spublish":
             slots = [key_slot(argv[1])]
@@ -193,8 +194,9 @@ class Planner:
             slots = [execution.find_any_slot()]
         merge: Merge = take_first
         if is_global or self._broadcasts.is_broadcast(command):
-            # A shared setting goes to one master. Function libraries are shared too, but they count
-            # as data, so a transaction changes them on all masters atomically.
+            # A setting that the nodes share among themselves is sent to only one master. Function
+            # libraries are shared too, but they count as data, so a transaction changes them on all
+            # masters atomically.
             to_one = is_setting(command) and self._broadcasts.is_shared(command, argv)
             parts, merge = self._broadcasts.fan_out(command, argv, to_one)
             slots = [slot for slot, _ in parts] or slots
@@ -203,8 +205,8 @@ class Planner:
         if is_write:
             # A write without keys cannot be undone, so it runs only at the commit (DEFER). Two
             # kinds can safely run right away, which lets a script get their replies: a publish,
-            # because the node holds the message back until the commit, and a command whose keys are
-            # missing, because it only fails.
+            # because the node holds the message back until the commit, and a malformed command
+            # whose key arguments are missing, because it only returns an error.
             kind = WRITE if command.flags & commands.PUBSUB or command.spec.keys else DEFER
         steps = [execution.make(kind, argv, slot) for slot in slots]
         for step in steps:
@@ -224,7 +226,11 @@ class Planner:
         return keys.merge_replies(steps, merge)
 
     def _select(self, execution: Execution, command: Command, argv: list[bytes]) -> Finish:
-        """Plan SELECT: a node replies, and later steps use the database if its index is valid."""
+        """Plan SELECT within a transaction or a script.
+
+        Any node may execute it to produce the reply. If the index is valid, the later commands use
+        the selected database.
+        """
         finish = _defer(execution, command, argv, execution.find_any_slot())
         index = parse_integer(argv[1])
         if index is not None and 0 <= index < len(self._dispatcher.engine.keyspace.databases):

@@ -53,9 +53,9 @@ QUERY_RIGHTS).
 class ScriptRunner(Runner):
     """Runs one script at a time in a greenlet, which is suspended whenever it needs a reply.
 
-    If ``held_lines`` is a list, the script's log lines are buffered there, so that a replay of the
-    run does not log them twice. ``seed`` seeds ``math.random``. Without a seed, all runners would
-    draw the same numbers.
+    If ``held_lines`` is a list, the script's log lines are buffered there, so that they are not
+    logged twice if the script is run again after a wrong prediction (:mod:`.speculation`). ``seed``
+    seeds ``math.random``. Without a seed, all runners would draw the same numbers.
     """
 
     def __init__(self, engine: Engine) -> None:
@@ -122,9 +122,10 @@ class ScriptRunner(Runner):
         self._worker = greenlet.greenlet(work)
 
     def resume(self, reply: bytes) -> ScriptCall | None:
-        """Continue with the reply to the last call. Return the next call, or None after a pause.
+        """Continue the script with the reply to its last command, and return its next command.
 
-        The script has ended when ``run`` is None.
+        Return None if the script has paused after its time slice, or has ended. It has ended if
+        ``run`` is None.
         """
         run = self.run
         assert run is not None
@@ -154,7 +155,7 @@ class ScriptRunner(Runner):
             self.resume(encode_error(refusals.SCRIPT_ABORTED))
 
     def release_lines(self) -> None:
-        """Write the held lines to the log, and stop holding lines back."""
+        """Write the script's buffered log lines to the log, and stop buffering them."""
         lines, self.held_lines = self.held_lines, None
         for write, text in lines or ():
             write(text)
@@ -217,5 +218,5 @@ def _find_problem(run: ScriptRun, command: Command) -> bytes:
 
 
 def make_digest(text: bytes) -> bytes:
-    """Return the name of a script for EVALSHA."""
+    """Return the SHA1 digest by which EVALSHA names a script."""
     return hashlib.sha1(text).hexdigest().encode()

@@ -58,10 +58,11 @@ EVALS: Final = (b"eval", b"eval_ro")
 DIGEST_BYTES: Final = 40
 MAX_RUNNING: Final = 64  # the limit for concurrent scripts; each needs an interpreter
 MAX_IDLE_RUNNERS: Final = 16
-# With this many unsent steps, a script waits for its replies even if they are predictable.
+# Once a script has this many commands that were not sent to the nodes yet, it waits for the real
+# replies instead of continuing with predicted ones.
 MAX_UNSENT_STEPS: Final = 256
-# The limit for the log lines that are buffered while a run may still be replayed. Beyond it, the
-# script stops speculating.
+# The limit for the log lines that are buffered while a script runs on predicted replies, and so may
+# have to run again. Beyond the limit, its replies are no longer predicted.
 MAX_HELD_LINES: Final = 100
 # The difference between the random seeds of consecutive scripts in one MULTI. Seeds that are close
 # together would produce similar numbers.
@@ -94,8 +95,8 @@ class ScriptPlans:
         self.on_call: Callable[[Session, int, list[bytes]], None] | None = None
         self._dispatcher = dispatcher
         self._engine = dispatcher.engine
-        # For each script (`identify_script`), how many more local runs it needs before it is sent
-        # to a node again.
+        # For each script (`identify_script`), how many more runs in a row must stay on one shard
+        # before the router lets a node run the script again.
         self._missing_runs: dict[int, int] = {}
         self._idle: list[ScriptRunner] = []
         self._running: dict[ScriptRunner, ScriptState] = {}  # oldest first
@@ -290,8 +291,9 @@ class ScriptPlans:
         slots: set[int] = set()
         protocol = execution.context.protocol
         speculation = None
-        # Functions do not speculate, because a replay would change their library's variables twice.
-        # Nor does any script during MONITOR, which must show only real calls.
+        # A script may speculate: it continues with predicted replies, and is run again if one was
+        # wrong. Functions do not, because a second run would change their library's variables
+        # twice. Nor does any script during MONITOR, which must show only real calls.
         if execution.may_speculate and not run.script.is_function and self.on_call is None:
             user = execution.context.user
             speculation = Speculation(self._sites, run.script.name, user, runner.memory_limit)
@@ -346,7 +348,10 @@ class ScriptPlans:
     def _call_ahead(
         self, execution: Execution, call: ScriptCall, positions: list[int], speculation: Speculation
     ) -> Generator[Round, None, bytes]:
-        """Return a call's predicted reply, or else its real one. Raises Mispredicted."""
+        """Plan a script's call, and return its predicted reply, or else wait for the real one.
+
+        Raises Mispredicted if a node refuses a step while predictions are in use.
+        """
         command, argv, action = call
         recorded = speculation.begin_call(
             command.name, argv, action == EXECUTE, execution.context.protocol
@@ -382,8 +387,8 @@ class ScriptPlans:
     ) -> Generator[Round, None, bytes]:
         """Execute a script's call, and return the real reply.
 
-        A refusal is returned as the reply if the script can continue after it. Otherwise
-        StepRefused is raised.
+        If a node refuses the call (an ACL denial or OOM, for example), that error is returned as
+        the reply, provided that the script can continue after it. Otherwise StepRefused is raised.
         """
         command, argv, action = call
         if action != EXECUTE:
@@ -424,7 +429,9 @@ class ScriptPlans:
         finish = yield from self.planner.plan(execution, command, argv)
         if command.name in FLUSHES:
             for step in execution.deferred[first:]:
-                step.is_awaited = False  # a flush runs only at the commit, so use CHECK's reply
+                # FLUSHALL and FLUSHDB run only at the commit, so give the script the reply that
+                # `_check_call` has returned.
+                step.is_awaited = False
                 step.reply = foreseen
         yield from execution.run_awaited()
         return finish()
@@ -481,8 +488,8 @@ def _check_call(
 def _may_run_ahead(call: ScriptCall | None) -> bool:
     """Return whether a call may be made while earlier predictions are still unverified.
 
-    This holds for commands with keys and for PUBLISH, which affect only their keys or their
-    message.
+    The predictions are the replies that the script was given for its earlier calls. Commands with
+    keys and PUBLISH may run ahead, because they affect only their keys or their message.
     """
     if call is None:
         return False
@@ -506,10 +513,10 @@ def _verify(
     speculation: Speculation,
     protocol: int,
 ) -> Generator[Round, None, ScriptCall | None]:
-    """Get the real replies, and replay the script if any differs. Raises Mispredicted.
+    """Compare a script's predicted replies with the real ones, and rerun it if any differs.
 
-    ``call`` is the call that the script is waiting on, or None. Return the call that it is waiting
-    on after the verification.
+    Raises Mispredicted if the second run makes different calls. ``call`` is the call that the
+    script is waiting on, or None. Return the call that it is waiting on after the verification.
     """
     if not speculation.has_predictions():
         return call
@@ -551,7 +558,7 @@ def _verify(
 
 
 def identify_script(argv: list[bytes]) -> int:
-    """Return a hash that identifies a script, and whether its first key has a hash tag.
+    """Return a hash of the script and of whether the request's first key has a hash tag.
 
     The same script may stay on one shard with hash tags, and need several shards without them.
     """

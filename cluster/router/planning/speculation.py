@@ -20,7 +20,7 @@ from sentrio.node.protocol.replies import ERROR
 
 MAX_SITES: Final = 4_096  # the limit for the call sites of all scripts together
 MAX_PREDICTION_BYTES: Final = 2_048
-FIRST_VERIFICATION: Final = 256  # the number of calls after which a run is first verified
+FIRST_VERIFICATION: Final = 256  # the number of calls after which predictions are first verified
 # The limit for the calls and replies that a run records for replays. Beyond it, each call takes a
 # round trip, which delays all requests that need the script's locks. The limit is enough for a job
 # queue's script to move 50,000 due jobs of 1 kB.
@@ -55,7 +55,7 @@ class CallSite:
         return b"" if self.penalty else self.reply
 
     def observe(self, reply: bytes) -> None:
-        """Learn from a real reply."""
+        """Store a real reply as the next prediction, and reduce any penalty for a wrong one."""
         if self.penalty:
             self.penalty = max(self.penalty - (REPEAT_CREDIT if reply == self.reply else 1), 0)
         if len(reply) <= MAX_PREDICTION_BYTES and reply[0] != ERROR:
@@ -150,15 +150,15 @@ class Speculation:
             self._size += len(word)
 
     def has_predictions(self) -> bool:
-        """Return whether the script has got a reply that has not been verified."""
+        """Return whether the script has got a predicted reply that has not been verified yet."""
         return self._has_predictions
 
     def is_due(self) -> bool:
         """Return whether the predictions must be verified before the next call.
 
-        Verification is due whenever the number of calls has doubled, so that all replays together
-        take linear time. It is due later if the replies are large, since they make each replay
-        slow.
+        Verification is due whenever the number of calls has doubled, so that all replays (reruns of
+        the script after a wrong prediction) together take linear time. It is due later if the
+        replies are large, since they make each replay slow.
         """
         return len(self.calls) >= self._next_verification or self._size > self._max_size
 
@@ -193,10 +193,11 @@ class Speculation:
     def blame(self, position: int) -> None:
         """Penalize the call site that made a replay diverge from the first run at ``position``.
 
-        The most likely cause is the last wrong prediction before that position. If that guess is
-        wrong, a later run blames the next candidate. If no earlier prediction was wrong, the script
-        depends on something else, such as the clock. All mispredicted sites are then penalized, so
-        that later runs of the script need no replay at all.
+        The replies of a penalized site are not predicted for a while. The most likely cause of the
+        divergence is the last wrong prediction before that position. If that guess is wrong, a
+        later run blames the next candidate. If no earlier prediction was wrong, the script depends
+        on something else, such as the clock. All mispredicted sites are then penalized, so that
+        later runs of the script need no replay at all.
         """
         for call in reversed(self.calls[:position]):
             if call.was_wrong:

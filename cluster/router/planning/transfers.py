@@ -37,7 +37,7 @@ def send_input(
 
 
 def stage(execution: Execution, source: bytes, source_slot: int, key: bytes, db: bytes) -> Transfer:
-    """Copy a value to a temporary key, which an ADOPT can rename to ``key``."""
+    """Copy a value to a temporary key on ``key``'s shard. An ADOPT step renames it to ``key``."""
     slot = key_slot(key)
     # A retry uses the same temporary name, so it overwrites whatever this attempt has left behind
     # after a failover.
@@ -55,7 +55,9 @@ def _transfer(
     slot: int,
 ) -> Transfer:
     if execution.is_shared:
-        raise AttemptFailed(False)  # run alone, so that the transfer does not delay a batch
+        # Fail the shared batch, so that this request is retried alone. The transfer would delay the
+        # batch's other requests.
+        raise AttemptFailed(False)
     execution.is_private = True
     name = words[0]
     delivery: list[Step] = []

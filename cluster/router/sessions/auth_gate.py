@@ -43,7 +43,10 @@ class AuthGate:
         self._default = dispatcher.engine.users.default
 
     def set_password_required(self, requires_password: bool) -> None:
-        """Require a password if the nodes do. Already admitted clients stay authenticated."""
+        """Require a password if the nodes do.
+
+        Clients that a node has already accepted without a password stay authenticated.
+        """
         if self._config.text("requirepass") or self._default.needs_no_password != requires_password:
             return
         self._default.needs_no_password = not requires_password

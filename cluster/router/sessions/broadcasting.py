@@ -55,7 +55,8 @@ class _Broadcast:
     """A client's broadcast request, with the place of its reply (``batch``, ``index``).
 
     ``began_ns`` is the monotonic time of the first attempt. ``is_shared`` means that the request
-    goes to only one node, which records the change in the shared catalog.
+    goes to only one node, which records the change in the catalog (the settings that the nodes
+    share through the sentinels).
     """
 
     client: Client
@@ -174,9 +175,10 @@ class Broadcasting:
             self._reply(broadcast, wire)
 
     async def _reply_when_followed(self, broadcast: _Broadcast, wire: bytes) -> None:
-        # If some node is too slow to apply the change, report an error only for a change of
-        # function libraries. Any other change is already stored, because the node that executed it
-        # has waited for the sentinels before replying.
+        # Wait for all nodes to apply the change from the catalog of shared settings. If a node is
+        # too slow, report an error only for a change of function libraries. Any other change is
+        # already stored, because the node that executed it has waited for the sentinels before
+        # replying.
         if not await self._await_nodes() and broadcast.call.command.name in LIBRARY_CHANGES:
             wire = encode_error(refusals.CATALOG_UNCONFIRMED)
         self._reply(broadcast, wire)
@@ -192,7 +194,8 @@ class Broadcasting:
         """Propagate a transaction's changes of settings to all nodes, then call ``fulfill``.
 
         ``settings`` maps positions in the transaction to commands, and ``wire`` is the reply to
-        EXEC. Each command's reply filter and observer run as they do outside a transaction.
+        EXEC. Each command's callbacks in ``reply_filters`` and ``observers`` run as they do outside
+        a transaction.
         """
 
         def reply() -> None:
@@ -222,7 +225,7 @@ class Broadcasting:
         then()
 
     async def _await_nodes(self) -> bool:
-        """Wait for the nodes to apply the current catalog. Return whether all did so in time."""
+        """Wait for the nodes to apply the shared settings. Return whether all did so in time."""
         lagging = await await_catalog(self._discovery, self._dispatcher.list_nodes())
         if lagging:
             self._dispatcher.engine.log.warning(
@@ -255,7 +258,11 @@ class Broadcasting:
             broadcast.batch.fulfill_chunks(broadcast.index, chunks)
 
     def _accept(self, broadcast: _Broadcast, coverage: Coverage) -> bool:
-        """Return whether the client gets the merged reply. If not, repeat or fail its request."""
+        """Return whether the client gets the merged reply. If not, repeat or fail its request.
+
+        The reply is accepted if the nodes' replies cover each slot exactly once. A best-effort
+        command also accepts an inexact reply after MIN_TIMEOUT_NS, or while a master has failed.
+        """
         if coverage.is_exact():
             return True
         dispatcher = self._dispatcher
@@ -298,7 +305,8 @@ class Broadcasting:
 
         A replica that runs Redis or Valkey is skipped, too. Other errors are passed on only for
         commands that change settings, because a node that has just joined may not know the user
-        yet. An importing node is never skipped if the command needs its keys.
+        yet. A master that is importing its first slot is never skipped if the command must count or
+        list all keys.
         """
         if command.name in KEY_REPORTS and not is_best_effort(command):
             wire = UNBOUND if wire.startswith((*NOT_EXECUTED, UNCERTAIN)) else wire

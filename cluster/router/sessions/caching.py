@@ -180,8 +180,9 @@ class _UpstreamTracker(ClientTracker):
             return self._dispatcher.open_pool(identity, None, on_loss, on_move, prepare)
         pool = self._dispatcher.open_pool(identity, self._invalidate, on_loss, on_move)
         pool.setup_requests = [self.argv]
-        # Enable completion records, although this pool gets push messages. The records rely on
-        # counting replies, and invalidation messages do not disturb that count.
+        # Let the nodes record the replies to writes (completion records), although this is normally
+        # off for a pool that gets push messages. The records rely on counting replies, and
+        # invalidation messages do not disturb that count.
         pool.is_recorded = True
         return pool
 
@@ -237,7 +238,7 @@ class _UpstreamTracker(ClientTracker):
         return [*self.argv, b"REDIRECT", read_text(read_pairs(replies[0])[b"id"])]
 
     def _invalidate(self, wire: bytes) -> None:
-        """Pass an invalidation on, in the form that the target can receive."""
+        """Send an invalidation to the client ``target``, as a push or a RESP2 pub/sub message."""
         target = self.target
         if target.engine.sessions.get(target.id) is not target:
             return
@@ -248,7 +249,7 @@ class _UpstreamTracker(ClientTracker):
             target.send(MESSAGE + (b"$-1\r\n" if keys == b"_\r\n" else keys))
 
     def _restart(self, node: UpstreamNode) -> None:
-        """Reconnect the tracking connection to a node, because its redirect target was lost."""
+        """Reopen the tracking connection to a node after the loss of its REDIRECT connection."""
         own_pool = self._client.own_pool
         # Leave the connection to a node without slots alone, because the dispatcher closes it
         # anyway once it is idle.

@@ -24,7 +24,10 @@ LIBRARY_CHANGES: Final = (b"function|load", b"function|restore", b"function|flus
 
 
 def may_share(command: Command) -> bool:
-    """Return whether a single-slot command is cheap enough to join a batch's transaction."""
+    """Return whether a single-slot command is cheap enough to share a transaction with others.
+
+    The router may execute a batch of requests as one distributed transaction.
+    """
     return not is_script(command) and command.name not in (b"migrate", b"sort", b"sort_ro")
 
 
@@ -54,10 +57,10 @@ class CrossSlotRequests:
         }
 
     def route(self, client: Client, call: Call) -> Reply:
-        """Send a request to the node that has all its keys, or run it as a transaction.
+        """Send a request to the node that has all its keys, or run it as a cross-shard transaction.
 
         If the node finds that the request needs another shard after all, the dispatcher falls back
-        to a transaction.
+        to such a transaction.
         """
         command = call.command
         slot = self.choose_slot(command, call.argv, call.slot)
@@ -124,8 +127,8 @@ class CrossSlotRequests:
         return wire
 
     def _kill(self, is_function: bool, argv: list[bytes], wire: bytes) -> bytes:
-        """Kill a script in the router if no node is running one.
+        """Kill a script that runs in the router itself, if the nodes have replied NOTBUSY.
 
-        Unlike on a node, this undoes the script's writes.
+        Unlike on a node, killing the script undoes its writes.
         """
         return OK.wire if wire.startswith(b"-NOTBUSY") and self.scripts.kill(is_function) else wire

@@ -171,7 +171,7 @@ class RouterGuard:
         return reply
 
     def _choose_pool(self, client: Client, call: Call) -> Reply:
-        """Select the pool for the client's identity.
+        """Select the pool of node connections for the client's login, protocol and database.
 
         Return None if routing can continue. Otherwise return an error, or NO_REPLY if the request
         was postponed.

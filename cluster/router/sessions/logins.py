@@ -50,7 +50,7 @@ class Logins:
         }
 
     def authenticate(self, client: Client, call: Call) -> Reply:
-        """Verify the credentials at a node, even if a pool for them already exists (AUTH)."""
+        """Verify the credentials at a node, even if open connections already use them (AUTH)."""
         argv = call.argv
         if len(argv) > 3:
             return None
@@ -62,8 +62,9 @@ class Logins:
     def check_admission(self, client: Client, call: Call) -> Reply:
         """Return None if the client may proceed, an error, or NO_REPLY while a node is asked.
 
-        Shared connections stay authenticated when the nodes later get a password. So before an
-        anonymous client uses them, a node must confirm that it still requires no password.
+        The router's shared connections to the nodes stay authenticated when the nodes later get a
+        password. So before an anonymous client uses them, a node must confirm that it still
+        requires no password.
         """
         if self._is_harmless(call.command):
             return None
@@ -82,7 +83,11 @@ class Logins:
         return NO_REPLY
 
     def _is_harmless(self, command: Command) -> bool:
-        """Return whether a command can neither use a shared login nor reach other clients."""
+        """Return whether a command may run before a node has admitted the client.
+
+        Such a command neither relies on the login of a shared connection, nor reaches other
+        clients.
+        """
         if command.flags & NO_AUTH or command.name in URGENT:
             return True
         is_own = is_local(command) and command.name not in self._handlers

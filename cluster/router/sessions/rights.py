@@ -111,8 +111,8 @@ class Rights:
         rules = self._find_rules(name)
         is_current, call.has_current_rules = call.has_current_rules, False
         if is_current and call.rules_error:
-            # Allow MULTI even if the rules could not be fetched. If MULTI were refused, the
-            # commands pipelined behind it would run outside a transaction.
+            # Allow MULTI even if the user's ACL rules could not be fetched. If MULTI were refused,
+            # the commands pipelined behind it would run outside a transaction.
             if command.name == b"multi":
                 return None
             if session.transaction is None:  # otherwise the error makes the transaction fail
@@ -171,7 +171,7 @@ class Rights:
         return NO_REPLY
 
     def _must_wait(self, client: Client, rules: UserRules) -> bool:
-        """Return whether a request must wait for fresh rules.
+        """Return whether a request must wait for a refresh of its user's cached ACL rules.
 
         A background refresh starts when the rules reach half their maximum age.
         """
@@ -230,10 +230,10 @@ class Rights:
         return rules
 
     def tick(self, now_ns: int) -> None:
-        """Let requests go on with old rules if the node that was asked does not answer."""
+        """Let waiting requests go on with the cached ACL rules if a refresh takes too long."""
         if DEFAULT not in self._rules and self._dispatcher.owners[0] is not None:
-            # Prefetch the default user's rules, since they cannot be fetched during an outage. That
-            # is when tools send `INFO router` to find the nodes, perhaps without a login.
+            # Prefetch the default user's rules, since they cannot be fetched during an outage.
+            # During an outage, tools send `INFO router` to find the nodes, perhaps without a login.
             self._refresh(DEFAULT, 0)
         for rules in self._rules.values():
             if rules.refresh_ns is not None and now_ns - rules.refresh_ns >= MAX_WAIT_NS:
@@ -246,7 +246,7 @@ class Rights:
         return wire
 
     def _report_denials(self, client: Client, argv: list[bytes]) -> bytes:
-        """Return the router's part of ACL LOG, for a request that the nodes have accepted."""
+        """Execute ACL LOG on the router's own log, after the nodes have accepted the request."""
         reply = self.log.execute(client.session, argv)
         return encode(reply, client.session.protocol)
 
@@ -290,7 +290,7 @@ def _finish_refresh(rules: UserRules, wire: bytes) -> None:
 
 
 def _finish_wait(postponed: PostponedCall, rules: UserRules, wire: bytes) -> None:
-    """Resume a request that has waited for its user's rules.
+    """Resume a request that has waited for its user's ACL rules.
 
     If the fetch has failed with a temporary error, stale rules are used, except for administrative
     commands.
@@ -318,7 +318,8 @@ def _resume(postponed: PostponedCall, error: bytes) -> None:
 def parse_user(wire: bytes, commands: Mapping[bytes, Command]) -> User | None:
     """Parse a reply to ACL GETUSER. Return None if the user does not exist.
 
-    The result has no name. Rules about commands that are not among ``commands`` are left out.
+    The returned user has no name. Rules about commands that are not among ``commands`` are left
+    out.
     """
     if wire in NULLS:
         return None

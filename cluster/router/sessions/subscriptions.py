@@ -48,7 +48,8 @@ if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.session import Session
 
-# HELLO needs no permission and always gets a reply, so it marks the end of a request group.
+# HELLO needs no permission and always gets a reply, so its reply marks the end of a `RequestGroup`
+# whose other requests are answered by push messages.
 TERMINATOR: Final = [b"HELLO"]
 RESUBSCRIBED: Final = [b"CLUSTER", b"RESUBSCRIBED"]
 
@@ -102,7 +103,7 @@ class Subscriptions:
         blocking.cancel(wait)
         session.send(b"".join(replies))
         if errors:
-            # Subscribe at the skipped masters, too, once they are back.
+            # Failed masters were skipped. Subscribe there, too, once they are back.
             self._resubscribe_kind(client, word)
 
     def _subscribe_upstream(
@@ -146,8 +147,9 @@ class Subscriptions:
     def _make(self, client: Client, slot: int, argv: list[bytes]) -> Request:
         """Return a request for a slot's owner, or with NO_SLOT for the client's pub/sub node."""
         if slot == NO_SLOT:
-            # If the client's home slot has moved, stay with the same pub/sub node by choosing
-            # another of that node's slots.
+            # The pub/sub node serves the client's channels and patterns, and is addressed through
+            # `home_slot`. If that slot has moved, stay with the same node by choosing another of
+            # its slots.
             owners, pubsub_node = self._dispatcher.owners, client.pubsub_node
             if (
                 pubsub_node is not None
@@ -182,7 +184,7 @@ class Subscriptions:
         self.resubscribe(client)
 
     def _open(self, client: Client) -> Pool:
-        """Return the connections for the client's messages."""
+        """Return the pool of connections for the client's subscriptions, creating it if needed."""
         if client.pubsub_pool is None:
             identity = Identity(client.user, client.password, 3, client.session.db.index)
             client.pubsub_node = None
@@ -216,8 +218,8 @@ class Subscriptions:
         for slot in self._find_slots(word, name):
             if client.pubsub_pool is not None:
                 request = self._make(client, slot, [word, name])
-                # If the client has no pub/sub node yet, pick a live node in the same way as its
-                # pending subscription does.
+                # If no node serves the client's channels and patterns yet, pick a live node in the
+                # same way as the pending subscription does.
                 request.any_node = slot == NO_SLOT and client.pubsub_node is None
                 self._dispatcher.send(client.pubsub_pool, request)
 
@@ -297,15 +299,15 @@ class Subscriptions:
             if kind == b"pmessage" and not is_event and matches_events_and_more(name):
                 is_event = read_text(read_items(wire)[2]).startswith(EVENT_CHANNELS)
                 if not is_event and not self._is_from_pubsub_node(client):
-                    return  # every master sends a copy, so keep only the pub/sub node's
+                    return  # every master sends a copy, so keep only one node's
             if is_event or duplicates.admit(wire, self._dispatcher.engine.ended_ns):
                 session.send(wire if session.protocol == 3 else b"*" + wire[1:])
 
     def _report_renewal(self, client: Client, name: bytes, errors: list[bytes]) -> None:
         """Tell the new owner of a shard channel that this client has resubscribed.
 
-        After the channel's slot has moved, the new owner delays SPUBLISH until the subscribers have
-        followed.
+        After the channel's slot has moved, the new owner delays SPUBLISH until the former owner's
+        subscribers have resubscribed.
         """
         if errors:
             self._retry_until_subscribed(client, b"ssubscribe", errors)
@@ -314,7 +316,7 @@ class Subscriptions:
             self._dispatcher.send(client.pubsub_pool, request)
 
     def _is_from_pubsub_node(self, client: Client) -> bool:
-        """Return whether the message that is being passed on is from the client's pub/sub node."""
+        """Return whether the current message is from the node that serves the client's channels."""
         if client.pubsub_pool is None or client.pubsub_node is None:
             return False
         upstream = client.pubsub_pool.upstreams.get(client.pubsub_node)

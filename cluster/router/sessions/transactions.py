@@ -1,7 +1,8 @@
 """Transactions of the router's clients: MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
 The engine queues the commands. If one node owns all their keys and all watched keys, EXEC sends the
-commands there unchanged. Otherwise they become one plan, which runs as a distributed transaction.
+commands there unchanged. Otherwise the commands become one plan (a sequence of steps for the
+shards), which runs as a distributed transaction.
 
 Nodes watch keys per connection, so a client uses private connections from WATCH until EXEC. A plan
 first locks all slots, including the watched ones. It then asks over these connections whether a
@@ -160,7 +161,8 @@ class TransactionRouter:
             self.end_watches(client)
             return None
         # A transaction is "personal" if it uses or changes the state of the client's connection,
-        # such as its watches. It then cannot share a batch with other requests.
+        # such as its watches. It then cannot be batched with other requests into one distributed
+        # transaction.
         is_personal = bool(client.watched)
         needs_all_masters = False
         for queued in queue:
@@ -211,8 +213,9 @@ class TransactionRouter:
             if slot != NO_SLOT:
                 slots.append(slot)
             elif client.watched and command.name == b"publish":
-                # PUBLISH must run at the owner of the client's home slot. Another node would refuse
-                # the transaction, and that refusal would end the watches.
+                # PUBLISH must run at the node for the client's keyless requests, which is the owner
+                # of `home_slot`. Another node would refuse the transaction, and that refusal would
+                # end the watches.
                 slots.append(client.home_slot)
         for slot in slots:
             if dispatcher.owners[slot] is not dispatcher.owners[slots[0]]:
@@ -230,7 +233,10 @@ class TransactionRouter:
     def _send(
         self, client: Client, queue: list[QueuedCommand], slot: int, is_personal: bool
     ) -> None:
-        """Send a transaction to a node, or with MULTI_SLOT run it as a distributed transaction."""
+        """Send a transaction to a node, or with MULTI_SLOT run it as a distributed transaction.
+
+        ``is_personal`` means that the transaction must not be batched with other requests.
+        """
         dispatcher = self._dispatcher
         request = dispatcher.make([], client.home_slot if slot < 0 else slot, False, client)
         request.is_distributed = slot == MULTI_SLOT
@@ -311,7 +317,7 @@ class _ExecReceiver(Receiver):
 
 
 class _TransactionPlan:
-    """Makes the plan of a transaction for each attempt."""
+    """Makes a new :class:`Plan` for each attempt to run MULTI/EXEC as a distributed transaction."""
 
     def __init__(
         self,
@@ -321,7 +327,7 @@ class _TransactionPlan:
         is_watched: bool,
     ) -> None:
         self.is_watched = is_watched
-        self.has_checked_watches = False  # the check ends the watches at the nodes
+        self.has_checked_watches = False  # checking the watches also ends them at the nodes
         self._cross_slot = cross_slot
         self._client = client
         self.queue = queue
@@ -392,7 +398,7 @@ def _calls_changed_function(queue: list[QueuedCommand]) -> bool:
 
 
 def _is_shareable(command: Command) -> bool:
-    """Return whether a command without declared keys can share a batch with other requests."""
+    """Return whether a keyless command can share a distributed transaction with other requests."""
     return is_script(command) or command.name in (b"publish", b"ping", b"echo", b"time")
 
 
@@ -402,7 +408,7 @@ def _is_client(command: Command) -> bool:
 
 
 def _reset_watch_state(client: Client) -> None:
-    """Let the client use shared connections again, as soon as it has all replies."""
+    """Forget the client's watches, so that it can return to the shared connections."""
     if client.watched:
         client.watched = {}
         client.pool_is_current = False

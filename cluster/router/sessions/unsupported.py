@@ -63,9 +63,10 @@ def refuse(ctx: Session, argv: list[bytes]) -> Reply:
     return NO_CLUSTER
 
 
-# The router also looks up its own requests in this command table. CLUSTER needs `may_replicate`, or
-# the router would take CLUSTER TRANSACTION for a read. After a broken connection, it would then
-# resend a commit instead of recovering its reply.
+# The router also looks up the requests that it sends to nodes in its command table. CLUSTER needs
+# `may_replicate`, or the router would take CLUSTER TRANSACTION for a read. After a broken
+# connection, the router would then resend a transaction's commit instead of fetching the reply that
+# the node has recorded.
 for name in CLUSTER_COMMANDS:
     CLUSTER_GROUP.command(
         name.decode(),

@@ -1,4 +1,7 @@
-"""Waits until all nodes have applied a change that one node has made to the shared catalog."""
+"""Waits until all nodes have applied a change that one node has made to the shared catalog.
+
+The catalog is stored by the sentinels, and holds the settings that the nodes share.
+"""
 
 from __future__ import annotations
 
@@ -18,10 +21,10 @@ FOLLOW_TIMEOUT_SECONDS: Final = 3.0
 
 
 async def await_catalog(discovery: Discovery, nodes: list[UpstreamNode]) -> list[UpstreamNode]:
-    """Wait until all reachable nodes have applied the same catalog changes, or a timeout.
+    """Wait until all reachable nodes have applied the same shared settings, or a timeout.
 
-    Return the nodes that still lag behind the catalog, or still have a change that is not yet in
-    it.
+    The sentinels store these settings in the catalog. Return the nodes that still lag behind the
+    catalog, or that have a change which the catalog lacks.
     """
     began = trio.current_time()
     target = 0  # the catalog epoch to wait for; fixed once no node has pending changes
@@ -45,7 +48,11 @@ async def await_catalog(discovery: Discovery, nodes: list[UpstreamNode]) -> list
 async def _ask(
     discovery: Discovery, nodes: list[UpstreamNode]
 ) -> dict[UpstreamNode, tuple[int, bool]]:
-    """Return the epoch of each node that follows a catalog, and whether it has pending changes."""
+    """Return each node's catalog epoch, and whether the node has changes that the catalog lacks.
+
+    The epoch is the version of the sentinels' catalog that the node has applied. Nodes that are
+    unreachable or use no catalog are left out.
+    """
     states = {}
 
     async def ask(node: UpstreamNode) -> None:

@@ -51,7 +51,8 @@ MAX_ANSWERED: Final = 1024
 NOT_REPLICATED: Final = b"-" + refusals.NOT_REPLICATED
 ROLE_CHANGED: Final = encode_error(STREAM_ENDED.text)
 # The router sends an acknowledgement after this many replies, this many bytes, or this much idle
-# time. The acknowledgement lets the node free the completion records of those replies.
+# time. The acknowledgement lets the node free its recorded copies of those replies (the completion
+# records).
 ACK_INTERVAL_REPLIES: Final = 512
 ACK_INTERVAL_BYTES: Final = 256 * 1024
 ACK_IDLE_NS: Final = 1_000_000_000
@@ -71,7 +72,7 @@ class Transport:
         hub.barriers.add(BARRIER_ROUTER, self.flush)
 
     def flush(self) -> None:
-        """Send what is queued. The hub calls this before it sends the replies of a batch."""
+        """Send what is queued. The :class:`Hub` calls this before it sends replies to clients."""
         if self.before_flush is not None:
             self.before_flush()
         if self.to_flush:
@@ -143,12 +144,14 @@ class PipelinedConnection:
         self._fd = -1
         self._flush_scheduled = False  # the transport will call `flush`
         self._unsent: memoryview | None = None  # what the socket has not accepted yet
-        self.stream = b""  # the stream ID; empty if the node keeps no completion records
+        # The ID under which the node records this connection's replies (its completion records), or
+        # empty if the node records none.
+        self.stream = b""
         # Set when the node refuses all further data requests on this connection, so that a new
         # connection is needed.
         self.is_outdated = False
         # The number of replies in addition to one per request: the replies to the handshake, and
-        # those to the further commands of a `RequestGroup`.
+        # those to all but the first command of each `RequestGroup`.
         self._extra_replies = 0
         self._acknowledged = 0  # the number of replies that the node may forget
         self._unacknowledged_bytes = 0
@@ -190,17 +193,20 @@ class PipelinedConnection:
     # Completion records: counting and acknowledging the replies of a stream.
 
     def open_stream(self, stream: bytes, received: int) -> None:
-        """Record the connection's stream ID, and how many replies have arrived since the ID."""
+        """Note the ID under which the node records this connection's replies.
+
+        ``received`` is the number of replies that have arrived after the reply with that ID.
+        """
         self.stream = stream
         self._extra_replies = self._acknowledged = received
 
     @property
     def received(self) -> int:
-        """The number of replies to answered requests, as counted for the completion records."""
+        """The number of replies to answered requests, counted as the node numbers its records."""
         return self._removed + self._answered + self._extra_replies
 
     def acknowledge_if_idle(self, now_ns: int) -> None:
-        """Acknowledge the last replies on an idle connection, so that the node can free them."""
+        """Acknowledge an idle connection's last replies, so that the node frees their records."""
         if self.stream and self.received > self._acknowledged and not self.is_busy:
             if now_ns - self.last_read_ns > ACK_IDLE_NS:
                 self.post(self._make_acknowledgement([]))
@@ -217,7 +223,11 @@ class PipelinedConnection:
         return request
 
     def _prepare_stream(self) -> None:
-        """Put an acknowledgement before the queued requests, if one is due."""
+        """Put an acknowledgement of the received replies before the queued requests, if it is due.
+
+        The acknowledgement lets the node free its records of those replies. It also names the reads
+        whose replies the node must record (:meth:`_find_exposed_reads`).
+        """
         has_reads = has_pipelined_writes = False
         for request in self.queue:
             request.is_kept = False  # reset a flag left from an earlier connection
@@ -381,7 +391,7 @@ class PipelinedConnection:
                     continue
                 kind = wire[0]
             if kind == ERROR and self.stream and wire.startswith(NOT_REPLICATED):
-                self.fail()  # recover the outcome from the shard's completion records
+                self.fail()  # find out from the shard's recorded replies whether the write survived
                 return
             if request.group is not None:
                 self._extra_replies += len(request.group.replies) - 1
@@ -421,7 +431,7 @@ class PipelinedConnection:
         self._after_replies()
 
     def _limit_reply(self) -> None:
-        """Discard the incomplete reply if it will not be delivered to a client."""
+        """Discard a large, partly received reply if it is suppressed or exceeds a size limit."""
         splitter = self.splitter
         if splitter.is_push or self._answered == len(self._sent):
             return

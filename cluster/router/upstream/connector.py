@@ -1,4 +1,4 @@
-"""Opens a connection to a node: verifies the node's identity, logs in, and hands it to the hub."""
+"""Opens a connection to a node: verifies the node's identity, logs in, and starts using it."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class PoolConnector:
         self._network = network
 
     async def open(self, upstream: Upstream) -> None:
-        """Connect to a node, verify its identity, and pass the connection to the hub."""
+        """Connect to a node, verify its identity, and register the socket with the event loop."""
         target = upstream.target
         try:
             # Requests are waiting, so limit the time for the connection and its TLS handshake more
@@ -83,7 +83,7 @@ class PoolConnector:
         upstream.begin(sock, self._open_wire(sock))
 
     async def _set_up(self, stream: trio.abc.Stream, upstream: Upstream) -> bytes:
-        """Identify the node and log in. Return the error for the requests, or empty bytes."""
+        """Identify the node and log in. Return the error for the queued requests, or b""."""
         try:
             upstream.process = await self._discovery.identify(upstream.target)
         except LoginDenied:

@@ -87,7 +87,8 @@ class Discovery:
         self._seeds = [dispatcher.find_target(*address) for address in seeds]
         self.credentials = Credentials()
         self._default_password: str | None = None
-        # The probe connections, in the order in which their nodes are asked for the slot map.
+        # The router's own connections (probes), in the order in which their nodes are asked for the
+        # slot map.
         self._probes: dict[UpstreamNode, UpstreamProbe] = {}
         # The IDs of the masters with slots, and the IDs of these masters plus their replicas.
         self._masters: set[str] = set()
@@ -157,8 +158,9 @@ class Discovery:
                 self._refresh_requested = trio.Event()
                 waiting = len(dispatcher.refresh_waiters)
                 await self._refresh()
-                # During a burst of refreshes, look for importing masters only if necessary. After a
-                # failover, the search would wait for the unreachable former master.
+                # During a burst of refreshes, look for masters that are importing their first slot
+                # only if a request is waiting or such a master is already known. After a failover,
+                # the search would wait for the unreachable former master.
                 if waiting or not burst or dispatcher.list_importers():
                     await self._find_importers()
                 dispatcher.finish_refresh(waiting)
@@ -181,8 +183,8 @@ class Discovery:
     def _ask_another_first(self) -> None:
         """Move the first node to the end of the order in which nodes are asked.
 
-        Refreshes are still being requested although that node has answered many of them. So its
-        slot map may be stale, because the node is partitioned without knowing it.
+        This is called when refreshes are still being requested although that node has answered many
+        of them. The node may be partitioned without knowing it, and have a stale slot map.
         """
         for target in list(self._probes)[:1]:
             self._probes[target] = self._probes.pop(target)
@@ -197,7 +199,7 @@ class Discovery:
     async def _refresh(self) -> None:
         """Refresh the slot map from the first node that answers and is in a healthy majority.
 
-        If there is no such node, use the view that knows the latest promotions and slot moves.
+        If there is no such node, use the node that knows of the latest promotions and slot moves.
         """
         for target in self._seeds:
             self.find_probe(target)
@@ -235,8 +237,9 @@ class Discovery:
     async def _find_importers(self) -> None:
         """Ask each master without slots whether it is importing keys.
 
-        Only the importing node itself shows its open slots. Having keys is not enough to count as
-        an importer, because a master that has been replaced still has its shard's keys.
+        Only the importing node's own CLUSTER NODES shows the slots that it is importing. Having
+        keys is not enough to count as an importer, because a master that has been replaced still
+        has its shard's keys.
         """
         masters = self._dispatcher.slotless_masters
 
@@ -254,7 +257,7 @@ class Discovery:
                     nursery.start_soon(ask, target)
 
     async def look_for_new_password(self) -> None:
-        """Adopt the nodes' new password now, if they have one and a probe can read it."""
+        """Adopt the nodes' new password now, if they have one and an open connection reads it."""
         # Only a connection that logged in before the change can read the new password.
         probe = next((each for each in self._probes.values() if each.is_open), None)
         if probe is not None:
@@ -312,9 +315,9 @@ class Discovery:
     ) -> None:
         """Apply a node's replies to CLUSTER NODES and CLUSTER SLOTS.
 
-        A minority of the masters cannot declare a node failed. So if the view comes from such a
-        minority, a suspected node counts as failed unless it is among ``answering``, the IDs of the
-        nodes that the router reaches.
+        A minority of the masters cannot declare a node failed. So if the asked node reaches only
+        such a minority, a node that is flagged PFAIL counts as failed unless it is among
+        ``answering``, the IDs of the nodes that the router reaches.
         """
         dispatcher = self._dispatcher
         lines = self._lines = list(view.lines.values())

@@ -76,7 +76,8 @@ if TYPE_CHECKING:
 # How long a request waits before it is sent again to a cluster that could not execute it.
 RETRY_DELAY_NS: Final = 10_000_000
 # The retry delay for a slow read that is parked because its node has no free child process. It is
-# longer than RETRY_DELAY_NS, since each refused attempt stops a shared connection for a round trip.
+# longer than RETRY_DELAY_NS, since each refused attempt makes a shared connection stop sending for
+# a round trip.
 PARKING_DELAY_NS: Final = 50_000_000
 # A failure this long after the previous one restarts the retry deadline.
 RETRY_RESET_NS: Final = 5_000_000_000
@@ -152,7 +153,7 @@ class Dispatcher(PoolDriver):
         self.owners: list[UpstreamNode | None] = [None] * SLOTS
         self.has_one_shard = False  # one node owns all slots
         self.slotless_nodes: list[UpstreamNode] = []  # replicas, and masters without slots
-        self.sharing = NOTHING  # which kinds of settings the nodes share through the catalog
+        self.sharing = NOTHING  # which kinds of settings the nodes share through the sentinels
         # The live masters without slots, each with whether it was importing keys when last asked.
         self.slotless_masters: dict[UpstreamNode, bool] = {}
         self.targets: dict[tuple[str, int], UpstreamNode] = {}  # by host and port
@@ -169,11 +170,13 @@ class Dispatcher(PoolDriver):
         self.refresh_soon = refresh_soon  # schedules a refresh of the slot map
         self._claim = claim  # fetches the reply to a slow read (`Claims.begin`)
         self._recover = recover  # recovers a broken connection's replies (`Recoveries.begin`)
-        self._on_delay = on_delay  # called when a hold with a retry time is added
+        self._on_delay = on_delay  # called when a `Hold` with a retry time is added
         self._on_masters = on_masters  # called when new masters appear
         self._serial = 0  # the serial of the newest request
         self._delayed: list[Hold] = []  # the holds that wait for a retry time
-        self._parked: list[Hold] = []  # one client's parked slow read each; not in `Pool.holds`
+        # The slow reads that wait for a node to have a free child process (see `_park`). These
+        # holds are not in `Pool.holds`.
+        self._parked: list[Hold] = []
         self._refreshed_ns = -MAX_TOPOLOGY_AGE_NS  # when the slot map was last refreshed
         self.refresh_waiters: list[Callable[[], None]] = []  # called after the next refresh
         self._layout = -1  # the cached checksum for `find_layout`; negative until computed
@@ -281,7 +284,7 @@ class Dispatcher(PoolDriver):
     def proceed(self, pool: Pool, request: Request) -> None:
         """Send a request that has waited for its client's previous request.
 
-        It may be run as one transaction with the requests that wait behind it.
+        The request may be run as one distributed transaction with the requests that wait behind it.
         """
         released = self._released
         released.append((pool, request))
@@ -419,7 +422,7 @@ class Dispatcher(PoolDriver):
         return now > request.deadline
 
     def release_due(self) -> bool:
-        """Resend the delayed and parked requests that are due. Return whether any are left."""
+        """Resend the requests whose retry time has come. Return whether any are still waiting."""
         now = self.engine.clock.monotonic_ns()
         due = [hold for hold in self._delayed if hold.due <= now]
         self._delayed = [hold for hold in self._delayed if hold.due > now]
@@ -434,7 +437,7 @@ class Dispatcher(PoolDriver):
         return bool(self._delayed or self._parked)
 
     def release(self, hold: Hold) -> None:
-        """Clear one of the reasons for a hold. After the last, send its requests in order."""
+        """Clear one reason for a :class:`Hold`. After the last one, send its requests in order."""
         hold.reasons -= 1
         if hold.reasons or hold.pool.holds.get(hold.slot) is not hold:
             return
@@ -464,7 +467,8 @@ class Dispatcher(PoolDriver):
         if upstream.is_outdated:
             if pool.on_loss is not None:
                 pool.on_loss(upstream.target)
-            # A node that has opened no stream of completion records may not serve again soon, so
+            # The node accepts no more data requests on this connection. If it also declined to
+            # record the connection's replies (`stream` is empty), it may not serve again soon, so
             # treat it as lost.
             upstream.target.is_lost = not upstream.stream
             upstream.close()
@@ -502,9 +506,10 @@ class Dispatcher(PoolDriver):
             self.release(hold)
 
     def _park(self, pool: Pool, request: Request, sender: Sender) -> Hold:
-        """Schedule a slow read for a later retry, and return the hold that contains it.
+        """Schedule the retry of a slow read for which the node had no free child process.
 
-        The client's later requests for the same slot wait in that hold, too.
+        Return the :class:`Hold` that contains the read. The client's later requests for the same
+        slot wait in that hold, too.
         """
         parked = Hold(pool, request.slot)
         parked.due = request.failed_ns + PARKING_DELAY_NS
@@ -600,12 +605,13 @@ class Dispatcher(PoolDriver):
         is_outage = target.is_failed or (target.is_lost and not target.silent_since_ns)
         table = self.engine.table
         # If the node was silent for long, one of the requests may have hung it, even a read. Such a
-        # request must not be retried, so ask the shard whether there is one.
+        # request must not be retried, so ask the shard whether it has recorded one
+        # (:mod:`.recovery`).
         was_silent = self.engine.ended_ns - upstream.last_read_ns > DRAIN_TIMEOUT_NS
         is_suspect = was_silent and len(upstream.stream) > 0
-        # Ask about the steps of transactions only if the node has already been replaced. Otherwise
-        # the answer would have to wait for a failover, and the transaction would keep its locks all
-        # that time.
+        # Ask about the steps of distributed transactions only if the node has already been
+        # replaced. Otherwise the answer would have to wait for a failover, and the transaction
+        # would keep its locks all that time.
         has_suspect_steps = is_suspect and target not in self.owners
         must_ask = False
         index = upstream.received - 1
@@ -709,7 +715,7 @@ class Dispatcher(PoolDriver):
         return self.engine.ended_ns - self._refreshed_ns < MAX_TOPOLOGY_AGE_NS
 
     def expire_topology(self) -> None:
-        """Make the next broadcast wait for a refresh, to pick up any change of ``sharing``."""
+        """Make the next broadcast wait for a slot map refresh, which also updates ``sharing``."""
         self._refreshed_ns = 0
 
     def refresh(self, callback: Callable[[], None]) -> None:
@@ -718,7 +724,7 @@ class Dispatcher(PoolDriver):
         self.refresh_soon()
 
     def finish_refresh(self, count: int) -> None:
-        """Record a completed refresh, and call the first ``count`` waiters."""
+        """Record a completed slot map refresh, and call the first ``count`` waiting callbacks."""
         self._refreshed_ns = self.engine.clock.monotonic_ns()
         refresh_waiters = self.refresh_waiters[:count]
         del self.refresh_waiters[:count]

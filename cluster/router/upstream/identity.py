@@ -24,8 +24,8 @@ class Identity:
     def make_hello(self) -> list[bytes]:
         """Return the HELLO request that marks a connection as a router's.
 
-        After a node has refused a request, it refuses the following ones too, until it gets this
-        request again.
+        After a node has refused a request on such a connection, it also refuses the following ones,
+        until it gets this HELLO again.
         """
         return [b"HELLO", b"%d" % self.protocol, b"SETNAME", ROUTER_NAME, b"PROXY"]
 

@@ -33,7 +33,7 @@ MIN_ISOLATION_SECONDS: Final = 4.0
 
 
 class IsolationDetector:
-    """Checks every second how many nodes are reachable, but only while some node misses probes.
+    """Checks every second how many nodes are reachable, while some node does not answer probes.
 
     ``network`` connects without TLS, and ``start`` begins a task.
     """

@@ -1,8 +1,9 @@
 """Finds the requests that cannot be retried without breaking their client's order.
 
 A broken connection may have carried a read followed by a write. If the write was executed, the read
-has been *overtaken*. It then fails, because retrying it would reverse the order. A node with
-completion records avoids this by also recording the replies to such reads (:mod:`.connection`).
+has been *overtaken*. It then fails, because retrying it would reverse the order. A node that
+records the replies to writes avoids this failure by also recording the replies to such reads
+(:mod:`.connection`).
 """
 
 # Compiled by mypyc with -O2.
@@ -47,10 +48,10 @@ def find_overtaken(
 
 
 def may_write(table: CommandTable, request: Request) -> bool:
-    """Return whether a request may change data or publish, so that a node would record it.
+    """Return whether a request may change data or publish, so that a node records its reply.
 
-    This includes blocking pops. Their ``is_retryable`` flag is meant only for nodes that keep no
-    completion records, so it is ignored here.
+    This includes blocking pops. Their ``is_retryable`` flag is meant only for nodes that record no
+    replies (:mod:`.recovery`), so it is ignored here.
     """
     for argv in [request.argv] if request.group is None else request.group.requests:
         command = table.find(argv)
@@ -73,7 +74,7 @@ def is_step(request: Request) -> bool:
 def is_administrative(table: CommandTable, request: Request) -> bool:
     """Return whether a request is an admin command, such as CONFIG SET.
 
-    Such a command may change a node, but leaves no completion record.
+    Such a command may change a node, but the node does not record its reply (:mod:`.recovery`).
     """
     if request.is_retryable:
         return False

@@ -30,7 +30,7 @@ class PoolDriver(Transport):
         raise NotImplementedError
 
     def release(self, hold: Hold) -> None:
-        """Clear one of the reasons for a hold. After the last, send its requests in order."""
+        """Clear one reason for a :class:`Hold`. After the last one, send its requests in order."""
         raise NotImplementedError
 
     def resume(self, upstream: Upstream) -> None:
@@ -72,10 +72,10 @@ class Hold:
 
 
 class Pool:
-    """The connections for one identity, at most one per node.
+    """The connections for one :class:`Identity`, at most one per node.
 
-    - ``is_recorded``: its connections ask the nodes to keep completion records. By default, this is
-      off for pools that receive push messages.
+    - ``is_recorded``: its connections ask the nodes to record the replies to writes
+      (:mod:`.recovery`). By default, this is off for pools that receive push messages.
     - ``setup_requests``: sent on each new connection, after the login.
     - ``prepare``: returns one more setup request, which depends on the node.
     - ``on_push``: called with each push message.
@@ -130,7 +130,10 @@ class Pool:
         return upstream
 
     def hold(self, slot: int) -> Hold:
-        """Return a slot's hold, creating it if needed. The caller must increment ``reasons``."""
+        """Return a slot's :class:`Hold`, creating it if needed.
+
+        The caller must increment the hold's ``reasons``.
+        """
         hold = self.holds.get(slot)
         if hold is None:
             hold = self.holds[slot] = Hold(self, slot)
@@ -165,8 +168,9 @@ class Upstream(PipelinedConnection):
     def __init__(self, pool: Pool, target: UpstreamNode) -> None:
         super().__init__(pool.driver, target)
         self.pool = pool
-        # The holds that wait for this connection. Each is paired with the total number of requests
-        # that must have been answered before the hold is released.
+        # The holds (requests held back, by slot) that wait for replies on this connection. Each is
+        # paired with the total number of requests that must have been answered before the hold is
+        # released.
         self._holds: list[tuple[int, Hold]] = []
 
     def begin(self, sock: socket.socket, wire: Wire) -> None:

@@ -41,7 +41,7 @@ class NotSentrio(Unreachable):
 class UpstreamProbe:
     """Queries one node over the router's own connection, and records its health in ``target``.
 
-    ``is_ours`` returns whether a node's view describes the router's cluster.
+    ``is_ours`` returns whether a node's CLUSTER NODES describes the router's cluster.
     """
 
     def __init__(

@@ -53,14 +53,15 @@ class Recoveries:
         self.count = 0  # the total number of recoveries started
         self._dispatcher = dispatcher
         self._wake = wake
-        # Dedicated connections for the FETCH requests, by login. On a shared connection, a FETCH
-        # could wait behind a request that in turn waits for the recovery.
+        # Dedicated connections for CLUSTER COMPLETIONS FETCH, by login. On a shared connection, a
+        # FETCH could wait behind a request that in turn waits for the recovery.
         self._pools: dict[tuple[bytes, bytes], Pool] = {}
 
     def begin(self, upstream: Upstream, sent: list[tuple[int, Request]]) -> None:
         """Start recovering a broken connection's in-flight requests.
 
-        ``sent`` pairs each request with the index of its last reply in the connection's stream.
+        ``sent`` pairs each request with the index of its last reply, counted as the node numbers
+        the connection's recorded replies.
         """
         identity = upstream.pool.identity
         login = identity.user, identity.password
@@ -88,7 +89,7 @@ class Recoveries:
 class Recovery:
     """Recovers the replies to the in-flight requests of one broken connection.
 
-    It fetches the shard's completion records over ``pool``.
+    It fetches the replies that the shard has recorded (the completion records) over ``pool``.
     """
 
     def __init__(
@@ -115,7 +116,7 @@ class Recovery:
             hold.recoveries += 1
 
     def poll(self) -> None:
-        """Ask the nodes that may be the shard's master, or give up."""
+        """Ask the nodes that may be the shard's master for the recorded replies, or give up."""
         dispatcher = self._dispatcher
         if self.has_ended or self._upstream.pool not in dispatcher.pools:
             self.has_ended = True
@@ -143,10 +144,10 @@ class Recovery:
                 self._pool.open(node).post(request)
 
     def _find_nodes(self) -> list[UpstreamNode]:
-        """Return the nodes to ask for the completion records.
+        """Return the nodes to ask for the broken connection's recorded replies.
 
         Normally, only the owner of the first request's slot is asked. If the slot has no owner or
-        has moved to another shard, the result has every node that has not been ruled out.
+        has moved to another shard, every node that has not been ruled out is asked.
         """
         dispatcher = self._dispatcher
         owner = dispatcher.owners[self._sent[0][1].slot]
@@ -190,7 +191,7 @@ class Recovery:
             request.is_stalled = True
 
     def _end(self, floor: int | None, records: dict[int, bytes], is_same_server: bool) -> None:
-        """Answer or resend each request, according to the completion records.
+        """Answer or resend each request, according to the replies that the shard has recorded.
 
         Records with an index below ``floor`` may have been discarded. ``floor`` is None if no
         records could be fetched.
@@ -243,9 +244,9 @@ class Recovery:
             is_refusal = wire.startswith(NOT_EXECUTED) and (
                 request.pinned or request.is_repeatable(wire)
             )
-            # Resend a request that the node refused, or a slow read that only got a ticket. The
-            # child process that ran the read has ended with the connection, and has changed
-            # nothing.
+            # Resend a request that the node refused, or a slow read that only got a ticket for
+            # fetching its reply later. The child process that ran the read has ended with the
+            # connection, and has changed nothing.
             return None if is_refusal or request.is_ticket(wire) else wire
         if not may_write(self._dispatcher.engine.table, request):
             return None

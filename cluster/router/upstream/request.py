@@ -30,7 +30,8 @@ CUSTOM_ERROR_COMMANDS: Final = frozenset((*SCRIPTS, b"debug"))
 class Sender(Promises):
     """The part of a client's state that the dispatcher and the connections need.
 
-    - ``dropped``: the serial from which the client's requests are dropped; 0 if none are.
+    - ``dropped``: the ``Request.serial`` from which the client's requests are dropped unexecuted; 0
+      if none are.
     - ``wrote``: when each node last acknowledged a write of the client, in monotonic nanoseconds.
     - ``last``: the newest unanswered request in the client's ordered sequence (:mod:`.sequence`).
     """
@@ -192,8 +193,9 @@ class Request:
     - ``connection_losses``: connections that broke while carrying it, since the first failure.
     - ``deadline``: when retries stop, in monotonic nanoseconds; 0 before the first failure.
     - ``is_distributed``: it is not sent to a node, but runs as a distributed transaction.
-    - ``may_share``: it may run in one transaction together with other requests.
-    - ``make_plan``: makes its plan for a transaction, if the plan does not follow from ``argv``.
+    - ``may_share``: it may run in one distributed transaction together with other requests.
+    - ``make_plan``: makes its :class:`Plan` for a distributed transaction, if the plan does not
+      follow from ``argv``.
     - ``script_state``: what its scripts keep between attempts; None until it joins a transaction.
     - ``earlier``: a request of its client that must take effect first, or None.
     - ``later``: the request that waits for this request, or None.
@@ -299,7 +301,7 @@ class Request:
         return not is_script or (not self.any_node and int(found[2]) == self.slot)
 
     def is_ticket(self, wire: bytes) -> bool:
-        """Return whether a reply is a ticket for a slow read that runs in a child process."""
+        """Return whether a reply is a ticket for fetching a slow read (:mod:`.slow_reads`)."""
         return wire.startswith(DEFERRED) and self.name not in CUSTOM_ERROR_COMMANDS
 
     def find_earlier(self) -> Request | None:

@@ -18,7 +18,8 @@ from typing import Final
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Request
 
-# A transaction is worthwhile if the next LOOKAHEAD requests change shards this often.
+# Running a pipeline as one distributed transaction is worthwhile if its next LOOKAHEAD requests
+# change shards this often.
 MIN_SHARD_CHANGES: Final = 3
 LOOKAHEAD: Final = 32
 

@@ -1,7 +1,8 @@
 """Finds the replica that has replaced an unreachable master, by asking that replica itself.
 
-In a cluster without a full mesh, the other nodes learn of a promotion only from the sentinels'
-catalog. That takes several times as long as the promotion.
+In a cluster whose nodes are not all linked to each other, the other nodes learn of a promotion only
+from the sentinels' catalog (their record of the cluster). That takes several times as long as the
+promotion.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class Successors:
         self._asked: set[UpstreamNode] = set()  # the replicas that are being polled
 
     def note_view(self, lines: Sequence[NodeLine], nodes: Mapping[str, UpstreamNode]) -> None:
-        """Record a new view, and forget the promotions that it shows.
+        """Record new CLUSTER NODES lines, and forget the promotions that they already show.
 
         ``nodes`` maps node IDs to nodes.
         """

@@ -42,7 +42,11 @@ class Watchdog:
         self._asking: set[UpstreamNode] = set()
 
     def tick(self, now_ns: int) -> None:
-        """Probe silent masters every tick, and nodes with stalled connections every second."""
+        """Probe the nodes that may have stopped answering.
+
+        Masters that are known to be silent are probed on every tick. Nodes with a connection that
+        is waiting for data are probed once a second.
+        """
         dispatcher = self._dispatcher
         suspects = {target for target in dispatcher.targets.values() if target.silent_since_ns}
         if suspects:

@@ -71,7 +71,7 @@ class TreeCache:
             self._remove(ref(document))
 
     def resize(self, document: LargeDocument, growth: int) -> None:
-        """Account for a hot document's tree that has grown by this many bytes."""
+        """Record that a document's cached tree has grown by ``growth`` bytes."""
         self._sizes[ref(document)] += growth
         self._account(growth)
 

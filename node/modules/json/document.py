@@ -23,7 +23,7 @@ class LargeDocument:
     """A large document, stored as text, as a cached tree, or as both.
 
     text      None if the tree has been changed since it was parsed
-    tree      valid only if ``is_hot``
+    tree      the parsed document; valid only while it is cached (``is_hot``)
     size      the length of the serialized document in bytes, even while ``text`` is None
     used_at   when a command last accessed a path inside the document, in monotonic seconds
     """
@@ -72,7 +72,7 @@ def to_text(document: Document) -> bytes:
 
 
 def to_tree(document: Document) -> Json:
-    """Return the tree, which the caller must not change. This does not make a document hot."""
+    """Return the parsed tree, which the caller must not change. This does not cache the tree."""
     if isinstance(document, bytes):
         return deserialize(document)
     return document.tree if document.is_hot else deserialize(to_text(document))

@@ -57,7 +57,8 @@ class Editor:
         # The undo record, which exists only if the tree is cached and the changes may be rolled
         # back.
         self._reversal: Reversal | None = None
-        # The growth of the text and of the tree in bytes, which is tracked only for a cached tree.
+        # How many bytes the serialized text and the parsed tree have grown by. Both are tracked
+        # only if the tree is cached.
         self._text_growth = self._tree_growth = 0
 
     def put(self, place: Match, value: Json) -> None:
@@ -103,7 +104,7 @@ class Editor:
         self._count_children(removed, container, -1)
 
     def commit(self) -> None:
-        """Store the result, if anything has changed."""
+        """Store the edited document, if anything has changed."""
         if not self._is_changed:
             return
         large = self._large

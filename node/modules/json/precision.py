@@ -26,7 +26,9 @@ class FloatType(NamedTuple):
     max_exponent: int
 
     def shorten(self, number: float) -> float:
-        """Return the shortest decimal with the same value in this type. Raises ReplyError.
+        """Return the shortest decimal that rounds to the same value as ``number`` in this type.
+
+        Raises ReplyError if the number is out of range.
 
         >>> FP16.shorten(math.pi), BF16.shorten(1 / 3), FP32.shorten(math.pi)
         (3.14, 0.334, 3.1415927)

@@ -52,7 +52,7 @@ class Reversal:
                 self._steps.append(partial(container.insert, index, container[index]))
 
     def note_result(self, root: Json, tree_growth: int) -> None:
-        """Record the hot tree that the command has stored, and its growth in bytes."""
+        """Record the root of the cached tree after the command, and the tree's growth in bytes."""
         self._new_root = root
         self._tree_growth = tree_growth
 

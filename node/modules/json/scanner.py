@@ -73,7 +73,7 @@ class _Output:
         self.consumed: i64 = 0
 
     def omit(self, text: bytes, start: i64, end: i64) -> None:
-        """Copy the text up to ``start``, and continue at ``end``."""
+        """Leave ``text[start:end]`` out of the output, after copying the input that precedes it."""
         writer, at = self.writer, self.consumed
         while at < start:  # copy 8 bytes at a time, because a slice would allocate
             write_i64_le(writer, read_i64_le(text, at))
@@ -103,7 +103,7 @@ def _skip_number(text: bytes, at: i64) -> i64:
     if point == start or point - start > MAX_INTEGER_DIGITS:
         return UNSURE
     if text[point] != ord("."):
-        return UNSURE if is_below_one and start != at else point  # -0 is a float
+        return UNSURE if is_below_one and start != at else point  # -0 must become -0.0
     fraction = point + 1
     end = _skip_digits(text, fraction, ord("9"))
     if end == fraction or end - start - 1 > MAX_FLOAT_DIGITS:
@@ -138,7 +138,9 @@ def _skip_unescaped(text: bytes, at: i64) -> i64:
         found = (below & ~word) >> 7 & ONES
         if found:
             preceding = found - 1 & ~found & ONES
-            return at + (preceding * ONES >> 56 & 7)  # the product sums the bytes
+            # `preceding` has a 1 in each byte before the first hit. Multiplying by ONES adds up
+            # those bytes in the top byte.
+            return at + (preceding * ONES >> 56 & 7)
         at += WORD_BYTES
 
 
@@ -227,7 +229,9 @@ def _skip_object(text: bytes, start: i64, depth: i64, out: _Output) -> i64:
         if text[name] != ord('"'):
             break
         at = _skip_string(text, name, out)
-        if text[at] != ord(":") or out.consumed > name:  # an escape could hide a repeated name
+        # Give up if an escape in the name was rewritten, because the search for repeated names
+        # below compares the raw input.
+        if text[at] != ord(":") or out.consumed > name:
             break
         bits = _hash_name(text, name, at)
         if seen & bits == bits and text.find(text[name : at + 1], start, name) >= 0:
@@ -241,7 +245,10 @@ def _skip_object(text: bytes, start: i64, depth: i64, out: _Output) -> i64:
 
 
 def _hash_name(text: bytes, start: i64, end: i64) -> i64:
-    """Return a quoted name's three Bloom filter bits, hashed from its length and outer letters."""
+    """Return three Bloom filter bits for the quoted member name at ``text[start:end]``.
+
+    The hash uses only the name's length, its first two bytes and its last byte.
+    """
     first: i64 = i64(read_i16_le(text, start + 1))
     last: i64 = text[end - 2]
     mixed = ((first << 16) + last + end - start) * GOLDEN_RATIO

@@ -38,7 +38,8 @@ ERROR_TEXTS: Final = {
 ERROR_OFFSET: Final = re.compile(r"\(byte (\d+)\)")
 MINUS_ZERO: Final = re.compile(rb"-0(?![^\s,\]}])")
 STRING_OR_NUMBER: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"|[-+.\deE]++')
-# The scanner is used only in the compiled build. Interpreted, it is slower than the parser.
+# The scanner (`compact`) is used only in the compiled build. When it is interpreted, it is slower
+# than parsing with msgspec.
 IS_SCANNER_COMPILED: Final = not isfunction(compact)
 
 serialize: Final[Callable[[Json], bytes]] = msgspec.json.Encoder().encode

@@ -9,7 +9,7 @@ from typing import Final
 from sentrio.node.module_api import Context, ReplyError
 
 TIMED_OUT: Final = b"Timeout limit was reached"
-# These are not Final, because mypyc would inline them, and tests could then not lower them.
+# Tests lower these constants. They are not Final, because mypyc would then inline them.
 CHECK_INTERVAL_NS = 1_000_000
 MAX_INLINE_NS = 5_000_000
 
@@ -37,8 +37,8 @@ class Budget:
     def charge(self, cost_ns: int) -> None:
         """Account for the estimated cost of work that is about to be done.
 
-        This may offload the query to a forked child, or raise TooSlow for an inline query. Raises
-        ReplyError if the query has timed out.
+        This may offload the query to a forked child, or raise :class:`TooSlow` if the query runs
+        directly in its command's handler. Raises ReplyError if the query has timed out.
         """
         self._spent_ns += cost_ns
         if self._spent_ns < self._next_check_ns:
@@ -53,7 +53,8 @@ class Budget:
     def check_timeout(self) -> None:
         """Raise ReplyError if the query has timed out.
 
-        Call this periodically during long work whose cost has already been charged.
+        Call this periodically during long work whose cost has already been passed to
+        :meth:`charge`.
         """
         if self._ctx.server.monotonic() > self._deadline:
             raise ReplyError(TIMED_OUT)

@@ -162,7 +162,7 @@ def check_rights(ctx: Context, schema: Schema) -> None:
 
 
 def find_index(ctx: Context, name: bytes) -> Index:
-    """Return an index, for access to its schema only. Its content may be stale."""
+    """Return an index without bringing it up to date. Use only its definition, not its data."""
     return find_indexer(ctx, name).index
 
 
@@ -171,8 +171,9 @@ async def open_index(
 ) -> Index:
     """Return an index that is up to date until the caller's next ``await``.
 
-    While existing keys are being reindexed after FT.ALTER, only the fields that ``list_fields``
-    names are sure to be up to date. Raises ReplyError if the scan of those keys takes too long.
+    While the existing keys are being scanned again after FT.ALTER, only the fields that
+    ``list_fields`` names are sure to be up to date. Raises ReplyError if a scan of the existing
+    keys does not finish within the timeout.
     """
     indexer = find_indexer(ctx, name)
     indexer.uses += 1

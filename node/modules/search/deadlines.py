@@ -25,8 +25,8 @@ class Deadlines:
     def schedule(self, key: bytes, deadline: int | None) -> None:
         """Set or clear a key's deadline.
 
-        Extending a TTL, the usual change, costs nothing: the key keeps its earlier place in the
-        queue.
+        If the new deadline is later, the key keeps its earlier place in the queue. This makes the
+        most common change, extending a TTL, cheap.
         """
         old = self._entries.get(key)
         if old is not None:

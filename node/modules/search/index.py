@@ -39,7 +39,7 @@ class Index:
 
     docs      all IDs that are in use
     keys      the key of each ID; ``ids`` is the reverse
-    scores    the factor of each document's score
+    scores    the factor by which each document's score is multiplied (SCORE or SCORE_FIELD)
     missing   for each field with INDEXMISSING, the documents that lack it
     """
 
@@ -97,7 +97,10 @@ class Index:
         return self.numbers.setdefault(field.name, NumericIndex())
 
     def put(self, key: bytes, source: Source) -> None:
-        """Add or update a document. After ValueError or ReplyError, the caller must remove it."""
+        """Add or update a document.
+
+        If this raises ValueError or ReplyError, the caller must remove the document.
+        """
         doc = self.ids.get(key)
         if doc is None:
             doc = self._assign_id(key)

@@ -78,7 +78,7 @@ class Indexer:
         return key in self.index.ids and key not in self._db
 
     def is_scanned(self, fields: set[bytes] | None = None) -> bool:
-        """Return whether the backfill is complete for ``fields``, or for all fields if None."""
+        """Return whether the scan of the existing keys is complete for ``fields`` (None: all)."""
         if not self.is_scanning:
             return True
         return fields is not None and bool(self.added) and self.added.isdisjoint(fields)

@@ -35,7 +35,11 @@ class HashSource:
         return self._values.get(name if field is None else field.identifier)
 
     def load_all(self) -> dict[bytes, bytes]:
-        """Return the hash, without language, score and payload fields that are not indexed."""
+        """Return the hash's fields for a reply.
+
+        The LANGUAGE_FIELD, SCORE_FIELD and PAYLOAD_FIELD are omitted unless they are also in the
+        schema.
+        """
         schema = self._schema
         if not (schema.language_field or schema.score_field or schema.payload_field):
             return self._values

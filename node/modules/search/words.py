@@ -19,7 +19,8 @@ LANGUAGES: Final = frozenset(
     b"serbian spanish swedish tamil turkish yiddish".split()
 )
 MIN_STEMMED_BYTES: Final = 4  # Redis's MINSTEMLEN
-MAX_STEMMED_BYTES: Final = 128  # longer words are not stemmed, to bound the cache's memory
+# Longer words are not stemmed. This bounds the memory of the cache of stems (`_find_stem`).
+MAX_STEMMED_BYTES: Final = 128
 
 _SEPARATORS: Final = b" \t!\"#$%&'()*+,-./:;<=>?@[]^`{|}~"
 # Redis drops control characters. As a result, a line break alone does not separate words.

@@ -36,7 +36,7 @@ DAMAGED: Final = Error(
 class SyncState(Enum):
     """A node's state. The values are those of ``sync_state`` in INFO."""
 
-    OFF = "off"  # sync-replication no, or a cluster's master that has never had slots
+    OFF = "off"  # the feature is disabled, or this cluster master has never had slots
     LOADING = "loading"
     STARTING = "starting"  # a master that the sentinels have not recorded yet
     # The node has the role of a master, but the sentinels have recorded another master, or the node
@@ -111,8 +111,8 @@ class Availability:
     def note_resynced(self) -> None:
         """Serve reads on new connections, because the node now has its master's data.
 
-        Requests on existing connections are still refused. Those clients may expect a master, even
-        if they have not sent anything yet.
+        This applies to a former master. Requests on existing connections are still refused, because
+        those clients may expect a master, even if they have not sent anything yet.
         """
         if self.is_outdated:
             self.is_outdated = False

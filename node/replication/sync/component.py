@@ -50,13 +50,13 @@ if TYPE_CHECKING:
     from sentrio.node.services.clients.pause import Pause
 
 REMOVAL_TIMEOUT_MS: Final = 2_000
-"""How long held replies wait beyond ``sync-replica-timeout``.
+"""How long replies wait for the replicas beyond ``sync-replica-timeout``, before they fail.
 
 This gives the sentinels time to record the removal of a silent replica from the in-sync set.
 """
 MAX_REVIEW_INTERVAL_SECONDS: Final = 0.2
-"""The maximum interval between ticks of the state machine while replies are held, regardless of
-``hz``. The state machine would interpret a long gap as a stall of the process.
+"""The maximum interval between ticks of the state machine while replies wait for replicas,
+regardless of ``hz``. The state machine would interpret a long gap as a stall of the process.
 """
 LONG_WRITE_MS: Final = 250
 """The time spent in commands between two ticks that indicates a long write. Short requests alone
@@ -132,7 +132,8 @@ class SyncReplication(Component):
         self._is_loaded = False
         self._has_stopped = False
         self._was_writable = False
-        # When held replies timed out; 0 if none did, or if the commit point has caught up since.
+        # When replies timed out waiting for the replicas, which makes this master refuse requests.
+        # It is 0 if no reply has timed out, or if the writes have been committed since.
         self._stalled_at = 0
         # The offset of the last write at `_stalled_at`. The stall ends when this offset is
         # committed. Waiting for the current offset instead might never end, because published
@@ -148,7 +149,7 @@ class SyncReplication(Component):
         # The clients that are blocked until a promotion ends, each with the request to execute if
         # the promotion succeeds.
         self._awaiting_promotion: dict[Wait, list[bytes]] = {}
-        # In a cluster: the shard's ID, this node's address, and whether it has or imports slots.
+        # The state of this node in a cluster, as set by `join_shard` and `set_importing`.
         self._shard = ""
         self._name = ""
         self._has_slots = False
@@ -259,7 +260,7 @@ class SyncReplication(Component):
         if self.machine is not None:
             with self.event():
                 if is_switched:
-                    self._control.drop_master()  # the replica must repeat its handshake
+                    self._control.drop_master()  # a replica must repeat its handshake
                 self._apply_settings(self.machine)
 
     def _apply_settings(self, machine: SyncMachine) -> None:
@@ -342,7 +343,7 @@ class SyncReplication(Component):
             raise ReplyError(refusals.CANNOT_PROMOTE % reason.encode())
 
     def check_handover(self) -> None:
-        """Raise ReplyError if the sentinels have no quorum to record a successor."""
+        """Raise ReplyError if too few sentinels answer to record a new master for the shard."""
         machine = self.active_machine
         if machine is not None and not machine.has_quorum(self.now()):
             reason = machine.explain_failure(self.now())
@@ -363,7 +364,7 @@ class SyncReplication(Component):
         return False
 
     def accept_loss(self, session: Session, argv: list[bytes]) -> Reply:
-        """Promote the node even if it lacks writes, and reply once the sentinels record it."""
+        """Promote the node even if it lacks writes; reply once the sentinels have recorded that."""
         machine = self.active_machine
         if machine is None or self._server.loading:
             raise ReplyError(refusals.CANNOT_ACCEPT_LOSS)
@@ -461,8 +462,9 @@ class SyncReplication(Component):
             self._timer.cancel()
 
     def _note_guard(self, stage: int) -> None:
-        """Start handing the master role to a replica when the engine's disk guard is added.
+        """Start handing the master role to a replica when a disk error begins to block writes.
 
+        This is called whenever a guard (a check before each command) is added to the engine.
         Starting at once, instead of in the next tick, keeps writes from being refused with MISCONF.
         """
         if stage == STAGE_DISK and self.machine is not None and self.in_sync is not None:
@@ -576,7 +578,8 @@ class SyncReplication(Component):
                 self._logged_reason = reason
                 self._server.log.warning(f"This master refuses requests: {reason}")
         elif state == SyncState.READ_ONLY:
-            # The replicas of a new master need a moment to join.
+            # Postpone writes at first, because the replicas of a new master need a moment to join
+            # the in-sync set.
             is_postponing = now - self._taken_over_at < machine.settings.replica_timeout
         elif state == SyncState.REPLICA:
             is_postponing = self._pause.holds(BY_FAILOVER)

@@ -1,4 +1,4 @@
-"""Lets a task wait for the commit point, as replies do (:mod:`.replies`)."""
+"""Lets a task wait until its changes are committed, as replies do (:mod:`.replies`)."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ PROBE_INTERVAL_SECONDS: Final = 0.1
 async def await_commit(sync: SyncReplication) -> bool:
     """Return True once all changes so far are committed, or False once the node is not the master.
 
-    True also confirms that the node was still its shard's master at the time of the call. There is
-    no timeout.
+    A change is committed when all in-sync replicas have it. True also confirms that the node was
+    still its shard's master at the time of the call. There is no timeout.
     """
     in_sync = sync.in_sync
     replies = sync.replies

@@ -29,9 +29,9 @@ RECORD: Final = b"RECORD"
 TAKEOVER: Final = b"TAKEOVER"
 SCRUB: Final = b"SCRUB"
 DISK_FAULT: Final = b"DISK-FAULT"
-NO_LEASE: Final = -1  # stands for the lease number of an ACK that has no LEASE
+NO_LEASE: Final = -1  # the lease number to use if REPLCONF ACK has no LEASE option
 
 
 def encode_frame(kind: bytes, value: bytes) -> bytes:
-    """Return a LEASE, RECORD or TAKEOVER frame."""
+    """Return a control message for a replica, as the request ``SYNCFRAME <kind> <value>``."""
     return encode_request([FRAME, kind, value])

@@ -23,20 +23,21 @@ if TYPE_CHECKING:
     from sentrio.node.replication.replica import Replica
     from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
 
-# An fsync that takes this long is a stall. Soon after, the next write may block the server.
+# An fsync counts as stalled after this long, or after `sync-replica-timeout` if that is longer.
+# Soon after, the next write to the file may block the server.
 MIN_STALL_MS: Final = 1_500
 # A replica keeps reporting a disk fault for this long after a slow fsync. Nodes that share one slow
 # disk would otherwise pass the master role back and forth.
 STALL_MEMORY_MS: Final = 10_000
 DRAIN_TIMEOUT_MS: Final = 500  # how long the master waits for its pending replies
-HANDOVER_TIMEOUT_MS: Final = 2_500  # shorter than the time for which requests can be postponed
+HANDOVER_TIMEOUT_MS: Final = 2_500  # less than MAX_POSTPONEMENT_MS, so no request is refused
 RETRY_MS: Final = 10_000  # the time from the start of a failed handover to the next attempt
 
 
 class DiskHandover:
     """Detects faults of the node's disk, and runs a master's handover to an in-sync replica.
 
-    Times are milliseconds on the state machine's clock.
+    Times are milliseconds on the clock of :class:`~.machine.machine.SyncMachine`.
     """
 
     def __init__(self, engine: Engine, feed: Feed, writer: AofWriter) -> None:
@@ -56,7 +57,10 @@ class DiskHandover:
         return self._writer.measure_sync_ms() >= self._read_stall_limit()
 
     def has_recent_fault(self, now: int) -> bool:
-        """Return whether this node should not take over from a master with a faulty disk."""
+        """Return whether this node's disk is failing or was recently slow.
+
+        Such a replica should not take over from a master with a faulty disk.
+        """
         if 2 * self._writer.measure_sync_ms() >= self._read_stall_limit():
             self._slow_at = now
         return self._engine.guards.has_stage(STAGE_DISK) or now - self._slow_at < STALL_MEMORY_MS
@@ -76,7 +80,7 @@ class DiskHandover:
             self._engine.log.warning(f"The disk {fault}. This master hands its role over.")
 
     def advance(self, in_sync: InSyncSet, owes_replies: bool, now: int) -> None:
-        """Take the next step of a handover, or give it up."""
+        """Ask a replica to take over once pending replies are sent, or give up after a timeout."""
         age = now - self._began_at
         if not self.is_active:
             return

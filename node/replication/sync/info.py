@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def describe(machine: SyncMachine, state: SyncState, now: int) -> Fields:
-    """Return the INFO fields that describe the state machine."""
+    """Return the INFO fields about the shard's in-sync set and the sentinels that store it."""
     record = machine.record
     members = () if record is None else record.members
     fields: Fields = [

@@ -23,7 +23,7 @@ STILL_MEMBER: Final = b"LOADING The replica must leave the in-sync set before a 
 
 @dataclass(frozen=True, slots=True)
 class Introduction:
-    """A replica's identity, and the newest record of its shard that it knows.
+    """A replica's identity, and the newest :class:`Record` of its shard that it knows.
 
     ``is_handover`` is set if the replica was the master, and asks the server to take over
     (FAILOVER).

@@ -94,7 +94,8 @@ class SyncMasterSide:
             if machine is not None and machine.state.damage:
                 raise ReplyError(NOT_MASTER)
         elif replica in self._early:
-            # The replica must introduce itself again, or it would never join the in-sync set.
+            # The replica was told ASYNC before this node became the shard's master. It must repeat
+            # REPLCONF in-sync, or it would never join the in-sync set.
             raise ReplyError(NOT_MASTER)
         elif is_full and replica.progress is not None:
             is_admitted = sync.in_sync.admit_full_resync(replica.progress)
@@ -103,11 +104,11 @@ class SyncMasterSide:
                 raise ReplyError(STILL_MEMBER)
 
     def acknowledge(self, replica: Replica, argv: list[bytes]) -> None:
-        """Process REPLCONF ACK from a replica whose progress is tracked."""
+        """Process REPLCONF ACK from a replica that takes part in synchronous replication."""
         sync = self._sync
         if replica is sync.handover.successor and argv[-2] != LEASE:
-            # Ignore the ACK: it would remove the replica from the in-sync set while the replica is
-            # being promoted, and the promotion would fail.
+            # This replica was asked to take over, and now sends ACKs without LEASE. Ignore them:
+            # they would remove the replica from the in-sync set, and its promotion would fail.
             return
         if not sync.replies.acknowledge(replica, argv):
             now = sync.now()
@@ -124,7 +125,7 @@ class SyncMasterSide:
 
     @property
     def is_holding_replies(self) -> bool:
-        """Whether any reply to a client is waiting to be committed."""
+        """Whether any reply to a client is waiting for the in-sync replicas or the disk."""
         return bool(self._sync.replies.held)
 
     def remove(self, replica: Replica) -> None:

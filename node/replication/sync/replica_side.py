@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class SyncReplicaSide:
-    """Reports events on the master link to the state machine, and decides what to acknowledge.
+    """Reports events on the master link to ``SyncMachine``, and decides what to acknowledge.
 
     ``lease`` is the lease number to send in acknowledgements (:mod:`.frames`), or NO_LEASE.
     Acknowledgements also report ``has_disk_fault``.
@@ -74,8 +74,8 @@ class SyncReplicaSide:
             return record is None
         is_foreign = record is None or record.shard != machine.shard
         if is_foreign and any(is_bound() for is_bound in sync.bindings):
-            # The current shard still needs this node, so do not follow a master that has moved to
-            # another shard, or that gossip has named wrongly.
+            # The node's current shard still needs its data, so do not follow a master outside that
+            # shard. The master may have moved to another shard, or gossip may have been wrong.
             return False
         with sync.event():
             if record is not None and record.shard != machine.shard:
@@ -111,7 +111,7 @@ class SyncReplicaSide:
                 machine.diverge(self.sync.now())
 
     def receive(self, frame: list[bytes]) -> None:
-        """Process a SYNCFRAME from the master. Raises StreamError."""
+        """Process a control message from the master (:mod:`.frames`). Raises StreamError."""
         machine = self.sync.active_machine
         if machine is None or not machine.is_linked or len(frame) != 3:
             return

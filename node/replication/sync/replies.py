@@ -50,7 +50,8 @@ NOT_CONFIRMED: Final = "its in-sync replicas have not confirmed the request."
 class HeldReplies:
     """One client's replies from one batch, which are held until they are committed.
 
-    They wait for ``offset`` to be committed, and for a lease that is valid at ``time``.
+    They wait until the in-sync replicas have ``offset``, and have granted the master a lease that
+    is valid at ``time`` (see :class:`CommitPoint`).
     """
 
     __slots__ = ("batch", "runs", "access", "offset", "time")
@@ -91,10 +92,11 @@ class ReplyQueue(Confirmer):
         self.is_enabled = False  # `sync-replication`; when off, all replies count as confirmed
         self.unconfirmed = 0  # the number of replies that have been replaced by UNCONFIRMED
         self.held: deque[HeldReplies] = deque()
-        # These events are set and removed when the commit point may have moved.
+        # The events of tasks that wait for a commit. They are set and removed whenever more data
+        # may have been committed.
         self.waiters: list[trio.Event] = []
-        # Messages from a suspended script. The offset that they must wait for is known only when
-        # the script has ended and its changes are logged.
+        # Pushed messages from a suspended script. The offset that they must wait for is known only
+        # when the script has ended and its changes are logged.
         self._behind_script: list[HeldReplies] = []
         self._engine = engine
         self._boottime = engine.clock.boottime
@@ -125,8 +127,8 @@ class ReplyQueue(Confirmer):
                 return
         now = self.now()
         offset = self._feed.written
-        # A pushed message needs no lease, because it reports a past event rather than the current
-        # state.
+        # A lease from the replicas proves that this node is still the master. A pushed message
+        # needs no lease, because it reports a past event rather than the current state.
         needs_lease = marks.combined != ACCESS_MESSAGE
         if needs_lease and commit.renew(now):
             self._request_leases(commit)
@@ -175,7 +177,7 @@ class ReplyQueue(Confirmer):
         if progress is None or progress.asked == commit.asked or not progress.is_required:
             return
         # A replica that is catching up gets the stream in chunks that may end within a request, so
-        # no frame can be inserted.
+        # the lease request cannot be inserted into its stream.
         if replica.state == ONLINE:
             progress.asked = commit.asked
             replica.push(encode_frame(LEASE, b"%d" % commit.asked))
@@ -205,7 +207,7 @@ class ReplyQueue(Confirmer):
         if commit is None or not self.held:
             return
         for replica in self._feed.online:
-            self._request_lease(commit, replica)  # it may have joined since the lease was requested
+            self._request_lease(commit, replica)  # in case it has just joined the in-sync set
         while self.held:
             first = self.held[0]
             if not commit.covers(
@@ -273,8 +275,8 @@ class ReplyQueue(Confirmer):
             while at < min(end, len(replies)):
                 length = 3 if _is_large_header(replies[at]) else 1
                 if access & ACCESS_MESSAGE:
-                    # Drop the message and disconnect, because a client with a cache must notice
-                    # that it has missed an invalidation.
+                    # Drop a pushed message and disconnect, because a client that uses client-side
+                    # caching must notice that it has missed an invalidation.
                     replies[at] = b""
                     session.closing = True
                 elif access != ACCESS_READ or not replies[at].startswith(REDIRECTIONS):
@@ -286,8 +288,8 @@ class ReplyQueue(Confirmer):
 
     def _choose_error(self, session: Session, has_written: bool) -> Error:
         if has_written:
-            # The client's reads get UNCONFIRMED too, because some clients resend the whole pipeline
-            # after a refusal.
+            # The client's reads get UNCONFIRMED too. After any retryable error, some clients would
+            # resend the whole pipeline, including its writes.
             self.unconfirmed += 1
             return UNCONFIRMED
         error = refuse(session, self._role.clustered, NOT_CONFIRMED)

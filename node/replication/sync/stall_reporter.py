@@ -35,8 +35,8 @@ ThreadState = Literal["runnable", "sleeping", "blocked"]
 class StallJudge:
     """Decides from a stalled master's samples what to report to the sentinels.
 
-    A sample holds the stall's duration and the processor time used, both in milliseconds, and the
-    stream and index of the router's request that is running, if any.
+    A sample holds the stall's duration and the processor time used, both in milliseconds, and two
+    numbers that identify the router's request that is running, if any (see ``Runaway``).
 
     >>> judge = StallJudge("r", limit_ms=1000)
     >>> judge.judge(b"200 190 7 3", "runnable")
@@ -82,7 +82,7 @@ def read_thread_state(folder: Path) -> ThreadState:
 
 
 def _make_tls_context(settings: dict[str, Any]) -> SSLContext:
-    from sentrio.node.system import tls  # this import takes longer than all the others
+    from sentrio.node.system import tls  # imported late, because it is slow
 
     return tls.make_context(
         is_server=False,

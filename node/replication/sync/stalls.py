@@ -35,7 +35,9 @@ REPORTER_ARGUMENTS: Final = (b"-P", b"-m", b"sentrio.node.replication.sync.stall
 
 
 class StallReports:
-    """Keeps the stall watch running while the node is its shard's master.
+    """Lets the sentinels know that this master is busy with a long request, rather than dead.
+
+    This class only starts and stops the server's stall watch, whose helper process does the work.
 
     ``runaways`` maps each sentinel's address to the last runaway (a request in which a master was
     stuck) that the sentinel has passed on.

@@ -1,4 +1,4 @@
-"""The file in which a node keeps its identity and the last record (``sync-state-file``)."""
+"""The file in which a node keeps its ID and its shard's in-sync set (``sync-state-file``)."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class ControlProtection(Component):
-    """Wraps the handlers of the reserved commands."""
+    """Refuses the commands that `protected-control` reserves for operators and other servers."""
 
     def installed(self) -> None:
         for command in self.engine.table.walk():

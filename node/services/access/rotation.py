@@ -50,8 +50,8 @@ class CredentialRotation(Component):
     """Applies and records changes of the default user's password and of the cluster secret.
 
     This component must be installed last. By then the users are defined, and a cluster node has
-    compared its configuration with the catalog. That comparison must not mistake a recorded change
-    for an edit of the configuration.
+    compared its configuration with the cluster-wide settings in the catalog. That comparison must
+    not mistake a change made by this component for an operator's edit of the configuration.
     """
 
     section = "Server"  # the section of INFO that shows unfinished changes
@@ -74,7 +74,7 @@ class CredentialRotation(Component):
         return bool(self._changes)
 
     def save(self) -> None:
-        """Rewrite the file of recorded changes. Raises OSError."""
+        """Rewrite the file that records the changes of credentials. Raises OSError."""
         write_changes(self.path, self._changes, self._server.files)
 
     def groups(self) -> Sequence[Group]:
@@ -128,7 +128,7 @@ class CredentialRotation(Component):
     def shows_values(self) -> bool:
         """Return whether CREDENTIALS may reveal credentials and their hashes.
 
-        A data node does, because CONFIG GET and ACL reveal them there anyway.
+        On a data node it may, because CONFIG GET and ACL reveal them there anyway.
         """
         return True
 
@@ -141,7 +141,7 @@ class CredentialRotation(Component):
         return [self._config.text(name) for name in self._list_login_directives()]
 
     def renew_logins(self, kind: str, change: CredentialChange) -> None:
-        """Apply a change to the login passwords that are stored outside of directives.
+        """Apply a change to the passwords for other servers that are not kept in directives.
 
         The directives have already been updated when this is called.
         """
@@ -171,7 +171,10 @@ class CredentialRotation(Component):
         return hashes | self._hash_passwords() if kind == PASSWORD else hashes
 
     def _find_change(self, kind: str) -> CredentialChange | None:
-        """Return the recorded change, or None if an edit or a command has replaced its value."""
+        """Return the recorded change of a credential, or None if there is none in force.
+
+        A change is no longer in force once a configuration edit or a command has set another value.
+        """
         change = None if kind in self._overridden else self._changes.get(kind)
         if change is None or (kind == PASSWORD and not self._hash_passwords()):
             return change
@@ -195,8 +198,8 @@ class CredentialRotation(Component):
         config, default = self._config, self.engine.users.default
         names = self._list_login_directives()
         if kind == SECRET:
-            # The password and the secret may have had the same value. A login that equals
-            # `requirepass` then follows changes of the password, not of the secret.
+            # The password and the cluster secret may have had the same value. A directive such as
+            # `masterauth` that equals `requirepass` then follows the password, not the secret.
             names = [name for name in names if config.text(name) != config.text("requirepass")]
             names.append("cluster-secret")
         passwords = self._hash_passwords() if kind == PASSWORD else set()
@@ -227,6 +230,9 @@ class CredentialRotation(Component):
     )
     def credentials(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Advance a change of credentials to the given stage, or report the last change.
+
+        In stage ADD the server accepts both the old and the new password or secret, in USE it also
+        logs in to others with the new one, and in RETIRE it accepts only the new one.
 
         The report has the stage, the new value and the hashes of all known values. Sentinels and
         routers report only the stage, since a weak password can be recovered from its hash. CHECK

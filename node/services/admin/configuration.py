@@ -30,7 +30,7 @@ GROUP.container("config", since="2.0.0", summary="A container for server configu
 MAX_CACHED_REPLIES: Final = 64
 MAX_CACHED_REPLY_BYTES: Final = 32 * 1024
 
-# The only directives that an application may set under `protected-control`. `busy-reply-threshold`
+# The only directives that a non-operator may set under `protected-control`. `busy-reply-threshold`
 # and `maxmemory-clients` are excluded, because they decide whether a busy server answers sentinels,
 # and whether it disconnects them. `masterauth` is ignored under `protected-control`, but is allowed
 # because the usual procedures for changing a Redis password set it.

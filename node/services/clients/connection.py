@@ -160,8 +160,8 @@ class Connections(Component):
         if is_protected and not secret:
             raise ConfigError("protected-control needs a cluster-secret. Set one.")
         secrets = [secret, config.raw_bytes("cluster-previous-secret")] if secret else []
-        # If `requirepass` is also the secret of the cluster bus, clients that log in with it remain
-        # the default user, and do not become the operator user.
+        # Logging in with the cluster secret makes a client the operator user. But without
+        # `protected-control`, a secret that equals `requirepass` logs in as the default user.
         ordinary = b"" if is_protected else config.raw_bytes("requirepass")
         self._users.set_secrets([each for each in secrets if each and each != ordinary])
         self._users.requirepass = config.raw_bytes("requirepass")
@@ -295,7 +295,7 @@ class Connections(Component):
     def hello(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Apply all of HELLO's options, or none if one is rejected, and describe the server.
 
-        For the option PROXY, see `engine/proxies.py`.
+        Routers send the option PROXY, a Sentrio extension (see `engine/proxies.py`).
         """
         protocol = ctx.protocol
         if len(argv) > 1:
@@ -373,8 +373,8 @@ class Connections(Component):
     def echo(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the message.
 
-        In the AOF and the replication stream, ECHO may also carry a change to one of
-        ``Keyspace.logged_states``. That change is then replayed.
+        In the AOF and the replication stream, ECHO may also carry a change to server state other
+        than keys (``Keyspace.logged_states``). That change is then replayed.
         """
         if ctx.is_replaying and ctx.caller is None:
             name, _, entry = argv[1].partition(b":")

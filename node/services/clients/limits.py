@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 
 # The lowest effective `maxmemory-clients` in bytes. Less would leave no room for any client.
 MIN_LIMIT_BYTES: Final = 128 * 1024
-# With more connections than this, the server never enters idle mode. Deciding whether it may would
-# require scanning every connection for unsent output.
+# With more connections than this, the server never slows its periodic work when it is idle.
+# Deciding whether that is safe would require scanning every connection for unsent output.
 MAX_IDLE_CONNECTIONS: Final = 100
 # The minimum number of clients checked in a tick.
 MIN_CLIENTS_PER_TICK: Final = 5

@@ -137,8 +137,8 @@ class Pause(Component):
 
     def _may_write(self, session: Session, command: Command, argv: list[bytes]) -> bool:
         if command.name == b"publish" and argv[1] == HELLO_CHANNEL:
-            # CLIENT PAUSE lets a sentinel's hello through. Otherwise the sentinel's PING would wait
-            # behind the hello, and the resulting failover would end the pause. The pauses for a
+            # CLIENT PAUSE WRITE lets a sentinel's hello through. Otherwise the sentinel's PING
+            # would wait behind the hello, and the sentinel would start a failover. The pauses for a
             # failover or a shutdown do hold the hello, because they need a constant replication
             # offset.
             return self.holds(BY_FAILOVER) or self.holds(BY_SHUTDOWN)

@@ -91,13 +91,13 @@ class ScriptUsage:
 
 
 class CoreStats:
-    """Collects the core's sections of INFO, and samples the rates in them.
+    """Collects INFO's general sections (Server, Clients, Stats etc.), and samples their rates.
 
-    ``mode`` is ``redis_mode``. ``run_id`` identifies this run of the server: 40 hexadecimal digits,
-    new at each start. ``count_replicated`` returns the bytes received from masters and the bytes
-    sent to replicas, on a server that has replication. With ``counts_listed_keys``, the keyspace
-    section leaves out the keys that another shard counts, as DBSIZE does, so that a router can add
-    up the shards' counts.
+    ``mode`` is the value of the field ``redis_mode``. ``run_id`` identifies this run of the server:
+    40 hexadecimal digits, new at each start. ``count_replicated`` returns the bytes received from
+    masters and the bytes sent to replicas, on a server that has replication. With
+    ``counts_listed_keys``, the keyspace section leaves out the keys that another shard counts, as
+    DBSIZE does, so that a router can add up the shards' counts.
     """
 
     __slots__ = (
@@ -156,7 +156,7 @@ class CoreStats:
         self._idle_ns = thread_time_ns()
 
     def sample(self, now_ns: int) -> None:
-        """Sample the counters, at most ten times a second. The periodic work calls this."""
+        """Sample the counters for the rates, at most ten times a second. Called on each tick."""
         # Ticks may be slightly early, so accept one after 90% of the period.
         if now_ns - self._sampled_ns < PERIOD_NS * 9 // 10:
             return
@@ -178,7 +178,11 @@ class CoreStats:
         self._ports = None
 
     def _prepare_constants(self) -> None:
-        """Build the fields that change only with the configuration, in three parts."""
+        """Build the Server section's fields that change only with the configuration.
+
+        They are kept in three lists, because :meth:`collect_server` puts changing fields between
+        them.
+        """
         config = self._config
         ports = self._ports = self._server.ports
         supervised = config.text("supervised")
@@ -260,7 +264,7 @@ class CoreStats:
         return len(engine.sessions), waits, self._config.snapshot
 
     def collect_counts(self) -> Fields:
-        """Return the counters that must be current, because a client may check them at once."""
+        """Return the Stats counters that must not be cached, since a client may expect a change."""
         engine = self._engine
         traffic = self._hub.statistics
         keys = engine.keyspace.statistics
@@ -469,7 +473,7 @@ class MemoryStats:
         ]
 
     def note_peak(self) -> None:
-        """Update the peak. The periodic work calls this."""
+        """Update the peak memory usage. Called on each tick."""
         engine = self._engine
         buffers = engine.client_stats.clients_memory + engine.client_stats.replicas_memory
         used = engine.keyspace.used_memory + buffers + sum(engine.command_log.measure_backlog())

@@ -172,8 +172,8 @@ class Debugging(Component):
             server.engine.guards.protective.append(self._protect)
         self._help_lines = list(HELP)
         self._leaked: list[bytes] = []
-        # By name: the minimum and maximum number of arguments (including DEBUG and the name), and
-        # the handler.
+        # For each subcommand's name: the minimum and maximum number of arguments (including DEBUG
+        # and the name), and the handler.
         self._subcommands: dict[bytes, tuple[int, int, Subcommand]] = {
             b"assert": (2, 2, self._crash),
             b"client-eviction": (2, 2, self._client_eviction),
@@ -514,7 +514,7 @@ def _parse_delay(argv: list[bytes]) -> float:
 
 
 def _list_elements(db: Database, key: bytes, encoding: str) -> list[object]:
-    """Return the elements of the value at ``key``. Raises ReplyError for another encoding."""
+    """Return the elements of the value at ``key``. Raises ReplyError unless it has ``encoding``."""
     value = db.stored(key)
     if value is None:
         raise ReplyError(NO_SUCH_KEY)

@@ -71,8 +71,9 @@ class HotKeys(Component):
         self._started = 0  # Unix milliseconds
         self._duration = 0  # milliseconds from start to stop, once it is stopped
         self._end_ns = 0  # when to stop, in monotonic nanoseconds; 0: never
-        # While tracking is active, the meter's `spent_ns` when tracking started. After tracking has
-        # stopped, how much `spent_ns` grew during tracking.
+        # The overhead of tracking is derived from `engine.meter.spent_ns`, the total time spent
+        # measuring commands. While tracking is active, this is that total at the start. Afterwards,
+        # it is how much the total grew during tracking.
         self._spent_ns = 0
         self._times = (0.0, 0.0)  # the processor time at the start, see process_times()
 

@@ -1,4 +1,4 @@
-"""The INFO command, and the sections of INFO that belong to the core.
+"""The INFO command, and its general sections, such as Server, Clients and Stats.
 
 Fields, names and formats are those of Redis 7.2 (``genRedisInfoString`` in server.c). A field about
 a feature that this server lacks has the value that Redis reports when the feature is unused.
@@ -40,13 +40,14 @@ class CachedInfo:
     ) -> None:
         self.wanted = wanted
         self.text = text
-        self.executed = executed  # the command count, including the last INFO from this cache
+        # The server's count of executed commands, including the last INFO served from this cache.
+        self.executed = executed
         self.state = state  # the result of `Information._state` when the text was cached
         self.until_ns = until_ns
 
 
 class Information(Component):
-    """The INFO command and the core's sections."""
+    """The INFO command, and its general sections (:class:`CoreStats`)."""
 
     def __init__(
         self,
@@ -59,7 +60,8 @@ class Information(Component):
         super().__init__(server.engine)
         self._hub = server.hub
         self.stats = CoreStats(server, mode, count_replicated)
-        # The sections that a sentinel offers, in lower case. None: all sections of all components.
+        # On a sentinel, the lower-case names of the only sections that INFO shows. None on other
+        # servers, which show the sections of all components.
         self.offered = offered
         self._formatter: InfoFormatter | None = None
         self._cached: CachedInfo | None = None

@@ -159,8 +159,8 @@ class KeyCosts:
     ) -> None:
         """Add a command that took ``duration_ns`` to the costs of its keys.
 
-        Like Redis, ignore commands that have blocked, and those that scripts call, unless the
-        script is part of a transaction.
+        ``request`` and ``reply`` are sizes in bytes. Like Redis, ignore commands that have blocked,
+        and those that scripts call, unless the script is part of a transaction.
         """
         wait = session.blocked
         if wait is not None and wait.argv is argv and command.flags & BLOCKING:

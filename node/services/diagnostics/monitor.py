@@ -32,7 +32,7 @@ GROUP: Final = Group("server")
 
 
 class Monitor(Component):
-    """The MONITOR command, its clients, and the observer that sends them executed commands."""
+    """The MONITOR command, which sends each executed command to the monitoring clients."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
@@ -90,7 +90,9 @@ class Monitor(Component):
 
 
 def _is_hidden_from_routers(session: Session) -> bool:
-    if not session.id:  # a script's command, or an effect of a transaction over several slots
+    # A session without an ID executes a script's commands, or applies the changes of a transaction
+    # over several slots.
+    if not session.id:
         return session.info.name == ROUTER_NAME
     return is_internal(session)
 

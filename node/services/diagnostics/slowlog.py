@@ -91,9 +91,10 @@ class ThresholdLog:
         self._next_id = 0
 
     def add(self, session: Session, argv: list[bytes], value: int, now: float) -> None:
-        """Log a command if ``value`` is large enough, and delete the oldest entries.
+        """Log a command if ``value`` reaches the threshold, and trim the log to ``max_entries``.
 
-        As in Redis, lowering the maximum length takes effect only here.
+        ``value`` is the command's duration or size. As in Redis, lowering ``max_entries`` deletes
+        nothing until this method is next called.
         """
         if self.threshold < 0 or not self.max_entries:
             return
@@ -134,7 +135,7 @@ class ThresholdLog:
 
 
 class SlowLog(Component):
-    """The commands SLOWLOG and COMMANDLOG, and the three logs."""
+    """SLOWLOG and COMMANDLOG, with the logs of slow commands, large requests and large replies."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
@@ -163,8 +164,9 @@ class SlowLog(Component):
         engine.observers.observe_slow(
             self._add_slow, None if self.slow.threshold < 0 else self.slow.threshold * 1000
         )
-        # A low threshold requires measuring every command. For a higher one, the meter reports only
-        # the requests or replies that exceed `large_request` or `large_reply`.
+        # With a low size threshold, the meter must measure and report every command. With a higher
+        # threshold, it reports only the requests or replies that exceed `meter.large_request` or
+        # `meter.large_reply`.
         measures_requests = 0 <= self.requests.threshold < MIN_LARGE_REQUEST_BYTES
         measures_replies = 0 <= self.replies.threshold < MIN_LARGE_REPLY_BYTES
         meter.observe(self._add_request, measures_requests)

@@ -1,6 +1,7 @@
 """A graph of numbers in text: a column for each, with a vertical label below it.
 
-It looks like LATENCY GRAPH in Redis: four rows, three heights per row, 80 columns per strip.
+It looks like LATENCY GRAPH in Redis: four rows, three heights per row. A wider graph is wrapped
+into strips of 80 columns.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ STEM: Final = "|"
 
 
 def draw(values: Sequence[int], labels: Sequence[str]) -> str:
-    """Return a graph of ``values`` with their ``labels``. Empty lines separate strips."""
+    """Return a graph of ``values`` with their ``labels``, wrapped after every COLUMNS values."""
     low = min(values)
     span = max(values) - low or 1
     steps = ROWS * len(TOPS)

@@ -162,7 +162,7 @@ def unlink(ctx: Session, argv: list[bytes]) -> Reply:
 
 
 def _move_value(source: Database, name: bytes, target: Database, new: bytes) -> None:
-    """Move the value at ``name``, with its deadline and its access clock, to ``new``."""
+    """Move the value at ``name``, with its expiry time and its LRU or LFU clock, to ``new``."""
     clock = source.clock(name)
     deadline = source.deadline(name)
     value = source.take(name)
@@ -384,8 +384,9 @@ def random_key_command(ctx: Session, argv: list[bytes]) -> Reply:
         name = random_listed_key(db)
         if name is None or db.peek(name) is not None:
             return name
-        # A lookup deletes an expired key, except on a replica. A replica may have only expired
-        # keys, so after many tries an expired key is returned.
+        # The lookup has deleted the expired key, unless expiry is inhibited, as on a replica. If
+        # all keys there are expired, the loop would never end. So after many tries, return an
+        # expired key.
         tries -= 1
         if tries <= 0 and not db.may_expire(name):
             return name

@@ -86,7 +86,7 @@ class Expiration(Component):
             self._due.set()
 
     def idle_time(self) -> float:
-        # The node is not idle while any key has an expiry time, whatever its role.
+        # The node is not idle while any key has an expiry time, even if the node is a replica.
         databases = self.engine.keyspace.databases
         busy = any(map(_may_expire, databases))
         return 0.0 if busy else MAX_IDLE_SECONDS
@@ -98,7 +98,7 @@ class Expiration(Component):
         )
 
     async def run(self) -> None:
-        """Run an expiry cycle whenever one is due, and fast cycles if it runs out of time."""
+        """Run an expiry cycle whenever one is due, then :meth:`_run_fast` if it ran out of time."""
         while True:
             await self._due.wait()
             self._due = trio.Event()
@@ -112,7 +112,7 @@ class Expiration(Component):
     async def _run_cycle(self) -> Database | None:
         """Delete expired keys until few are left, or the cycle's time budget is used up.
 
-        Returns the current database if there is more to do, otherwise None.
+        Returns the database in which the time ran out, or None if the cycle has finished.
         """
         keyspace = self.engine.keyspace
         databases = keyspace.databases
@@ -141,7 +141,10 @@ class Expiration(Component):
         return unfinished
 
     async def _run_fast(self, db: Database) -> None:
-        """Work in single slices until the next cycle is due, or few expired keys are left."""
+        """Expire keys in time slices with short pauses, until the next regular cycle is due.
+
+        The work stops early once few expired keys are left.
+        """
         until = trio.current_time() + self._interval
         more = True
         while more and trio.current_time() < until:
@@ -156,7 +159,8 @@ class Expiration(Component):
         Returns whether there is more to do.
         """
         if not self._may_work():
-            # Between two slices, clients may be paused or the server may become a replica.
+            # Since the previous slice, clients may have been paused, or the server may have become
+            # a replica.
             return False
         engine = self.engine
         engine.refresh()
@@ -184,8 +188,8 @@ class Expiration(Component):
     def expire_slice(self, db: Database, until: int, acceptable: float) -> bool:
         """Delete some expired keys of ``db``. Return whether it is worth continuing at once.
 
-        ``until`` is in monotonic nanoseconds. ``acceptable`` is the share of expired keys, among
-        those examined, that may remain.
+        ``until`` is the time to stop, in monotonic nanoseconds. ``acceptable`` is the share of
+        expired keys, among those examined, that may remain.
         """
         clock = self.engine.clock
         now = db.keyspace.now

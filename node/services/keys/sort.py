@@ -91,7 +91,8 @@ def find_patterns(argv: list[bytes]) -> list[SortPattern]:
 def select_unsorted(argv: list[bytes]) -> list[bytes]:
     """Return the ASC, DESC and LIMIT options of a SORT that has a LIMIT but does not sort.
 
-    These options determine which elements are selected. Any other SORT gives an empty list.
+    These options determine which elements are selected. For any other SORT, the result is an empty
+    list.
 
     >>> select_unsorted(b"SORT ids BY nosort GET name:* DESC LIMIT 0 9".split())
     [b'desc', b'limit', b'0', b'9']
@@ -275,7 +276,10 @@ def _select(ctx: Session, name: bytes, options: SortOptions) -> list[bytes]:
 
 
 def _look_up(ctx: Session, elements: list[bytes], options: SortOptions) -> Reply:
-    """Return the values of all GET patterns for each element, or OVERSIZED."""
+    """Return the values of all GET patterns for each element.
+
+    Returns the error OVERSIZED instead if the reply would reach the client's size limit.
+    """
     limit = ctx.engine.output_limits.find_reply_limit(ctx)
     values: list[Reply] = []
     size = 0
@@ -315,7 +319,7 @@ def _sort(ctx: Session, argv: list[bytes], *, stores: bool) -> Reply:
 
 
 def _find_keys(argv: Sequence[bytes]) -> list[tuple[int, tuple[str, ...]]]:
-    """Return the key to sort, and the key of the last STORE."""
+    """Return the positions and access flags of the key to sort and of the last STORE's key."""
     found: list[tuple[int, tuple[str, ...]]] = [(1, ("RO", "access"))]
     store = 0
     args = ArgumentCursor(list(argv), 2)

@@ -119,7 +119,7 @@ class CandidatePool:
         return best
 
     def _take_best(self) -> Candidate | None:
-        """Remove and return the best candidate that has not been used or changed meanwhile."""
+        """Remove and return the best candidate not used or changed since it was sampled."""
         while self._pool:
             best = self._pool.pop()
             db, key = best.db, best.key

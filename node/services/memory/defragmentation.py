@@ -44,8 +44,8 @@ class Defragmentation(Component):
         self._due = trio.Event()
         self._effort = 0  # percentage of the time to spend; 0 unless a pass is due or running
         self._is_requested = False  # MEMORY PURGE has requested a pass
-        # The wasted bytes (0 unless the last pass was futile) and `used_memory` at the start of the
-        # last pass.
+        # The wasted bytes and `used_memory` at the start of the last pass. `_futile_waste` is 0
+        # unless that pass was futile, meaning that it reduced the waste by less than MIN_GAIN.
         self._futile_waste = 0
         self._futile_used = 0
         self._retry_ns = 0
@@ -126,7 +126,7 @@ class Defragmentation(Component):
         keyspace.statistics.defrag_effort = keyspace.statistics.current_defrag_ns = 0
         self._effort = 0
         self._is_requested = False
-        free_spare_slabs()  # spare slabs would count as wasted memory
+        free_spare_slabs()  # the allocator's empty spare slabs would count as wasted memory
         is_futile = is_complete and measure_heap().unused > waste * (1 - MIN_GAIN)
         self._futile_waste, self._futile_used = waste if is_futile else 0, used
         self._retry_ns = clock.monotonic_ns() + MIN_RETRY_NS + RETRY_FACTOR * spent_ns

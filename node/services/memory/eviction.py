@@ -50,7 +50,10 @@ NOTHING_EVICTABLE: Final = 2  # usage exceeds the limit, and the policy finds no
 
 
 def buffers_memory(engine: Engine) -> int:
-    """Remeasure some clients, and return the buffer bytes that count towards maxmemory."""
+    """Return the bytes of client buffers and replication backlog that count towards maxmemory.
+
+    Each call measures only some of the clients again.
+    """
     engine.client_stats.recount_some(CLIENTS_PER_TICK)
     return engine.client_stats.clients_memory + engine.command_log.measure_backlog()[0]
 
@@ -65,7 +68,8 @@ class Eviction(Component):
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
-        self._engine = server.engine  # compiled code would look up `self.engine` by name
+        # Faster in compiled code than the inherited `self.engine`, which is looked up by name.
+        self._engine = server.engine
         self._config = server.config
         self._candidates = CandidatePool(server.engine.keyspace, "noeviction")
         self._misses = 0
@@ -73,7 +77,7 @@ class Eviction(Component):
         self.limit = 0
         self._time_limit = 0  # nanoseconds for the evictions of one command
         self._buffers_memory = 0  # bytes, as of the last tick
-        self._work = trio.Event()  # set when a command has left evictions to the task
+        self._work = trio.Event()  # wakes the background task (`run`) to evict keys
         self.exceeded_since = 0
         self.exceeded_ns = 0
         server.config.on_change(
@@ -153,7 +157,7 @@ class Eviction(Component):
     def tick(self, now_ns: int) -> None:
         """Measure the clients' buffers, and wake the eviction task if usage exceeds the limit.
 
-        The check before each command reuses this measurement.
+        :meth:`guard`, which runs before each command, reuses this measurement.
         """
         if not self.limit:
             return

@@ -48,7 +48,7 @@ class LazyFree(Component):
             await trio.lowlevel.checkpoint()
 
     def free_slice(self) -> None:
-        """Free elements of the trash for one slice of time."""
+        """Free elements of deleted values (the keyspace's trash) for one slice of time."""
         keyspace = self.engine.keyspace
         clock = self.engine.clock
         now = clock.monotonic_ns()

@@ -43,9 +43,11 @@ class PageRelease(Component):
     def tick(self, now_ns: int) -> None:
         usage = measure_heap()
         if usage.active > self._last.active + MIN_GROWTH_BYTES:
-            free_spare_slabs()  # a growing array leaves a spare slab in each size class
-        # Pages freed by defragmentation are released at once. They lie between other slabs, and
-        # seldom fit the next request.
+            # A growing array leaves an empty slab behind in each size class that it outgrows.
+            free_spare_slabs()
+        # If defragmentation has moved blocks, release the free pages at once instead of after two
+        # ticks. The pages that it frees lie between other slabs, and seldom fit the next
+        # allocation.
         has_moved = usage.hits != self._last.hits
         is_busy = usage.dirty != self._last.dirty and not has_moved
         floor = BUSY_RETAINED_BYTES if is_busy else MIN_RETAINED_BYTES

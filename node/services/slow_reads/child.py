@@ -35,7 +35,7 @@ MAX_REPORT_BYTES: Final = 16 * 1024
 
 
 class ReadChild(Protocol):
-    """The parent's handle on the child of a slow read. The simulation has its own version."""
+    """The parent's handle on the child of a slow read. The test simulator has its own version."""
 
     def watch(self, on_readable: Callable[[], None] | None) -> None:
         """Call ``on_readable`` whenever :meth:`read` is ready. Pass None to stop watching."""
@@ -47,7 +47,7 @@ class ReadChild(Protocol):
         """
 
     def read_report(self) -> ChildReport | None:
-        """Return the report after the end of the reply, or None if the child has died."""
+        """Return the read's outcome once the reply has ended, or None if the child has died."""
 
     def close(self) -> None:
         """Kill the child without waiting for it. Only :meth:`reap` may be called afterwards."""
@@ -142,6 +142,7 @@ def _run(work: Work, parent: int, reply: int, report: int) -> NoReturn:
         if os.getppid() == parent:
             result = work(partial(SYSTEM_FILES.write_all, reply))
             os.write(report, marshal.dumps(tuple(result)))
-            os.close(reply)  # exiting would close the pipe only after releasing all memory
+            # Close the pipe now, since exiting would close it only after releasing all memory.
+            os.close(reply)
     finally:
         os._exit(0)

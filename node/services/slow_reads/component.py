@@ -71,7 +71,8 @@ class SlowReads(Component):
         self._max_children = 0
         self._max_memory = 0
         self._running: dict[Relay | Computation, None] = {}
-        self._tickets: dict[bytes, Relay] = {}  # the running reads that no proxy has claimed yet
+        # The running reads whose replies no proxy has claimed yet (`claim`), by ticket.
+        self._tickets: dict[bytes, Relay] = {}
         # The queue of reads that wait for a child. The value tells whether CLIENT CACHING applies
         # to the read.
         self._waiting: dict[Wait, bool] = {}
@@ -112,7 +113,9 @@ class SlowReads(Component):
         if connection is None or connection.session is not session:
             return False
         if session.blocked is not None and session.blocked not in self._waiting:
-            return False  # a blocked XREAD is running inside the command that added the entries
+            # This is a blocked XREAD, which is being served from within the command that added its
+            # entries.
+            return False
         return self.is_worthwhile(cost_ns)
 
     def has_room(self) -> bool:
@@ -159,7 +162,8 @@ class SlowReads(Component):
     ) -> Reply:
         """Fork a child for a proxy's read, and return the ticket for claiming the reply.
 
-        Returns CROWDED if no child is available, or None if the fork fails.
+        The proxy passes the ticket to :meth:`claim` on another connection. Returns CROWDED if no
+        child is available, or None if the fork fails.
         """
         if not self.has_room():
             return CROWDED
@@ -307,10 +311,11 @@ class SlowReads(Component):
         engine.refresh()
         engine.resume(wait)
         if engine.keyspace.pending:
-            engine.propagation.settle_background()  # a pre-command check deleted an expired key
+            # Propagate the deletion of any expired key that was found before the command ran.
+            engine.propagation.settle_background()
         if wait in self._waiting:
-            # The entries that XREAD had found are gone. Run it again, so that it blocks on its
-            # streams instead of in this queue.
+            # The read is still queued, so it is an XREAD whose entries were deleted while it waited
+            # for a child. Run it again, so that it blocks on its streams instead of in this queue.
             engine.blocking.cancel(wait)
             assert session.retry is not None
             session.retry(wait.argv)
@@ -365,7 +370,7 @@ class SlowReads(Component):
         self._limit_messages(connection.session)
 
     def _limit_messages(self, session: Session) -> None:
-        """Apply client-output-buffer-limit to the messages deferred behind a slow read."""
+        """Apply client-output-buffer-limit to push messages that wait for a slow read's reply."""
         size = sum(map(len, session.deferred))
         if size and session.close is not None:
             if self.engine.output_limits.reaches_hard_limit(session, size):

@@ -44,9 +44,9 @@ def execute(
 ) -> ChildReport:
     """Run a read, and write its reply. ``seed`` is for random choices. Raises OSError.
 
-    The parent has already deleted expired keys, recorded the access and sent the events. The
-    settings that this function changes are restored afterwards, because in the simulator the child
-    is not a separate process.
+    The parent has already deleted expired keys, updated the keys' access times and sent the
+    keyspace events. The settings that this function changes are restored afterwards, because in the
+    simulator the child is not a separate process.
     """
     engine = session.engine
     keyspace, offloading, clock = engine.keyspace, engine.offloading, engine.clock

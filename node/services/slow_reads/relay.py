@@ -5,9 +5,9 @@ with the reply. A tracking invalidation must follow the reply in any case, becau
 the data from before the change.
 
 **Synchronous replication.** At the fork, an empty placeholder is added to ``Session.out`` and is
-marked like any reply that has read data. The hub holds the placeholder until the data as of the
-fork is committed, or replaces it with an error. The first chunk is sent only after the hub has let
-the placeholder through unchanged.
+marked like any reply that has read data. The hub, which writes to the clients' sockets, holds the
+placeholder until the data as of the fork is committed, or replaces it with an error. The first
+chunk is sent only after the hub has let the placeholder through unchanged.
 """
 
 from __future__ import annotations
@@ -87,8 +87,9 @@ class Relay:
         self._on_end = on_end
         self._wait: Wait | None = None
         self._has_ended = False
-        # The output list that holds the reply's empty placeholder, and the placeholder's index.
-        # None once the hub has let the placeholder through (see the module's docstring).
+        # An empty placeholder stands for the reply in the client's output until the data that was
+        # read is committed (see the module's docstring). This is the output list and the
+        # placeholder's index in it, or None once the placeholder has been sent.
         self._place: tuple[list[bytes], int] | None = None
         # The latest chunk is held until the next chunk arrives, so that the client cannot have the
         # complete reply before the read has ended.
@@ -125,7 +126,10 @@ class Relay:
         self.child.watch(self._pump)
 
     def _is_replaced(self) -> bool:
-        """Return whether the reply's placeholder has been replaced with an error."""
+        """Return whether synchronous replication has replaced the reply with an error.
+
+        The error takes the place of the empty placeholder that :meth:`attach` has queued.
+        """
         return self._place is not None and any(self._place[0][self._place[1] :][:1])
 
     def _must_wait(self, session: Session) -> bool:
@@ -187,8 +191,8 @@ class Relay:
         self._has_ended = True
         engine = self._engine
         self._on_end(self)
-        # An oversized reply does not count as a failed call. An error that has replaced the
-        # placeholder has already been counted.
+        # An oversized reply does not count as a failed call. If synchronous replication has
+        # replaced the reply with an error, that error has already been counted.
         outcome = STREAMED if reply is OVERSIZED or self._is_replaced() else reply
         engine.count_failure(self.command, outcome)
         engine.count_call(self.session, self.command, self.argv, duration_ns, outcome)
@@ -205,8 +209,9 @@ class Relay:
         if self._is_replaced():
             reply = NO_REPLY
         elif self._place is not None and (session.out or not session.no_pending_replies):
-            # Put the reply in the placeholder instead of appending it. The hub may still replace
-            # the placeholder with an error, and the request would then get two replies.
+            # Put the reply in the empty placeholder that `attach` has queued. Synchronous
+            # replication may still replace the placeholder with an error. If the reply were
+            # appended instead, the request would then get two replies.
             self._place[0][self._place[1]] = encode(reply, session.protocol)
             reply = NO_REPLY
         engine.blocking.end(wait, reply)

@@ -90,7 +90,7 @@ class TrackingOptions:
 
     @property
     def mode(self) -> int:
-        """The mode that the options choose (TRACK_...)."""
+        """The tracking mode that the options select, as one of the TRACK_ constants."""
         if self.is_bcast:
             return TRACK_PREFIXES
         if self.is_optin:
@@ -119,7 +119,7 @@ class Tracking(Component):
         self._hub = server.hub
         self._config = server.config
         self.invalidations = Invalidations(self.engine)
-        self._trackers = 0  # connected clients with a tracker
+        self._trackers = 0  # the number of connected clients that have ever turned tracking on
         self.engine.observers.reads.append(self.invalidations.note_read)
         self._config.on_change("tracking-table-max-keys", self._configure)
         self._configure()
@@ -193,8 +193,8 @@ class Tracking(Component):
     def _stop(self, session: Session, tracker: TrackingClient) -> None:
         """Turn tracking off for a client.
 
-        The keys that the client has read stay in the table until it disconnects, in case it turns
-        tracking on again.
+        The keys that the client has read stay in the tracking table until it disconnects, in case
+        it turns tracking on again.
         """
         for text in tracker.prefixes:
             self.invalidations.prefixes.unfollow(text, tracker)

@@ -151,7 +151,7 @@ class Invalidations(KeyspaceObserver):
                 self._send(tracker, content)
 
     def broadcast(self) -> None:
-        """Send BCAST clients the keys that have changed in this batch."""
+        """Send BCAST clients the keys that have changed since the last broadcast."""
         for prefix in self.prefixes.take_changed():
             changed = prefix.changed
             prefix.changed = {}
@@ -206,7 +206,10 @@ def _encode_keys(keys: list[bytes]) -> bytes:
 
 
 def _wake(prefix: Prefix) -> None:
-    """Wake the hub, so that it runs :meth:`Invalidations.broadcast` as one of its barriers."""
+    """Wake the server's I/O loop, so that it calls :meth:`Invalidations.broadcast`.
+
+    Waking the session of any one of the prefix's subscribers is enough.
+    """
     for tracker in prefix.followers:
         session = tracker.session
         if session is not None and session.wake is not None:

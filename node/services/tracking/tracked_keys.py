@@ -45,7 +45,8 @@ class TrackedKeys:
         self._trackers: list[TrackingClient] = []  # indexed by tracker number
         self._free: list[int] = []  # tracker numbers that can be reused
         self._disconnected: list[TrackingClient] = []  # disconnected since the current sweep began
-        self._sweeping: list[TrackingClient] = []  # the trackers that the current sweep removes
+        # The disconnected clients that `sweep` is removing.
+        self._sweeping: list[TrackingClient] = []
         self._cursor = 0  # the sweep's scan cursor; 0 if no sweep is running
         self._discarded: list[Table[Readers]] = []  # discarded tables, freed incrementally
 
@@ -71,7 +72,10 @@ class TrackedKeys:
         return tracker
 
     def leave(self, tracker: TrackingClient) -> None:
-        """Mark a client as disconnected. Its number is reused after the next full sweep."""
+        """Mark a client as disconnected.
+
+        Its tracker's number is reused once :meth:`sweep` has removed the client from all keys.
+        """
         tracker.session = None
         self._disconnected.append(tracker)
 
@@ -157,7 +161,11 @@ class TrackedKeys:
         return not (self._discarded or self._sweeping or self._disconnected)
 
     def sweep(self, count: int) -> None:
-        """Free about ``count`` discarded keys, or purge disconnected clients from as many keys."""
+        """Do one step of cleanup, on about ``count`` keys.
+
+        The keys that :meth:`clear` has discarded are freed first. After that, disconnected clients
+        are removed from the readers of the tracked keys.
+        """
         if self._discarded:
             self._discarded[-1].drain(count)
             if not self._discarded[-1].count:

@@ -49,7 +49,7 @@ EXPIRING_FIELD_MARKER: Final = b"!!hexpire!!"
 
 
 def load(source: RdbInput, rdb_type: int, limits: Limits) -> Hash | ValueReader:
-    """Load a value stored as a single blob, or return an incremental reader for its elements."""
+    """Load a hash stored as a single blob, or else return an incremental reader for its fields."""
     if rdb_type == HASH_LISTPACK:
         return _from_pairs(limits, decode_listpack(source.read_string()))
     if rdb_type == HASH_ZIPLIST:
@@ -78,7 +78,7 @@ def _from_pairs(limits: Limits, entries: list[bytes]) -> Hash:
 
 
 def _from_triples(limits: Limits, entries: list[bytes]) -> Hash:
-    """Return a hash of fields, values and deadlines. A deadline of 0 means none."""
+    """Build a hash from a flat list of (field, value, deadline) triples. Deadline 0 means none."""
     if len(entries) % 3:
         raise ValueError("Hash with a field without a value or an expiry")
     pairs: list[bytes] = []
@@ -191,8 +191,8 @@ def mix_value(digest: int, value: Hash) -> int:
 def read_part(value: Hash, part: Part) -> list[bytes]:
     names = part.names
     if names is None:
-        # Skip a hash that has expired fields, because the replica may have received it without
-        # them.
+        # This is the master, which chooses the fields to compare with its replica. Skip a hash that
+        # has expired fields, because the replica may have received the hash without them.
         if value.expired_fields(part.now, 1):
             return []
         part.next_cursor, names = value.scan(part.cursor, part.count)

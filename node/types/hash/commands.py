@@ -380,8 +380,8 @@ def hgetall(ctx: Session, argv: list[bytes]) -> Reply:
 def _read_batches(value: Hash) -> Iterator[Reply]:
     fields = value.fields
     step = BATCH_BYTES * fields.size // value.memory
-    # If an average bucket exceeds BATCH_BYTES, encoding whole buckets at once would take too much
-    # memory.
+    # `step` is the number of hash buckets per batch, or 0 if an average bucket exceeds BATCH_BYTES.
+    # Encoding such buckets whole would take too much memory.
     if not step:
         yield from join_buckets(fields.entries, fields.size)
         return

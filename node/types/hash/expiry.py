@@ -19,7 +19,9 @@ FIELDS_PER_STEP: Final = 64
 
 def delete_expired(db: Database, key: bytes, value: Hash, fields: list[bytes]) -> None:
     """Delete expired fields of the hash at ``key``, and the key if no field is left."""
-    db.keep(key)  # save the key in the undo log, since a read command has not done so
+    # Save the key for a possible rollback. The engine does that only for keys that a command
+    # declares as written, and the caller may be a read command.
+    db.keep(key)
     db.keyspace.statistics.expired_fields += len(fields)
     for field in fields:
         value.delete(field)

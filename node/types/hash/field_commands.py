@@ -82,7 +82,7 @@ class _FieldSyntax:
         self.start = start
         self.width = width
         self.conditions = conditions
-        self.conflict_error = conflict_error  # for conflicting conditions
+        self.conflict_error = conflict_error  # the error for conflicting conditions
         self.ttl_keyword = ttl_keyword
         self.count_error = count_error
         self.no_field_error = no_field_error
@@ -111,7 +111,7 @@ _HSETEX: Final = _FieldSyntax(
 class _FieldOptions:
     """The parsed options and fields of a command, which may come in any order.
 
-    condition        one of the syntax's conditions, or empty
+    condition        NX, XX, GT, LT, FNX or FXX in lower case, or empty
     key_condition    Valkey's NX or XX for HSETEX, which applies to the key, or empty
     has_ttl_keyword  whether PERSIST or KEEPTTL was given
     deadline         the expiry time in Unix milliseconds, or None
@@ -191,7 +191,9 @@ def _parse_deadline(ctx: Session, text: bytes, unit: int) -> int:
     deadline = to_deadline(amount, unit, ctx.now)
     if deadline > MAX_DEADLINE_MS:
         if not ctx.db.keyspace.expiring:
-            return MAX_DEADLINE_MS  # clamp a replayed command, since Valkey allows later deadlines
+            # The command may come from a master or an AOF, so clamp the deadline instead of
+            # failing. Valkey allows later deadlines.
+            return MAX_DEADLINE_MS
         raise expiry_error(ctx)
     return deadline
 
@@ -345,8 +347,8 @@ def hpersist(ctx: Session, argv: list[bytes]) -> Reply:
     fields = _parse_fields(argv)
     if value is None:
         return [MISSING] * len(fields)
-    # Do not treat fields as expired during a replay. They were still live when the command
-    # originally ran.
+    # Do not treat fields as expired if the command comes from the master or the AOF. They were
+    # still live when the command originally ran.
     is_replayed = db.keyspace.expiry_inhibitors & EXPIRED_KEYS_VISIBLE
     replies: list[Reply] = []
     current: list[bytes] = []
@@ -363,7 +365,8 @@ def hpersist(ctx: Session, argv: list[bytes]) -> Reply:
     if count:
         _record_change(db, argv[1], value, b"hpersist", count)
         if len(current) < len(fields):
-            # Propagate without the expired fields. A replay would otherwise revive them.
+            # Propagate without the expired fields. A replica or an AOF replay would otherwise
+            # remove their TTLs, and so revive them.
             ctx.propagate([b"HPERSIST", argv[1], b"FIELDS", b"%d" % len(current), *current])
     return replies
 
@@ -521,8 +524,8 @@ def hsetex(ctx: Session, argv: list[bytes]) -> Reply:
     words = options.words
     fields = words[::2]
     if value is not None and (options.condition or options.has_ttl_keyword):
-        # Delete expired fields first, so that FNX and FXX see them as missing. It also matters for
-        # KEEPTTL, with which Redis would keep an elapsed TTL and so lose the new value.
+        # Delete expired fields first, so that FNX and FXX see them as missing. Do so for KEEPTTL
+        # too, or the field would keep its elapsed TTL and lose the new value, as it does in Redis.
         value = expire_fields_if_needed(db, name, value, fields, writing=True)
         if not len(value):
             value = None
@@ -537,8 +540,8 @@ def hsetex(ctx: Session, argv: list[bytes]) -> Reply:
         value = Hash(db.keyspace.limits)
     value.prepare_for_insert(len(fields))
     deadline = options.deadline
-    # Also keep the old deadline if a new one is set below. Moving a field in the deadline index is
-    # cheaper than removing and re-adding it.
+    # Besides KEEPTTL, keep the old deadline for now if a new one is set below. Moving a field in
+    # the deadline index is cheaper than removing and re-adding it.
     keep = options.has_ttl_keyword or deadline is not None
     for at in range(0, len(words), 2):
         value.set(words[at], words[at + 1], keep_deadline=keep)

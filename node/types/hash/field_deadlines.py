@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from sentrio.node.native.containers import Ranking, Scores
 
 BASE_BYTES: Final = 48 + EMPTY_BYTES
-"""The memory of an empty index: this object and its ranking."""
+"""The memory of an empty `FieldDeadlines`: the object and its sorted container (`ranking`)."""
 
 NO_DEADLINE: Final = 1 << 62
 """The value of `FieldDeadlines.min_deadline` when no field has a TTL."""
@@ -25,7 +25,7 @@ TIEBREAK_BITS: Final = 7
 
 
 def deadline_score(field: bytes, time: int) -> float:
-    """Return a field's score in the ranking: its deadline, followed by tie-break bits.
+    """Return a field's sort key in `FieldDeadlines`: its deadline, followed by tie-break bits.
 
     Many fields may share a deadline. Deriving the low bits from the name keeps runs of equal scores
     short, so that a lookup rarely has to compare names.

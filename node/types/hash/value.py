@@ -65,7 +65,10 @@ class Hash(Packable):
 
     @property
     def packable_elements(self) -> Fields | None:
-        """The fields if the hash can be packed (it is compact and never had a TTL), or None."""
+        """The fields if the hash can be packed (:class:`Packable`), otherwise None.
+
+        That requires the listpack encoding, and that no field has ever had a TTL.
+        """
         return self.fields if self.compact and self.deadlines is None else None
 
     def measure(self) -> None:
@@ -148,8 +151,8 @@ class Hash(Packable):
         return True
 
     def make_journal(self) -> HashJournal | None:
-        # A hash with a single bucket keeps insertion order, which a journal cannot restore. The
-        # undo log must copy such a hash.
+        # A hash with a single bucket keeps insertion order, and a journal cannot restore that
+        # order. Return None for such a hash, so that it is copied for the rollback instead.
         return None if self.fields.size == 1 else HashJournal(self)
 
     def _keep(self, field: bytes) -> None:
@@ -231,7 +234,7 @@ class Hash(Packable):
         return self.keys()
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
-        """Return the next cursor (0 at the end) and about `count` fields, or all if compact."""
+        """Return the next cursor (0 at the end) and about `count` fields, or all of a listpack."""
         fields = self.fields
         if self.compact:
             return 0, fields.names(ALL_BUCKETS)

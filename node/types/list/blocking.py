@@ -136,8 +136,8 @@ def blmovem(ctx: Session, argv: list[bytes]) -> Reply:
     timeout = timeout_ms(argv[5], ctx.now)
     elements = move_many(ctx.db, options)
     if elements is None:
-        # With EXACTLY, the source may exist but be too short. The client must then also wake when
-        # that key is overwritten.
+        # With EXACTLY, the source may exist but be too short. The client must then also be woken if
+        # another list replaces the source.
         return ctx.engine.blocking.wait_for_keys(
             ctx, argv, [options.source], List, timeout, NULL_ARRAY, wakes_on_replace=options.exact
         )

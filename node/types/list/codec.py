@@ -45,11 +45,15 @@ OBJECT_TYPE: Final = 1
 """Redis's object type number, which is mixed into the digest."""
 
 INCOMPATIBLE_SIZES: Final = (16378, 2097146, 268435450)
-"""Element sizes that newer servers cannot read from a listpack (see structures/listpack.py)."""
+"""Element sizes that newer servers cannot read from the listpacks that this server writes.
+
+At these sizes, newer servers encode an entry's backward length differently (see
+structures/listpack.py).
+"""
 
 
 def load(source: RdbInput, rdb_type: int, limits: Limits) -> List | ValueReader:
-    """Load a value stored as a single blob, or return an incremental reader for its elements."""
+    """Load a list stored as a single blob, or else return an incremental reader for its nodes."""
     if rdb_type == LIST_ZIPLIST:
         return _choose_encoding(List.from_elements(limits, decode_ziplist(source.read_string())), 1)
     return _NodeReader(limits, rdb_type, source.read_length())

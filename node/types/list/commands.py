@@ -263,7 +263,8 @@ def lrange(ctx: Session, argv: list[bytes]) -> Reply:
     start, stop = _normalize_range(start, stop, value.count)
     if start >= stop:
         return []
-    if ctx.wake is None:  # The caller is a script, which needs objects, not RESP.
+    # A caller without a connection, such as a script, needs objects, not RESP.
+    if ctx.wake is None:
         return value.range(start, stop)
     if offload_elements(ctx, value, stop - start, COPY_NS):
         return BatchedArray(_encode_batches(value, start, stop), stop - start)

@@ -34,7 +34,7 @@ class PlainElements:
     """The pure-Python element container, backed by a list or a deque.
 
     ``compact`` is true while the encoding is "listpack", and ``listpack_size`` is the size of a
-    listpack holding all elements.
+    listpack holding all elements. The methods' ``fill`` is the value of list-max-listpack-size.
     """
 
     __slots__ = ("compact", "listpack_size", "allocated", "_elements")
@@ -61,7 +61,7 @@ class PlainElements:
             self.compact = False
 
     def _convert_after_shrink(self, fill: int) -> None:
-        """Convert back to a listpack if the list has shrunk to half the limit.
+        """Convert back to a listpack if the list has shrunk to half of list-max-listpack-size.
 
         Redis additionally waits until the remaining elements share one quicklist node. That is not
         modeled here, so the conversion point may differ by a few elements.
@@ -273,7 +273,7 @@ class PlainElements:
         self.compact = not self._elements
 
     def unpack(self, packed: bytes, /) -> None:
-        """Fill an empty container from the key table's packed representation."""
+        """Fill an empty container from a packed list (:mod:`sentrio.node.structures.packer`)."""
         raise NotImplementedError  # Only the C key table packs values.
 
 

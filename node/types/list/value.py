@@ -71,7 +71,7 @@ class List(Packable):
 
     @property
     def packable_elements(self) -> Elements | None:
-        """The elements if they can be packed, or None."""
+        """The elements if the list can be packed (:class:`Packable`), otherwise None."""
         elements = self.elements
         return elements if elements.compact else None
 

@@ -45,7 +45,7 @@ LOAD_BATCH_SIZE: Final = 1024
 
 
 def load(source: RdbInput, rdb_type: int, limits: Limits) -> Set | ValueReader:
-    """Load a value stored as a single blob, or return an incremental reader for its elements."""
+    """Load a set stored as a single blob, or else return an incremental reader for its members."""
     if rdb_type == SET:
         return _MemberReader(limits, source.read_length())
     if rdb_type == SET_INTSET:

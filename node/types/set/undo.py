@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class SetJournal(Journal):
-    """Records for a rollback whether each added or removed member existed originally."""
+    """Records whether each added or removed member was originally in the set, for a rollback."""
 
     __slots__ = ("_existed", "_form")
 

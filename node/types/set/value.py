@@ -182,8 +182,8 @@ class Set(Packable):
         return True
 
     def make_journal(self) -> SetJournal | None:
-        # A set with a single bucket keeps insertion order, which a journal cannot restore. The undo
-        # log must copy such a set.
+        # A set with a single bucket keeps insertion order, and a journal cannot restore that order.
+        # Return None for such a set, so that it is copied for the rollback instead.
         return None if self.elements.size == 1 else SetJournal(self.form)
 
     def _keep(self, member: bytes, existed: bool) -> None:
@@ -224,7 +224,10 @@ class Set(Packable):
                 return member
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
-        """Return the next cursor (0 at the end) and about `count` members, or all if compact."""
+        """Return the next cursor (0 at the end) and about `count` members.
+
+        An intset or a listpack is returned whole, as in Redis.
+        """
         elements = self.elements
         if elements.encoding != HASHTABLE:
             return 0, elements.names(ALL_BUCKETS)

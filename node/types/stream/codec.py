@@ -30,7 +30,10 @@ from sentrio.node.types.stream.value import Stream
 OBJECT_TYPE: Final = 6
 """Redis's object type number, which is mixed into the digest."""
 MAX_COMPARED_GROUPS: Final = 16
-"""With more consumer groups than this, master and replica compare only the number of groups."""
+"""When a replica's data is verified, at most this many consumer groups are compared in detail.
+
+If a stream has more groups, master and replica compare only their number.
+"""
 
 
 def load(source: RdbInput, rdb_type: int, limits: Limits) -> ValueReader:
@@ -135,10 +138,10 @@ def read_part(value: Stream, part: Part) -> list[bytes]:
         for name in sorted(value.groups):
             group = value.groups[name]
             words += [name, format_id(group.last_id)]
-            # Compare only the owners, and only of pending entries that are still in the stream.
-            # Master and replica may differ in delivery times and counts. They may also differ in
-            # pending entries whose stream entry was deleted, because a log of plain commands cannot
-            # recreate those.
+            # When master and replica compare their data, include only the owners of pending
+            # entries, and only for entries that are still in the stream. Master and replica may
+            # differ in delivery times and counts. They may also differ in pending entries whose
+            # stream entry was deleted, because a log of plain commands cannot recreate those.
             for index, entry in enumerate(entries):
                 pending = group.pending.get(entry.id)
                 if pending is not None:

@@ -235,7 +235,8 @@ class _AddTrimOptions:
         if not is_xadd and not self.threshold_index:
             raise ReplyError(b"ERR syntax error, XTRIM must be called with a trimming strategy")
         if ctx.is_replaying:
-            # The master has already applied its limit to the threshold that it propagated.
+            # The command comes from the master or the AOF. Its threshold already reflects the LIMIT
+            # that applied when the command first ran.
             self.limit = 0
         elif self.limit >= 0:
             if self.exact:
@@ -256,10 +257,10 @@ class _AddTrimOptions:
         return value.trim_with_policy(self.max_length, self.min_id, self.limit, self._references)
 
     def propagate_acks_and_rewrite(self, ctx: Session, name: bytes, value: Stream) -> list[bytes]:
-        """Propagate the acknowledgements caused by trimming, and return equivalent trim options.
+        """Propagate XACKs for the pending entries that :meth:`trim` removed. Return trim options.
 
-        Older servers also understand the returned options, unless the trim skipped entries that
-        groups still reference.
+        The returned options make a replica delete the same entries. Older servers also understand
+        these options, unless the trim skipped entries that groups still reference.
         """
         references = self._references
         if references is not None:
@@ -279,7 +280,8 @@ class _AddTrimOptions:
         if self.min_id == BEYOND_MAX_ID:
             words[self.threshold_index] = b"%d" % value.length
         else:
-            # Use the block's first ID, even if that entry is a tombstone.
+            # The new MINID is the first ID of the oldest remaining block, even if that entry has
+            # been deleted.
             first = value.blocks[0].first_id if value.blocks else MAX_ID
             words[self.threshold_index] = format_id(first)
         return words
@@ -386,8 +388,8 @@ def xadd(ctx: Session, argv: list[bytes]) -> Reply:
             ctx.propagate(logged)
         if options is not None and options.producer and not had_producers and not ctx.is_replaying:
             propagate_producer_limits(ctx, name, stream)
-            # Propagate the idempotent ID again. On a replica that had other limits, XCFGSET clears
-            # the recorded idempotent IDs.
+            # Propagate the idempotent ID again. On a replica that had other IDMP limits, the
+            # XCFGSET that was just propagated clears the recorded idempotent IDs.
             if identifier in stream:
                 ctx.propagate([b"XIDMPRECORD", name, options.producer, options.iid, text])
     return text
@@ -421,8 +423,9 @@ def _find_duplicate(
     if not ctx.is_replaying:
         known = producers.find(options.producer, options.iid, ctx.now)
         return -1 if known is None else known
-    # In a replay, the propagated entry ID shows whether the master saw a duplicate. Follow the
-    # master's decision, regardless of which idempotent IDs this server still tracks.
+    # The command comes from the master or the AOF, so its entry ID shows whether the master saw a
+    # duplicate. Follow the master's decision, regardless of which idempotent IDs this server still
+    # tracks.
     known = producers.find(options.producer, options.iid, 0)
     if options.id == AUTO_ID:
         # Redis 8.8.0 propagates a duplicate with the ID "*".

@@ -43,7 +43,7 @@ GROUP_BYTES: Final = 64 + 100 + 64 + 48 + PENDING_LIST_BYTES
 
 
 QUEUE_ITEM_BYTES: Final = 64 + 9
-"""The memory of one item in a claim queue."""
+"""The memory of one item in a `ClaimQueue`."""
 
 NEVER: Final = 1 << 64
 """A time later than any real one."""
@@ -52,7 +52,7 @@ ID_BITS: Final = 128
 ORDER_BITS: Final = 48
 
 MAX_STALE_ITEMS: Final = 64
-"""A claim queue is rebuilt when its heap exceeds twice the pending entries plus this margin."""
+"""A `ClaimQueue` is rebuilt when its heap exceeds twice the pending entries plus this margin."""
 
 
 def measure_name(name: bytes) -> int:
@@ -95,7 +95,7 @@ class PendingEntry:
 
     @property
     def priority(self) -> int:
-        """The sort key in a claim queue, lowest first. It changes with every delivery."""
+        """The sort key in a :class:`ClaimQueue`, lowest first. It changes with every delivery."""
         level = 0 if self.owner is None else max(self.delivery_time, 0) + 1
         return (level << ORDER_BITS | self.delivery_order) << ID_BITS | self.id
 
@@ -386,7 +386,7 @@ class ConsumerGroup:
             self.journal.keep_entry(identifier)
 
     def keep_consumer(self, name: bytes) -> None:
-        """Let the journal, if any, record a consumer that is about to change."""
+        """Let the undo journal, if any, record a consumer that is about to change."""
         if self.journal is not None:
             self.journal.keep_consumer(name)
 
@@ -450,7 +450,7 @@ class ConsumerGroup:
         return found
 
     def ensure_claim_queue(self) -> ClaimQueue:
-        """Return the claim queue, building it on first use."""
+        """Return the group's :class:`ClaimQueue`, building it on first use."""
         if self.claim_queue is None:
             self.claim_queue = ClaimQueue(self.pending)
         return self.claim_queue

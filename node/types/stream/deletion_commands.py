@@ -37,7 +37,7 @@ _SYNTAX: Final = (
 
 
 def _parse(argv: list[bytes], start: int) -> tuple[bytes, list[bytes]]:
-    """Return the policy and the IDs, from ``argv[start]`` on."""
+    """Parse the policy (KEEPREF, DELREF or ACKED) and the IDs, from ``argv[start]`` on."""
     policy = b""
     ids: list[bytes] = []
     args = ArgumentCursor(argv, start)
@@ -60,7 +60,7 @@ def _parse(argv: list[bytes], start: int) -> tuple[bytes, list[bytes]]:
 
 
 class _Deletion:
-    """Deletes entries from one stream under a reference policy, and propagates the effects."""
+    """Deletes a stream's entries as KEEPREF, DELREF or ACKED allows, and propagates the effects."""
 
     __slots__ = ("_ctx", "_deleted", "_name", "_references", "_value")
 
@@ -76,7 +76,7 @@ class _Deletion:
         return self._references.acknowledge(group, identifier)
 
     def delete(self, identifier: int) -> int:
-        """Delete an entry if the policy permits it. Return the reply for its ID."""
+        """Delete an entry, unless ACKED protects it. Return the reply code for its ID."""
         if not self._references.release(identifier):
             return REFERENCED
         if not self._value.delete(identifier):

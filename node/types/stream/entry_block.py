@@ -525,7 +525,10 @@ def read_block(first: int, packed: bytes, items: int) -> EntryBlock:
     """
     end: i64 = len(packed) - 1
     at: i64 = 6
-    start = at  # offset of the last count read, which may not be minimally encoded
+    # The offset of the last count that was read. The block's data begins at the third count. That
+    # offset cannot be computed from the first two counts, because they may not be minimally
+    # encoded.
+    start = at
     counts: list[int] = []
     while len(counts) < 3:
         if at >= end:
@@ -545,7 +548,8 @@ def _check(block: EntryBlock, fields: i64) -> None:
     """Validate a block's entries and set its last ID. Raises ValueError if they are invalid."""
     data = block.data
     end: i64 = len(data)
-    # The number of items left. Each step checks the count first, so no read runs past the data.
+    # The number of items left. It is checked before each entry is read, so no read runs past the
+    # data.
     left: i64 = block.items - fields - 2
     at: i64 = find_end(data, 0)
     for _ in range(fields):

@@ -47,7 +47,7 @@ KEY_REQUIRED: Final = (
 # XAUTOCLAIM examines at most COUNT times this many pending entries.
 AUTOCLAIM_ATTEMPTS_FACTOR: Final = 10
 DEFAULT_AUTOCLAIM_COUNT: Final = 100
-# Greater counts would overflow in Redis.
+# The limit for XAUTOCLAIM's COUNT. A greater count would cause an integer overflow in Redis.
 MAX_AUTOCLAIM_COUNT: Final = MAX_INTEGER // 16
 
 BAD_NUMIDS: Final = b"ERR numids must be a positive integer"

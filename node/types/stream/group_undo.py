@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class GroupJournal:
-    """Records a group's old position, consumers and pending entries for a rollback.
+    """Records a group's old last-delivered ID, consumers and pending entries for a rollback.
 
     Only the consumers and entries that are touched are recorded. The journal installs itself as
     ``group.journal`` until :meth:`close` is called. It adds the size of its records to the size of

@@ -38,7 +38,7 @@ def _find_stream(ctx: Session, name: bytes) -> Stream:
     syntax=("key [IDMP-DURATION idmp-duration:integer] [IDMP-MAXSIZE idmp-maxsize:integer]"),
 )
 def xcfgset(ctx: Session, argv: list[bytes]) -> Reply:
-    """Set the IDMP limits. Changing them clears all of the stream's IIDs."""
+    """Set IDMP-DURATION and IDMP-MAXSIZE. A change clears all of the stream's idempotent IDs."""
     value = _find_stream(ctx, argv[1])
     duration = max_size = 0
     args = ArgumentCursor(argv, 2)
@@ -95,8 +95,8 @@ def xidmprecord(ctx: Session, argv: list[bytes]) -> Reply:
     if identifier not in value:
         raise ReplyError(b"ERR No such message in stream")
     known = value.get_producers().find(producer, iid, 0)
-    # If a replayed command maps a known IID to a different entry, the old mapping must have expired
-    # on the master, so overwrite it.
+    # If a command from the master or the AOF maps a known idempotent ID to a different entry, the
+    # old mapping must have expired on the master, so overwrite it.
     if known is None or (known != identifier and ctx.is_replaying):
         if value.producers is None and not ctx.is_replaying:
             propagate_producer_limits(ctx, name, value)

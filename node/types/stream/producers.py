@@ -14,10 +14,10 @@ from sentrio.node.structures.collection import ALIGNMENT_MASK, OBJECT_BYTES
 from sentrio.node.types.stream.entry_id import MAX_UINT64
 
 EXPIRE_BATCH_SIZE: Final = 512
-"""The approximate number of IIDs that one call of `Producers.expire` removes."""
+"""The approximate number of idempotent IDs that one call of `Producers.expire` removes."""
 
 BASE_BYTES: Final = 96 + 64 + 100
-"""The memory of an empty `Producers`: the object, its dict, and its slot in the index."""
+"""The memory of an empty `Producers`: the object, its dict, and its `ProducerIndex` slot."""
 
 PRODUCER_BYTES: Final = 100 + 64
 """The memory of a producer, excluding its name: a dict slot and its own dict."""
@@ -31,7 +31,7 @@ def _measure(name: bytes) -> int:
 
 
 class Producers:
-    """The IIDs that producers have recently used in one stream.
+    """The idempotent IDs (IIDs) that producers have recently used with XADD in one stream.
 
     duration    the lifetime of an IID in seconds, counted from its entry's timestamp
     max_size    the maximum number of IIDs per producer
@@ -77,7 +77,7 @@ class Producers:
         return None if identifier is None or self._is_expired(identifier, now) else identifier
 
     def record_iid(self, producer: bytes, iid: bytes, identifier: int, now: int) -> None:
-        """Record an IID, and evict the producer's expired or excess IIDs."""
+        """Record an idempotent ID (IID), and evict the producer's expired or excess IIDs."""
         iids = self.iids.pop(producer, None)
         if iids is None:
             iids = {}
@@ -143,7 +143,7 @@ def _rotate(number: int) -> int:
 
 
 def derive_iid(words: list[bytes]) -> bytes:
-    """Return the IID that IDMPAUTO derives from an entry's field-value pairs.
+    """Return the idempotent ID that IDMPAUTO derives from an entry's field-value pairs.
 
     The order of the pairs does not matter. The hash matches Redis's, so duplicates are still
     recognized after a failover between Sentrio and Redis.

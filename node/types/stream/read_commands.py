@@ -457,14 +457,15 @@ def _deliver(
     consumer: Consumer,
     entries: list[StreamEntry],
 ) -> None:
-    """Move a group past new entries and, without NOACK, make them pending for a consumer."""
+    """Advance a group's last ID past ``entries``. Without NOACK, they also become pending."""
     now = ctx.now
     should_propagate = bool(ctx.engine.command_log.readers)
     newly_pending = 0
     consumer.active_time = now
     for entry in entries:
         identifier = entry.id
-        # Entries that were trimmed before the group got them count as read.
+        # Incrementing `entries_read` is correct only if no unread entry was trimmed or deleted.
+        # Otherwise recompute it, so that such entries count as read.
         if (
             group.entries_read != UNKNOWN
             and group.last_id >= value.first_id
@@ -599,7 +600,7 @@ def _schedule_claim_retry(ctx: Session, options: ReadOptions, streams: list[Stre
 
 
 def notify_claimers(ctx: Session, name: bytes, group: ConsumerGroup) -> None:
-    """Wake blocked readers if an entry will become claimable before their timers fire."""
+    """Wake clients blocked in XREADGROUP CLAIM if an entry will be claimable before they retry."""
     queue = group.claim_queue
     if queue is not None and queue.needs_wakeup:
         queue.needs_wakeup = False

@@ -129,7 +129,8 @@ class StreamReader(ValueReader):
         groups = source.read_length()
         if length != stream.length:
             raise ValueError("Stream length inconsistent with its nodes")
-        # Tombstones may follow the last ID if XSETID has lowered it, but live entries may not.
+        # Deleted entries (tombstones) may follow the last ID if XSETID has lowered it, but live
+        # entries may not.
         if stream.blocks and stream.blocks[-1].last_id > last and stream.read(last + 1, MAX_ID, 1):
             raise ValueError("Stream entry after the last ID")
         stream.set_last_id(last)
@@ -213,8 +214,8 @@ class StreamReader(ValueReader):
         duration = source.read_length()
         max_size = source.read_length()
         self._remaining = source.read_length()
-        # Redis saves limits for every stream. They usually equal the configured defaults, in which
-        # case this call does nothing.
+        # Redis saves IDMP-DURATION and IDMP-MAXSIZE for every stream. They usually equal the
+        # configured defaults, in which case this call does nothing.
         self._stream.set_producer_limits(duration, max_size)
         self._phase = PRODUCERS
 

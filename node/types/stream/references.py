@@ -21,7 +21,7 @@ POLICIES: Final = (KEEP_REFERENCES, DELETE_REFERENCES, ACKNOWLEDGED)
 
 
 class ReferencePolicy:
-    """Applies one policy to a series of entries, and records the effects for propagation.
+    """Applies KEEPREF, DELREF or ACKED to entries, and records the effects for propagation.
 
     acknowledged  the IDs removed from pending lists, by group name
     last_id       the ID of the last entry that `release` allowed to be deleted
@@ -49,7 +49,7 @@ class ReferencePolicy:
         return True
 
     def release(self, identifier: int) -> bool:
-        """Return whether an entry may be deleted. With DELREF, also remove its references."""
+        """Return whether an entry may be deleted. With DELREF, also remove it from all PELs."""
         if self.policy == DELETE_REFERENCES:
             for name in self._groups:
                 self.acknowledge(name, identifier)

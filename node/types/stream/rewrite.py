@@ -23,7 +23,8 @@ def rewrite(key: bytes, value: Stream) -> Iterator[list[bytes]]:
     """Yield the commands that recreate the entries, counters, producers and consumer groups.
 
     XCLAIM and XIDMPRECORD accept only existing entries. A deleted entry that is still pending, or
-    whose IID is still tracked, is therefore added as a placeholder and deleted at the end.
+    whose idempotent ID is still tracked, is therefore added as a placeholder and deleted at the
+    end.
     """
     deleted = _list_deleted(value)
     entries = ((entry.id, entry.words) for block in value.blocks for entry in block.entries())
@@ -107,7 +108,7 @@ def _get_count(pel_entry: PendingEntry) -> int:
 
 
 def _rewrite_producers(key: bytes, value: Stream, producers: Producers) -> Iterator[list[bytes]]:
-    """Yield the commands that restore the IDMP limits and the tracked IIDs."""
+    """Yield the commands that restore the IDMP limits and the tracked idempotent IDs."""
     yield (
         [
             *(b"XCFGSET", key, b"IDMP-DURATION", b"%d" % producers.duration),

@@ -92,7 +92,7 @@ class Stream(Collection):
         self.producers: Producers | None = None
 
     def __len__(self) -> int:
-        """Return the cost of freeing the stream: 1 plus its entries, pending entries and IIDs.
+        """Return the cost of freeing: 1 plus the entries, pending entries and idempotent IDs.
 
         The result is never 0, so the key of an empty stream is not deleted.
         """
@@ -361,7 +361,7 @@ class Stream(Collection):
         self.memory += producers.memory - old_memory
 
     def expire_iids(self, now: int) -> None:
-        """Free one batch of expired IIDs, unless a transaction is changing the stream."""
+        """Free one batch of expired idempotent IDs, unless a transaction is changing the stream."""
         producers = self.producers
         if producers is not None and producers.iids and self.journal is None:
             old_memory = producers.memory
@@ -369,7 +369,10 @@ class Stream(Collection):
             self.memory += producers.memory - old_memory
 
     def set_producer_limits(self, duration: int, max_size: int) -> bool:
-        """Set the IDMP limits and return whether they changed. A change clears all IIDs."""
+        """Set the IDMP limits and return whether they changed.
+
+        A change clears all recorded idempotent IDs.
+        """
         producers = self.get_producers()
         if duration == producers.duration and max_size == producers.max_size:
             return False
@@ -390,7 +393,11 @@ class Stream(Collection):
     # Consumer groups.
 
     def edit_group(self, name: bytes) -> ConsumerGroup | None:
-        """Return a group that the caller may change, or None. Readers can use `groups` instead."""
+        """Return a group that the caller may change, or None if there is no such group.
+
+        The group's changes are recorded if the stream has an undo journal. Callers that only read
+        can use `groups` instead.
+        """
         group = self.groups.get(name)
         if self.journal is not None:
             self._get_journal().keep_group(name, group)

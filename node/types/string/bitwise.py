@@ -87,7 +87,8 @@ def _hash_element(text: bytes) -> int:
 
 def _locate_element(element: bytes) -> int:
     hashed = _hash_element(element)
-    # The count is the position of the lowest set bit. The sentinel bit caps it at 51.
+    # The low 14 bits select the register. The count to store there is the position (from 1) of the
+    # lowest set bit in the rest of the hash. Setting bit 50 caps the count at 51.
     rest = hashed >> 14 | 1 << 50
     return (hashed & 16383) << 6 | (rest & -rest).bit_length()
 

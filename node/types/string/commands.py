@@ -70,7 +70,7 @@ _GETEX_OPTIONS: Final[dict[bytes, tuple[int, int]]] = {
 
 
 def check_length(ctx: Session, length: int) -> None:
-    """Refuse a string longer than proto-max-bulk-len, unless the command is replayed."""
+    """Refuse a string longer than proto-max-bulk-len, unless it comes from the AOF or a master."""
     if (
         length > MIN_BULK_LIMIT_BYTES
         and not ctx.is_replaying
@@ -91,8 +91,8 @@ def pad_with_zeros(value: bytearray, length: int) -> None:
 def snapshot(ctx: Session, value: bytes | bytearray) -> bytes | bytearray:
     """Return ``value`` in a form that is safe to use as a reply.
 
-    In EXEC the result is a copy, since later commands may change the string before the reply is
-    written.
+    Inside EXEC, a bytearray is copied, since later commands of the transaction may change it before
+    the reply is written.
     """
     return bytes(value) if ctx.in_exec else value
 
@@ -386,7 +386,8 @@ def getex(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def mget(ctx: Session, argv: list[bytes]) -> Reply:
     replies: list[Reply] = []
-    copies: dict[int, Reply] | None = None  # one copy per value, even for repeated keys
+    # The replies for bytearray values by object ID, so that a repeated key is copied at most once.
+    copies: dict[int, Reply] | None = None
     for value in ctx.db.find_many(argv):
         if type(value) is bytes:
             replies.append(value)

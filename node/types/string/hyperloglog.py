@@ -42,7 +42,7 @@ DENSE: Final = 0
 SPARSE: Final = 1
 HEADER_BYTES: Final = 16
 REGISTERS: Final = 16384
-REGISTER_BITS: Final = 50  # the hash bits that remain after the register index
+REGISTER_BITS: Final = 50  # the bits of the 64-bit hash that are not used for the register index
 DENSE_BYTES: Final = HEADER_BYTES + REGISTERS * 6 // 8
 
 ALPHA: Final = 0.721347520444481703680  # 1 / (2 ln 2)
@@ -141,7 +141,7 @@ class HllEditor:
         ``sparse_limit`` is the maximum size of the sparse encoding, in bytes.
         """
         # The sparse encoding is kept as bytes. Compiled code reads bytes many times faster than a
-        # bytearray, and the value is short enough to copy.
+        # bytearray, and a sparse value is short enough to be copied on each change.
         self._sparse = b""
         self._dense: bytearray | None = None
         self._limit = sparse_limit

@@ -158,7 +158,7 @@ def pfcount(ctx: Session, argv: list[bytes]) -> Reply:
         target = bytearray(value)
         target[8:HEADER_BYTES] = found.to_bytes(8, "little")
         db.replace(name, target)
-        # Propagate the command, so that replicas cache the estimate too.
+        # Marking the key as changed propagates PFCOUNT, so that replicas cache the estimate too.
         db.changed(name, None, 0, b"")
     return found
 

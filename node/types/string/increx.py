@@ -143,7 +143,7 @@ def _parse_float_increment(argument: bytes) -> LongDouble:
 
 
 def _double(number: LongDouble) -> Constant:
-    """Return the reply for a number, which may have more digits than a Python float."""
+    """Encode a long double as a reply, keeping the digits that a Python float would lose."""
     text = format_long_double(number)
     return Constant(b"$%d\r\n%b\r\n" % (len(text), text), b",%b\r\n" % text)
 

@@ -82,7 +82,8 @@ def _walk_long_b(a: bytes, b: bytes) -> list[tuple[int, int]]:
             j -= 1
             pairs.append((i, j))
             continue
-        # Move back along b until the bytes match or the LCS length would decrease.
+        # Move j back until b[j - 1] equals `byte`, or until another step would shorten the LCS. In
+        # the second case, step back in a instead.
         grows = rows[i - 1] & (1 << j) - 1
         falls = grows.bit_length()
         matches = b.rfind(byte, 0, j) + 1
@@ -103,8 +104,9 @@ def _walk_long_a(a: bytes, b: bytes) -> list[tuple[int, int]]:
     here = rows[j - 1]
     left = rows[j - 2] if j > 1 else 0
     while i and j:
-        # Move back along a if stepping from column j to j - 1 of b would decrease the LCS length
-        # for the first i bytes of a.
+        # `here` and `left` are the table's rows for b[:j] and b[:j - 1]. If the last bytes differ,
+        # step back in b, unless that would shorten the LCS with a[:i]. In that case, move back in a
+        # first.
         byte = b[j - 1]
         if a[i - 1] == byte:
             i -= 1
@@ -114,8 +116,8 @@ def _walk_long_a(a: bytes, b: bytes) -> list[tuple[int, int]]:
             if (here & mask).bit_count() > (left & mask).bit_count():
                 stays = (here & ~left & mask).bit_length()
                 matches = a.rfind(byte, 0, i) + 1
-                # Columns j and j - 1 have the same LCS length again at position stays - 1 of a.
-                # Stop earlier if there is a matching byte on the way.
+                # Move i back to stays - 1, where both rows have the same LCS length again. Stop
+                # earlier if a byte of a on the way equals `byte`.
                 if matches > stays - 1 and matches:
                     i = matches
                     continue

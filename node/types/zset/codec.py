@@ -54,7 +54,7 @@ _FRACTIONS: Final = (b"", b".125", b".25", b".375", b".5", b".625", b".75", b".8
 
 
 def load(source: RdbInput, rdb_type: int, limits: Limits) -> SortedSet | ValueReader:
-    """Load a value stored as a single blob, or return an incremental reader for its elements."""
+    """Load a listpack or ziplist at once. For other RDB types, return an incremental reader."""
     if rdb_type == ZSET_LISTPACK:
         return _from_pairs(limits, decode_listpack(source.read_string()))
     if rdb_type == ZSET_ZIPLIST:
@@ -146,7 +146,8 @@ def _format_score(score: float) -> bytes:
     if -MAX_EXACT_EIGHTHS <= score <= MAX_EXACT_EIGHTHS:
         eighths: i64 = int(score * 8.0)
         if float(eighths) == score * 8.0:
-            # Fast path: the score is a small multiple of 1/8, so all of its digits are printed.
+            # Fast path: the score is a small multiple of 1/8, so its exact decimal form can be
+            # built from an integer and a table of fractions.
             if eighths >= 0:
                 return format_integer(eighths >> 3) + _FRACTIONS[eighths & 7]
             eighths = -eighths

@@ -67,7 +67,7 @@ def _take_coordinates(args: ArgumentCursor) -> tuple[float, float]:
 
 
 def _coordinates(ctx: Session, score: float) -> Reply:
-    """Return longitude and latitude with the 17 decimal places that Redis prints."""
+    """Decode a geohash into longitude and latitude, with up to 17 decimal places as in Redis."""
     texts = [(b"%.17f" % angle).rstrip(b"0").rstrip(b".") for angle in decode(score)]
     if ctx.protocol == 3:
         return [Encoded(b",%b\r\n" % text) for text in texts]
@@ -260,7 +260,7 @@ class GeoSearch:
             else:
                 center = _take_coordinates(args)
             if center is None:
-                size = 0.0, 0.0, 0.0  # Redis does not read the radius if there is no key
+                size = 0.0, 0.0, 0.0  # like Redis, skip the radius if the key is missing
                 args.skip(2)
             else:
                 size = self._read_radius(args.take(), args.take())
@@ -366,7 +366,7 @@ class GeoSearch:
         indices = self.matches.select(order, self.count)
         ranks: list[int] = [self.matches.ranks[index] for index in indices]
         scores = self.zset.scores
-        # Read the member names only after the selection, since each read costs a cache miss.
+        # Read the names of only the selected matches, since each read costs a CPU cache miss.
         if isinstance(scores, LargeScores):
             return scores.ranking.members_at(ranks), indices
         return [scores.members(rank, rank + 1)[0] for rank in ranks], indices

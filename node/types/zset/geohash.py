@@ -87,8 +87,8 @@ def _spread(number: i64) -> i64:
 
 
 def _gather(number: i64) -> i64:
-    # Compiled code stores constants of more than 62 bits as Python objects. To keep the mask below
-    # that size, bit 62 is copied separately.
+    # Compiled code stores constants of more than 62 bits as Python objects. Bit 62 is therefore
+    # left out of the mask, and copied separately.
     number = number & 0x1555555555555555 | (number >> 62 & 1) << 62
     number = (number | number >> 1) & 0x3333333333333333
     number = (number | number >> 2) & 0x0F0F0F0F0F0F0F0F
@@ -107,7 +107,7 @@ def is_valid_position(longitude: float, latitude: float) -> bool:
 
 
 def find_box(longitude: float, latitude: float, steps: int) -> Box:
-    """Return the box that contains a position."""
+    """Return the cell that contains a position, in a grid of ``2 ** steps`` columns and rows."""
     return Box(_cell(longitude, MAX_LONGITUDE, steps), _cell(latitude, MAX_LATITUDE, steps), steps)
 
 
@@ -127,7 +127,7 @@ def _read_bits(score: float) -> i64:
 
 
 def decode(score: float) -> tuple[float, float]:
-    """Return the longitude and latitude of a score: the center of its box."""
+    """Return the longitude and latitude of the center of the grid cell that a score encodes."""
     bits = _read_bits(score)
     return _decode_longitude(bits), _decode_latitude(bits)
 
@@ -293,7 +293,10 @@ _NEIGHBORS: Final = [(0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1),
 
 
 def _estimate_steps(search_radius: float, latitude: float) -> int:
-    """Estimate the finest grid in which a box and its eight neighbors cover a radius."""
+    """Estimate the finest geohash grid in which a cell and its eight neighbors cover a radius.
+
+    Return the grid's ``steps``: it has ``2 ** steps`` columns and rows.
+    """
     if search_radius == 0.0:
         return MAX_STEPS
     steps = 1

@@ -49,7 +49,7 @@ class LargeScores:
         return other
 
     def defragment(self, cursor: int) -> int:
-        """Reallocate some member objects, in both map and ranking. Return the next cursor."""
+        """Reallocate some members to reduce memory fragmentation, and return the next cursor."""
         return self.ranking.defragment(cursor, self.map)
 
     # Lookups by member.
@@ -83,7 +83,11 @@ class LargeScores:
     # Modifications.
 
     def put(self, score: float, member: bytes) -> int:
-        """Set a member's score. Return UNCHANGED, UPDATED, or, for a new member, `allocated`."""
+        """Set a member's score.
+
+        Return UNCHANGED or UPDATED for an existing member. For a new member, return the container's
+        memory in bytes.
+        """
         allocated = self.ranking.put(self.map, score, member)
         return allocated if allocated <= UPDATED else BASE_BYTES + allocated
 

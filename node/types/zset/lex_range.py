@@ -38,7 +38,7 @@ def satisfies_max(member: bytes, high: LexBound) -> bool:
 
 
 class LexRange:
-    """A lexicographic range over a non-empty ranking with mixed scores."""
+    """A BYLEX range in a non-empty sorted set whose scores are not all equal."""
 
     __slots__ = ("compact", "count", "high", "low", "ranking")
 

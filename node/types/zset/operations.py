@@ -52,7 +52,7 @@ _get_member: Final = itemgetter(0)
 
 
 class WeightedInput:
-    """An input: a set, a sorted set or None (a missing key), with its weight.
+    """An input of ZUNION, ZINTER or ZDIFF with its weight: a set, a sorted set or None (no key).
 
     With ``ignores_scores``, every member counts as having the score 1.
     """
@@ -257,7 +257,7 @@ class SetOperation:
 def _prefetch_chunks(
     items: Iterator[tuple[bytes, float]], scores: LargeScores
 ) -> Iterator[list[tuple[bytes, float]]]:
-    """Yield the items in chunks, prefetching each chunk's members in ``scores`` first."""
+    """Yield the items in chunks, first prefetching their ``scores`` entries into the CPU cache."""
     while chunk := list(islice(items, PREFETCHED_MEMBERS)):
         scores.map.prefetch(list(map(_get_member, chunk)))
         yield chunk

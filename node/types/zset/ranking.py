@@ -31,7 +31,7 @@ ENTRY_BYTES: Final = 64 + 32 + 9
 FULL: Final = -1
 UNCHANGED: Final = 0
 UPDATED: Final = 1
-"""FULL, UNCHANGED and UPDATED are the results of ``put`` when it adds no member.
+"""FULL, UNCHANGED and UPDATED are the results of a container's ``put`` if it adds no member.
 
 For a new member, ``put`` returns the container's size in bytes, which exceeds all three constants.
 """
@@ -57,7 +57,7 @@ class PlainRanking:
 
     @property
     def overhead(self) -> int:
-        """The memory in bytes, excluding the member objects, which a map may share."""
+        """The memory in bytes, excluding the member objects, since the score map counts those."""
         return len(self._entries) * ENTRY_BYTES
 
     def __len__(self) -> int:
@@ -94,7 +94,8 @@ class PlainRanking:
     def put(self, scores: ScoreMap, score: float, member: bytes, /) -> int:
         """Set a member's score in both this ranking and the map that shares its members.
 
-        Returns UNCHANGED, UPDATED, or, for a new member, the combined memory of both in bytes.
+        Return UNCHANGED or UPDATED for an existing member. For a new member, return the combined
+        memory of the ranking and the map, in bytes.
         """
         old = scores.get(member)
         if old == score:

@@ -36,7 +36,7 @@ class PlainScoreMap:
 
     @property
     def mask(self) -> int:
-        """The smallest 2**k - 1 that is not below ``size``."""
+        """The bitmask for bucket indexes: the smallest 2**k - 1 that is not below ``size``."""
         return self._fields.mask
 
     @property
@@ -59,7 +59,7 @@ class PlainScoreMap:
         return score
 
     def prefetch(self, members: list[bytes], /) -> None:
-        """Prefetch members before looking them up. In C, this overlaps their cache misses."""
+        """Do nothing. The C version loads the members' entries into the CPU cache in advance."""
 
     def put(self, score: float, member: bytes, /) -> None:
         """Set a member's score, adding the member if it is new."""

@@ -118,7 +118,11 @@ class PlainScores:
         self._scores[member] = score
 
     def put(self, score: float, member: bytes, /) -> int:
-        """Set a member's score. Return UNCHANGED, UPDATED, FULL, or, if added, `allocated`."""
+        """Set a member's score.
+
+        Return UNCHANGED or UPDATED for an existing member. For a new member, return the container's
+        memory in bytes (`allocated`), or FULL if the member does not fit.
+        """
         old = self._scores.get(member)
         if old == score:
             return UNCHANGED
@@ -190,7 +194,7 @@ class PlainScores:
         return b"*%d\r\n%b" % (len(words), b"".join(words))
 
     def unpack(self, packed: bytes, /) -> None:
-        """Fill an empty container from the key table's packed representation."""
+        """Fill an empty container from a small value that the key table has packed into bytes."""
         raise NotImplementedError  # Only the C key table packs values.
 
     def copy(self) -> PlainScores:

@@ -36,7 +36,7 @@ ADDED: Final = 2
 
 
 def _build_scores(scores: dict[bytes, float]) -> Scores | LargeScores:
-    """Return a container of the appropriate size that holds these scores."""
+    """Return these scores in a small container if they fit, and otherwise in a `LargeScores`."""
     small = make_scores()
     return small if small.fill(scores) else LargeScores(scores)
 
@@ -94,7 +94,10 @@ class SortedSet(Packable):
 
     @property
     def packable_elements(self) -> Scores | None:
-        """The container for the key table to pack, or None unless it is small and `compact`."""
+        """The container, if the key table may store this value as packed bytes; otherwise None.
+
+        That requires a small container and the listpack encoding (`compact`).
+        """
         scores = self.scores
         return None if not self.compact or isinstance(scores, LargeScores) else scores
 
@@ -292,7 +295,8 @@ class SortedSet(Packable):
     def encode_members(self, start: int, stop: int, reverse: bool = False) -> bytes | None:
         """Return the result of `range_members` already encoded as a RESP array.
 
-        Return None for a large sorted set, for which encoding here is no faster.
+        Return None for a large sorted set, because encoding its members here would be no faster
+        than returning them as a list.
         """
         scores = self.scores
         if isinstance(scores, LargeScores):
@@ -336,7 +340,10 @@ class SortedSet(Packable):
         return members if n >= len(members) else rng.sample(members, n)
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
-        """Return the next cursor (0 at the end) and about `count` members, or all if compact."""
+        """Return the next cursor (0 at the end) and about `count` members for ZSCAN.
+
+        With the listpack encoding, return all members at once, as Redis does.
+        """
         scores = self.scores
         if self.compact:
             return 0, scores.members(0, len(scores))

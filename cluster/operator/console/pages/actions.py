@@ -4,7 +4,8 @@ Each action is planned twice: once to build the confirmation question, and again
 confirmed. It is carried out only if the question is still the same. So a form that is submitted
 twice, or long after it was shown, cannot fail over a different node from the one it named.
 
-The playground's harmless actions, which start traffic or repair a fault, need no confirmation.
+The playground injects faults into the cluster of `sentrio up`. Its harmless actions, which start or
+stop traffic or repair a fault, need no confirmation.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from sentrio.cluster.operator.tool.reshaping import RebalanceRequest, rebalance
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 
-# The confirmation question and the warning for each request to the supervisor.
+# The confirmation question and the warning for each request to the supervisor of `sentrio up`.
 PROCESS_ACTIONS: Final = {
     "kill": ("Kill {}?", "It gets SIGKILL, as in a crash, and stays down until you start it."),
     "pause": ("Pause {}?", "It gets SIGSTOP, and hangs until you resume it."),
@@ -55,7 +56,7 @@ async def show_actions(visit: Visit) -> Response:
 
 @page
 async def show_playground(visit: Visit) -> Response:
-    """Show the sample shop's order counts, and all processes with their injected faults."""
+    """Show all processes with their injected faults, and the order counts of the :class:`Shop`."""
     playground = _get_playground(visit)
     shards = group_shards(visit.console.survey)
     return visit.render("playground.html", playground=playground, shards=shards)
@@ -81,7 +82,7 @@ async def confirm(visit: Visit) -> Response:
 
 @page
 async def perform(visit: Visit) -> Response:
-    """Carry out a playground action that needs no confirmation."""
+    """Carry out a harmless :class:`Playground` action, such as ending a fault, without asking."""
     name = visit.request.path_params["action"]
     visit.require_changes_allowed()
     playground = await within_timeout(_enter_playground(visit))
@@ -193,9 +194,10 @@ def _get_playground(visit: Visit) -> Playground:
 
 
 async def _enter_playground(visit: Visit) -> Playground:
-    """Return the playground. Raises Refused unless the user has the right to run SHUTDOWN.
+    """Return the :class:`Playground`, which injects faults into the servers.
 
-    A user with that right could stop the servers anyway.
+    Raises Refused unless the user has the right to run SHUTDOWN. A user with that right could stop
+    the servers anyway.
     """
     playground = _get_playground(visit)
     await visit.account.require_right("SHUTDOWN")

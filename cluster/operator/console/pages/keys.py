@@ -28,7 +28,7 @@ from sentrio.node.protocol.words import split_words
 
 @page
 async def search(visit: Visit) -> Response:
-    """Show a page of the keys that match `pattern` and `type` in the database `db`."""
+    """Show a page of the keys that match the URL parameters `pattern`, `type` and `db`."""
     pattern, kind, database = visit.get_bytes("pattern"), visit.get("type"), visit.get_number("db")
     start = None
     if visit.get("on"):
@@ -54,7 +54,7 @@ async def search(visit: Visit) -> Response:
 
 @page
 async def show_value(visit: Visit) -> Response:
-    """Show the key `name`, and the part of its value that begins at `at`."""
+    """Show the key in the URL parameter `name`, and its value from the position `at` on."""
     words = split_words(visit.get_bytes("name")) or []
     if len(words) != 1:
         raise Refused("The key's name must be one word, quoted as for redis-cli.")
@@ -88,7 +88,7 @@ async def show_analysis(visit: Visit) -> Response:
 
 @page
 async def analyze(visit: Visit) -> Response:
-    """Start or stop an analysis."""
+    """Start or stop a search for the biggest or the hottest keys."""
     form, analysis = await read_form(visit.request), visit.account.analysis
     text = form.get("db", "0")
     if not (text.isascii() and text.isdecimal() and len(text) < 10):

@@ -16,7 +16,7 @@ KEEPALIVE_SECONDS: Final = 5.0
 
 @page
 async def stream_events(visit: Visit) -> Response:
-    """Send an empty event after each change, for as long as the session lasts."""
+    """Send an empty server-sent event after each change, until the user's session ends."""
 
     async def generate() -> AsyncIterator[str]:
         yield "retry: 1000\n"

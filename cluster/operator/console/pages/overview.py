@@ -1,4 +1,4 @@
-"""The overview and failover pages. Both show the observer's data, and never wait for a server."""
+"""The overview and failover pages. Both show data polled earlier, and never wait for a server."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ async def show_prompt(visit: Visit) -> Response:
 
 @page
 async def give_hint(visit: Visit) -> Response:
-    """Return the help and the completions for the unfinished `line`.
+    """Return the help and the completions for the unfinished command in the form's `line`.
 
     The request is a POST, because a line may contain a password, and proxies log URLs.
     """

@@ -37,7 +37,7 @@ TABS: Final = {
 
 @page
 async def show_server(visit: Visit) -> Response:
-    """Show a server, and the listing that `tab` names."""
+    """Show a server with its clients, slow log or configuration, as the parameter `tab` says."""
     server = visit.find_server(visit.request.path_params["address"])
     tab = visit.get("tab") if visit.get("tab") in TABS else "clients"
     # Offer no listings for a sentinel. They are fetched with the user's login, and sentinels do not

@@ -40,7 +40,8 @@ def place_label(slots: int) -> float | None:
 def draw_loads(shares: Mapping[int, float]) -> list[str]:
     """Return an SVG path of the slots at each level of load, the lowest level first.
 
-    Each level has a third of the load of the next higher level.
+    ``shares`` maps each slot to its share of the load. Each level has a third of the load of the
+    next higher level.
     """
     peak = max(shares.values(), default=0.0)
     levels = [0] * LOAD_LEVELS

@@ -62,7 +62,7 @@ def ignore(_: str) -> None:
 
 @contextlib.contextmanager
 def outside_request() -> Iterator[None]:
-    """Keep the events of this block out of the reply to the current request."""
+    """Keep the log events of this block out of the reply to the current control request."""
     token = _requester.set(None)
     try:
         yield
@@ -101,7 +101,7 @@ class ControlConnection:
     async def ask(self, *words: str, log: EventCallback = ignore) -> Any:
         """Send a request and return its result. Events go to ``log``.
 
-        Raises ToolError, including when the supervisor exits without replying.
+        Raises ToolError, including when the supervisor of `sentrio up` exits without replying.
         """
         with contextlib.suppress(trio.BrokenResourceError):
             await self.send(" ".join(words))
@@ -223,7 +223,7 @@ class ControlServer:
 
     def __init__(self, handlers: Mapping[str, Handler], following: Collection[str] = ()) -> None:
         self.asked = trio.Event()
-        """Set when the first request that receives all events has arrived."""
+        """Set when the first request arrives that receives all events, and not just its own."""
         self._handlers = handlers
         self._following = following
         # The event channel of each request in progress, and whether that request receives all

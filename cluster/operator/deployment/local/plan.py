@@ -92,7 +92,7 @@ class ClusterPlan:
 
     @property
     def has_sentrio_nodes(self) -> bool:
-        """Whether the node command is the default one, or visibly runs `sentrio node`."""
+        """Whether ``node_command`` is empty (the default), or has the words `sentrio node`."""
         command = [Path(word).name for word in shlex.split(self.node_command)]
         return not command or ("sentrio", "node") in pairwise(command)
 
@@ -143,10 +143,10 @@ class ClusterPlan:
 
     @property
     def is_control_protected(self) -> bool:
-        """Whether `protected-control` is on, so that the password is for applications only.
+        """Whether `protected-control` is on, so that servers log in with the cluster secret.
 
-        It is off if ``user`` is set, because the operator has then chosen an ACL user for the
-        servers to log in as.
+        The password is then for applications only. The directive is off if ``user`` is set, because
+        the operator has then chosen an ACL user for the servers to log in as.
         """
         is_declined = find_directive(self.directives, "protected-control").lower() == "no"
         return bool(self.cluster_secret) and not self.user and not is_declined

@@ -56,11 +56,11 @@ SURVEY_INTERVAL_SECONDS: Final = 5.0
 STOP_TIMEOUT_SECONDS: Final = 5.0  # how long the last uploads may take when the archiver stops
 MAX_TRACK_SECONDS: Final = 6 * 3600
 MIN_TRACK_BYTES: Final = 256 << 20
-"""A track's replication stream is replaced by a new snapshot once it exceeds both this size and
-twice the size of the track's snapshot.
+"""A shard gets a new snapshot once the replication stream since its last snapshot exceeds both this
+size and twice the size of that snapshot.
 """
 MAX_PRUNE_INTERVAL_SECONDS: Final = 3600
-WARNING_INTERVAL_SECONDS: Final = 60  # The minimum time between two warnings of the same kind.
+WARNING_INTERVAL_SECONDS: Final = 60  # the minimum time between two warnings of the same kind
 # The initial backoff before the archiver starts over. It is long because starting over may make all
 # masters fork for new snapshots.
 RESTART_SECONDS: Final = 10
@@ -158,7 +158,8 @@ class Archiver:
         self._followers: list[Follower] = []  # oldest first
         self._turn = trio.Lock()
         # The backoff after failed snapshots, by master and by the `may_resume` argument of
-        # `_start_follower`. A failed renewal thus does not delay a master's only follower.
+        # `_start_follower`. So if a snapshot fails that only replaces an older one, a master that
+        # has no :class:`Follower` at all still gets one without delay.
         self._holdoffs: dict[tuple[tuple[Address, str], bool], Holdoff] = defaultdict(
             lambda: Holdoff(SNAPSHOT_RETRY_SECONDS)
         )
@@ -208,7 +209,7 @@ class Archiver:
     # Reading and writing the store.
 
     async def _open_spool(self) -> Spool:
-        """Return a spool that continues after the archive's last segment.
+        """Return a :class:`Spool` (upload buffer) that continues after the archive's last segment.
 
         If possible, the spool also resumes the replication streams (:class:`Track`) in that
         segment, so that no new snapshots are needed.
@@ -245,12 +246,15 @@ class Archiver:
             )
 
     async def _list(self) -> tuple[SegmentInventory, set[str]]:
-        """Return the segments, and the names of the snapshots."""
+        """Return a summary of the log segments in the store, and the names of its snapshots."""
         inventory = await self._store.scan(LOG_FOLDER, SegmentInventory)
         return inventory, await self._store.scan(SNAPSHOT_FOLDER, set)
 
     async def _upload(self, spool: Spool, scope: trio.CancelScope) -> None:
-        """Keep uploading segments. Once ``scope`` has a deadline, upload the rest and return."""
+        """Keep uploading the spool's log segments.
+
+        Once ``scope`` has a deadline, the archiver is stopping. Then upload the rest and return.
+        """
         due = trio.current_time()
         with scope:
             while True:
@@ -273,7 +277,7 @@ class Archiver:
                 self.archived = name.last
                 if not self._is_current:
                     self._is_current = True
-                    self._needs_survey.set()  # the survey reports the archive's age to the nodes
+                    self._needs_survey.set()  # `_survey` reports the archive's age to the nodes
                     self._display.good(f"{self._store.location} has {format_time(name.last)}.")
 
     async def _put(self, name: str, file: IO[bytes]) -> None:
@@ -291,9 +295,9 @@ class Archiver:
         """Periodically delete expired objects, and check that no object still in use is missing."""
         retention = self._request.retention
         pruned = 0
-        # Segments of other archiver runs are expected up to this sequence number, and higher ones
-        # mean that a second archiver is writing. The last upload of a killed predecessor may have
-        # the same number as this run's first upload.
+        # Earlier runs of the archiver may have written segments up to this sequence number,
+        # inclusive: the last upload of a killed run may have the same number as this run's first
+        # upload. A higher number from another run means that a second archiver is writing.
         foreign = spool.first_sequence
         while True:
             with self._tolerate("retention"):
@@ -381,8 +385,8 @@ class Archiver:
             for follower in self._followers:
                 if _identify(follower.master) not in masters:
                     follower.scope.cancel()
-            # Wait until cancelled followers have ended, since a new master may have to continue one
-            # of their tracks.
+            # Start no follower until the cancelled ones have ended, since a new master may have to
+            # continue one of their tracks.
             if not any(follower.scope.cancel_called for follower in self._followers):
                 followed = [_identify(follower.master) for follower in self._followers]
                 for key in masters.keys() - followed:
@@ -407,8 +411,9 @@ class Archiver:
         holdoff = self._holdoffs[_identify(master), may_resume]
         if trio.current_time() < holdoff.until:
             return
-        # A follower that only renews a snapshot gets its own lock. If it held the shared lock, it
-        # could delay a shard that has no snapshot at all, and so prolong a gap in the archive.
+        # Followers share a lock, so that they take snapshots one at a time. A follower that only
+        # replaces an older snapshot gets its own lock. If it held the shared lock, it could delay a
+        # shard that has no snapshot at all, and so prolong a gap in the archive.
         turn = self._turn if may_resume else trio.Lock()
         follower = Follower(self._pool, master, spool, self._put, turn)
 
@@ -467,7 +472,8 @@ class Archiver:
     async def _add_mark(self, spool: Spool, instant: _Instant) -> None:
         """Add a mark (restore point) once the replication streams have reached its offsets.
 
-        Then stop the followers and end the tracks that newer ones have replaced.
+        Then stop each :class:`Follower` whose master has a newer one, and end each :class:`Track`
+        that no longer has a follower.
         """
         time, positions, masters, newest = instant
         shards = []
@@ -479,8 +485,9 @@ class Archiver:
             await follower.wait_for(position.offset)
             slots, importing = format_slots(position.slots), format_slots(position.importing)
             shards.append(ShardMark(track.name, position.offset, slots, importing))
-        # Drop the mark if a follower has ended meanwhile, since the follower that replaces it may
-        # have rewound the track to an earlier offset.
+        # Drop the mark if a master's :class:`Follower` has ended meanwhile. The next follower may
+        # have resumed the stream at an earlier offset, and so replaced the data that the mark
+        # refers to.
         if not all(newest[_identify(master)].usable_track for master in masters):
             return
         spool.add_mark(Mark(time, shards))

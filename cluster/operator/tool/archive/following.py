@@ -85,7 +85,7 @@ class StreamReceiver:
 
 
 class Follower:
-    """Copies one master's snapshot and replication stream into a track.
+    """Copies one master's snapshot and replication stream into a :class:`Track` of the archive.
 
     ``track`` is set as soon as the track has been chosen. ``upload`` stores a file under a name,
     however long that takes. Followers that share the lock ``turn`` take their snapshots one at a
@@ -130,9 +130,10 @@ class Follower:
     async def run(self, list_unfollowed: Callable[[], Sequence[Track]]) -> None:
         """Copy the master's replication stream until ``scope`` is cancelled.
 
-        ``list_unfollowed`` returns the tracks that have no follower. If a partial resync can
-        continue one of them, it is used. Otherwise a new track begins with a snapshot. Raises the
-        errors of :class:`Snapshot` and :class:`Spool`, and ErrorReply.
+        ``list_unfollowed`` returns each :class:`Track` that no other follower is writing. If a
+        partial resync can continue one of these tracks, that track is used. Otherwise a new track
+        begins with a snapshot. Raises the errors of :class:`Snapshot` and :class:`Spool`, and
+        ErrorReply.
         """
         try:
             with self.scope, closing(self._snapshot):
@@ -162,7 +163,8 @@ class Follower:
         history, offset = "?", -2
         for track in list_unfollowed():
             # A replica that has left its shard also has the shard's old replication ID. So a master
-            # without slots may resume a track only under its current ID.
+            # without slots may continue a :class:`Track` only if the track has that master's
+            # current replication ID.
             is_heir = self.master.slots or track.history == info["master_replid"]
             resumption = find_resumption(track.history, track.marked, track.end, info)
             if is_heir and resumption is not None:
@@ -176,8 +178,8 @@ class Follower:
             self.track.history, self.track.end = reply[1], offset
             await self._stream(self.track)
         else:
-            # If a partial resync was refused, the master has already forked, so this snapshot is
-            # taken without waiting for the lock.
+            # If a partial resync was refused, the master has already forked, so receive this
+            # snapshot without waiting for the lock that normally serializes snapshots.
             self._needs_snapshot = True
             count = max(map(int, databases[1::2]))
             self.track = self._spool.begin_track(reply[1], int(reply[2]), count)

@@ -70,7 +70,7 @@ class SegmentInventory:
         return None
 
     def find_floor(self, cutoff: int) -> int:
-        """Return the lowest sequence to keep, so that all times from ``cutoff`` on are restorable.
+        """Return the oldest segment number needed to restore all times from ``cutoff`` on.
 
         The newest restore point stays restorable even if it is older than ``cutoff``.
         """
@@ -91,6 +91,6 @@ class SegmentInventory:
 
 
 def is_expired(floor: int, name: str) -> bool:
-    """Return whether an object belongs to a sequence before ``floor``."""
+    """Return whether the sequence number in a stored object's name is below ``floor``."""
     match = SEQUENCE_PREFIX.match(name)
     return match is not None and int(match[1]) < floor

@@ -86,7 +86,7 @@ async def rebuild_backup(
 
 
 async def _find_segment(store: Store, time: int | None) -> tuple[SegmentListing, SegmentName]:
-    """Return the listing, and the segment that covers ``time``.
+    """Return a listing of the archive's log segments, and the segment that covers ``time``.
 
     If ``time`` is very recent, wait briefly for a running archiver to store that segment.
     """

@@ -102,7 +102,7 @@ class SegmentIndex(msgspec.Struct):
 
 
 class SegmentName(NamedTuple):
-    """The parts of a segment's name.
+    """The parts of a segment's name. A segment stores chunks of the replication streams.
 
     - ``run`` identifies the run of the archiver that wrote the segment.
     - ``base`` is the sequence number of the oldest segment needed to restore from this one.

@@ -63,8 +63,9 @@ class Spool:
     """Buffers segments in temporary files until they are uploaded.
 
     One segment is open for writing. ``waiting`` has the sealed segments, oldest first. ``tracks``
-    are the tracks that are being followed or may be resumed. ``nodes`` are the node IDs to record
-    in each segment. The methods raise OSError and SpoolFull, after which the spool must be closed.
+    has each replication stream (:class:`Track`) that is being copied or may be resumed. ``nodes``
+    are the node IDs to record in each segment. The methods raise OSError and SpoolFull, after which
+    the spool must be closed.
     """
 
     def __init__(
@@ -98,7 +99,7 @@ class Spool:
         return [*self._ancestors, (self.run, self._sequence - len(self.waiting) - 1)]
 
     def begin_track(self, history: str, offset: int, databases: int) -> Track:
-        """Add and return a track whose snapshot is at this replication ID and offset."""
+        """Add and return a :class:`Track` whose snapshot is at this replication ID and offset."""
         name = f"{SNAPSHOT_FOLDER}/{self._sequence:012d}-{os.urandom(6).hex()}.rdb"
         track = Track(
             name, self._sequence, history, offset, offset, offset, read_clock(), databases
@@ -107,13 +108,16 @@ class Spool:
         return track
 
     def end_track(self, track: Track) -> None:
-        """Remove a track, first sealing the open segment if a restore point there refers to it."""
+        """Remove a :class:`Track`.
+
+        If a restore point in the open segment refers to the track, that segment is sealed first.
+        """
         if any(shard.track == track.name for mark in self._marks for shard in mark.shards):
             self.seal()
         self.tracks.remove(track)
 
     def append(self, track: Track, data: bytes) -> None:
-        """Add to the end of a track's stream."""
+        """Append ``data`` to the replication stream of a :class:`Track`."""
         last = self._chunks[-1] if self._chunks else None
         if last and last.track == track.name and last.offset + last.size == track.end:
             last.size += len(data)
@@ -141,8 +145,9 @@ class Spool:
             raise OSError("an earlier write has failed")
         if len(self.waiting) >= MAX_WAITING_SEGMENTS:
             raise SpoolFull(f"{len(self.waiting)} segments are waiting for the store")
-        # Snapshots stop when only the reserved space is free. Segments may use half of that
-        # reserve, so that a large snapshot does not make them fail too.
+        # Snapshots fail once only the reserved disk space (see :func:`has_room`) is free. Segments
+        # may use half of that reserve, so that they do not fail too when a large snapshot has
+        # filled the disk.
         if self.waiting and not has_room(0.5):
             raise SpoolFull("its disk is nearly full")
         base = min((track.sequence for track in self.tracks), default=self._sequence)

@@ -20,7 +20,7 @@ from sentrio.node.structures.collection import Collection
 from sentrio.node.structures.module_value import ModuleValue
 
 BATCH_BYTES: Final = 16 << 20
-"""The size of a batch. The larger it is, the more keys of one slot share an MSET."""
+"""The size of a :class:`RecordBatch`. The larger it is, the more keys of one slot share an MSET."""
 MAX_WRITE_BYTES: Final = 64 << 10
 """A slot's buffered requests are flushed at this size, so that no MSET is large enough to block a
 server's other clients.
@@ -65,7 +65,8 @@ class RecordStatistics:
     """Statistics about the records of one file, which determine what a target must support.
 
     - ``by_slot`` and ``by_database`` count the keys in each slot and in each database.
-    - ``strays`` counts the records that match the pattern, but are in other slots or superseded.
+    - ``strays`` counts the records that match the key pattern, but that the :class:`KeyFilter`
+      rejects because of their slot or because they are superseded.
     - ``expired`` counts the keys that have expired by ``now``, which is in Unix milliseconds.
     - ``examples`` has one key for each RDB type in which collections would be saved.
     - ``module_examples`` has one record of each module type, by the type's name.
@@ -263,7 +264,7 @@ class BatchBuilder:
 
 
 def split_large_key(types: TypeRegistry, record: RdbRecord) -> Iterator[Write]:
-    """Yield the writes that replace a large collection. A retry must begin with the first write."""
+    """Yield the writes that restore a large collection. A retry must begin with the first write."""
     key = record.key
     slot = key_slot(key)
     expiry = [] if record.deadline is None else [[b"PEXPIREAT", key, _format_deadline(record)]]

@@ -21,7 +21,9 @@ from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import parse_view
 
 COOLDOWN_FACTOR: Final = 5
-"""After a pause, writes run for at least this multiple of its duration before the next pause."""
+"""After a write pause, writes run for at least this many times as long as the pause lasted, before
+they are paused again.
+"""
 # A server can have only one child process at a time. If one of these INFO fields is set, a child is
 # running, and the server cannot fork for the backup.
 CHILDREN: Final = {
@@ -45,7 +47,7 @@ class Snapshotter:
         self._next_pause_at = trio.current_time()
 
     async def find_masters(self) -> list[ShardMaster]:
-        """Wait until another pause is allowed, and return the masters that may have keys."""
+        """Wait until another write pause is allowed, and return the masters that may have keys."""
         await trio.sleep_until(self._next_pause_at)
         found = [each for each in await self._servers.find_masters() if each.slots | each.importing]
         if not found:
@@ -88,7 +90,8 @@ class Snapshotter:
                     raise Unavailable(f"{master.name} has offered a snapshot from before the pause")
             await gather(self._check_slots, masters)
 
-        # Check before pausing too, because a pause that fails still delays clients.
+        # Check the masters before pausing writes too. If the check failed only during the pause,
+        # clients would have been delayed for nothing.
         await gather(self._check_ready, masters)
         pause = WritePause(self._pool, masters, self._max_pause)
         try:

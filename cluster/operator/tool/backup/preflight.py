@@ -28,7 +28,10 @@ NEWER_TYPES: Final = {
 
 
 async def check_target(pool: NodePool, masters: Sequence[ShardMaster], contents: Contents) -> None:
-    """Raise Refused if these masters would reject a key. Raises ErrorReply and Unreachable."""
+    """Raise Refused if these masters would reject a key of the backup.
+
+    Can also raise ErrorReply and Unreachable.
+    """
     if masters[0].is_replica:
         info = masters[0].info
         raise Refused(

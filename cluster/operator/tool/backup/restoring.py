@@ -120,8 +120,8 @@ class _Restore:
     def plan(self, masters: Sequence[ShardMaster], conflicts: Sequence[str]) -> str:
         """Decide where the restore starts, and print the plan. Return the prompt to confirm.
 
-        Returns "" if no confirmation is needed. ``conflicts`` are the function libraries that would
-        be overwritten. Raises Refused.
+        Returns "" if no confirmation is needed. ``conflicts`` are the target's function libraries
+        whose code differs from the backup's. Raises Refused.
         """
         request, display = self._request, self._display
         shards = sum(bool(master.slots) for master in masters)
@@ -153,7 +153,7 @@ class _Restore:
         return "Restore the backup over the existing data?"
 
     async def run(self) -> int:
-        """Write everything, and return the number of users that were created."""
+        """Write the backup's data and users to the target. Return the number of new users."""
         while True:
             try:
                 await self._restore_data()
@@ -196,7 +196,10 @@ class _Restore:
                 )
 
     async def _restore_metadata(self) -> None:
-        """Send the metadata of modules to one master, which propagates it to the other nodes."""
+        """Restore the metadata of modules, such as search index definitions.
+
+        It is sent to one master, which propagates it to the other nodes.
+        """
         master = next(each for each in self._loader.masters if each.slots)
         metadata = self._contents.metadata
         try:

@@ -36,7 +36,10 @@ PRODUCTS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class ShardMaster:
-    """The server that has a shard's data, with its INFO. ``member`` is None outside a cluster."""
+    """The server that has a shard's data, with its INFO.
+
+    ``member`` describes the server as a cluster node, and is None for a standalone server.
+    """
 
     address: Address
     info: Mapping[str, str]
@@ -89,7 +92,7 @@ class ShardMaster:
 
     @property
     def is_replica(self) -> bool:
-        """Whether the server is a replica. An operator may name a standalone replica directly."""
+        """Whether the server is a replica, as when the user names a standalone replica."""
         return self.info.get("role") != "master"
 
     @property
@@ -106,7 +109,9 @@ class ShardMaster:
 
 
 class Servers:
-    """The servers behind the pool's entry address. Create an instance with :meth:`connect`.
+    """The cluster or standalone deployment at the address that the user gave (``pool.entry``).
+
+    Create an instance with :meth:`connect`.
 
     :meth:`find_masters` updates these attributes:
 
@@ -157,7 +162,7 @@ class Servers:
         return sorted(masters, key=lambda master: master.slots & -master.slots)
 
     async def _find_single_master(self) -> ShardMaster:
-        """Return the server that was found last, or the replica that has taken its place."""
+        """Return the previously found standalone master, or the replica that has replaced it."""
         candidates = [each for each in await gather(self._ask, self.reachable) if each]
         unchanged = [each for each in candidates if each.history == self._current.history]
         promoted = [each for each in candidates if each.info.get("master_replid2") in self.ids]

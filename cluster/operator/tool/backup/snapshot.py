@@ -37,12 +37,12 @@ class Snapshot:
         return self._received or self._payload.rest
 
     async def prepare(self) -> None:
-        """Connect, and ask for the data without the replication stream."""
+        """Connect, and tell the master to send only the snapshot, not the replication stream."""
         master = self.master
         requests: list[Request] = [["REPLCONF", "rdb-only", "1"]]
         # Do not offer a diskless transfer (`capa eof`) to Redis or Valkey in a cluster. They would
-        # first wait for more replicas, and so prolong the write pause. For a disk-based snapshot
-        # they fork at once.
+        # first wait for more replicas, while the backup has paused the cluster's writes. For a
+        # disk-based snapshot they fork at once.
         if master.is_sentrio or master.member is None:
             requests.append(["REPLCONF", "capa", "eof"])
         # Announce a version. Valkey cannot write a snapshot with expiring hash fields for a replica

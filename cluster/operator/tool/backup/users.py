@@ -115,7 +115,8 @@ def _make_request(name: bytes, rules: list[bytes]) -> Request:
 async def _share(pool: NodePool, address: Address, users: Users) -> bool:
     """Add users to the cluster-wide settings, as a router does. Return whether all were stored.
 
-    Errors are ignored here, because :func:`_create` runs next and reports any user that is refused.
+    An error reply only makes this return False, because :func:`_create` runs next and reports any
+    user that is refused.
     """
     with closing(pool.open(address, pool.timeout)) as connection, suppress(ErrorReply):
         await connection.call("HELLO", 2, "PROXY")

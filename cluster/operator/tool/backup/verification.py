@@ -85,7 +85,7 @@ class RdbFile:
             await trio.lowlevel.checkpoint()
 
     def read(self) -> Iterator[list[RdbRecord]]:
-        """Yield all records in batches, without applying the filter. Raises Refused."""
+        """Yield all records in batches, even those that ``filter`` excludes. Raises Refused."""
         reader = RdbReader(TYPES.codecs, Limits())
         with _reading(self.path), self.path.open("rb") as file:
             while not reader.finished and (data := file.read(READ_BYTES)):

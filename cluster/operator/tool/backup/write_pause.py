@@ -77,7 +77,7 @@ class WritePause:
                     "If this persists, raise --max-pause."
                 )
             # Measure the pause up to here. The masters accept writes as soon as they get the
-            # request to end it, although their replies may wait for a slow replica.
+            # request to end the pause, although their replies may wait for a slow replica.
             released = trio.current_time()
             await gather(lambda pause: pause.end(), self._pauses)
             return result
@@ -146,7 +146,8 @@ class _ShardLock:
     async def _send(self, request: Request) -> bytes:
         """Send a lock request, and return the status from the node's reply."""
         reply = await self.connection.call(*request)
-        if reply[0] == b"granted":  # a push message that only tells the client to ask again
+        # Skip a push message that announces the lock grant. The actual reply follows it.
+        if reply[0] == b"granted":
             reply = raise_if_error(await self.connection.read())
         return bytes(reply[0])
 

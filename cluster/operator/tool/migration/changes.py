@@ -59,7 +59,7 @@ class KeyChange(NamedTuple):
 def split_command(
     database: int, argv: list[bytes], single_key: frozenset[bytes]
 ) -> list[KeyChange] | None:
-    """Return the changes that a command makes, or None if COMMAND GETKEYSANDFLAGS is needed.
+    """Return a command's changes, or None if only COMMAND GETKEYSANDFLAGS can name its keys.
 
     ``argv[0]`` is in upper case. ``single_key`` has the commands whose only key is their first
     argument.

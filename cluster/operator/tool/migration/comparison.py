@@ -56,9 +56,10 @@ async def compare(mirror: Mirror, compares_all: bool, display: Display) -> Compa
 def check_counts(
     sources: Sequence[ShardMaster], targets: Sequence[ShardMaster], display: Display
 ) -> None:
-    """Raise Failed if the target has fewer keys than the source, whose writes have stopped.
+    """Raise Failed if the target has fewer keys than the source.
 
-    Only keys that cannot expire are counted, since each side removes expired keys at its own pace.
+    The source's writes must have stopped. Only keys that cannot expire are counted, since each side
+    removes expired keys at its own pace.
     """
     wanted = sum(master.persistent_keys for master in sources)
     present = sum(master.persistent_keys for master in targets)
@@ -132,7 +133,8 @@ def _is_equal(original: RdbRecord, copy: RdbRecord | None) -> bool:
         return deadline is not None and deadline <= time.time() * 1000 + EXPIRY_MARGIN_MS
     if original.deadline != copy.deadline:
         return False
-    # Compare only the type, since two servers may serialize the same value differently.
+    # For a module value, compare only the type, since two servers may serialize the same value
+    # differently.
     if isinstance(value, ModuleValue):
         return isinstance(copy.value, ModuleValue) and copy.value.type_name == value.type_name
     return TYPES.value_digest(value) == TYPES.value_digest(copy.value)

@@ -79,9 +79,10 @@ class DiskQueue:
 
 
 class ChangeSource(ABC):
-    """The changes of one shard. A *position* is a number that grows along the feed.
+    """A *feed*: the stream of changes of one shard in a migration's source.
 
-    To *fetch* a key is to read its current value from the source, instead of replaying a command.
+    A *position* is a number that grows along the feed. To *fetch* a key is to read its current
+    value from the source, instead of replaying a command.
 
     - ``master`` is the server that sends the changes. ``candidate`` is the shard's master as last
       seen, which differs after a failover.
@@ -90,8 +91,8 @@ class ChangeSource(ABC):
     - ``fetched`` has the position at which each key was fetched, if that is beyond ``applied``.
     - ``forgotten`` is the position up to which ``fetched`` is incomplete, because it grew too large
       and was cleared. Commands up to that position cannot be replayed.
-    - ``linked`` has the lists in ``fetched`` that were fetched because an element that was moved to
-      them was unknown.
+    - ``linked`` has the lists in ``fetched`` that were fetched because they received an unknown
+      element from another list, as by LMOVE.
     - ``horizon`` is the highest position that any fetch has seen.
     - ``watched`` has the keys that are being compared. A key is removed when it changes.
     """
@@ -119,7 +120,7 @@ class ChangeSource(ABC):
 
     @abstractmethod
     async def mark(self) -> int:
-        """Return a position after all writes that the master has executed so far."""
+        """Return a position in the feed that is after all of the master's writes so far."""
 
     @abstractmethod
     async def take(self) -> list[tuple[int, KeyChange]]:
@@ -204,9 +205,10 @@ class ReplicationFeed(ChangeSource):
         if reply[0] != "+CONTINUE":
             raise CopyAgain(f"{name} cannot continue its replication stream")
         # After a failover, the target must not have any write that the new master lacks. Such a
-        # write may also have come from reading a key directly, which `horizon` tracks. Reads from
-        # the former master are accepted until `self.master` changes, so there must be no await
-        # between this check and that assignment.
+        # write may also have reached the target through a key that was read directly from the
+        # former master. `horizon` is the highest offset of those reads. Reads from the former
+        # master are accepted until `self.master` changes, so there must be no await between this
+        # check and that assignment.
         if reply[1] != self._history and self.horizon >= int(info["second_repl_offset"]):
             raise CopyAgain(f"{name} has become a master, and lacks the last writes")
         self.master, self._history = link.master, reply[1]
@@ -245,8 +247,8 @@ class ReplicationFeed(ChangeSource):
             self._requests = self._parser.feed(self.queue.take(ROUND_BYTES))
         requests = self._requests
         ends = list(accumulate(wire_size([argv]) for argv in requests))
-        # The computed sizes do not add up, so some request was not in canonical RESP. Ask the
-        # parser where each request ends.
+        # If the computed sizes do not add up, some request was not in canonical RESP. In that case,
+        # ask the parser where each request ends.
         if ends and ends[-1] != self._parser.used:
             ends = [self._parser.end_of(count + 1, requests) for count in range(len(requests))]
         database = self._database

@@ -71,7 +71,7 @@ class Ledger:
             self._file.executemany("INSERT INTO batches VALUES (?, ?)", rows)
 
     def index(self) -> None:
-        """Index the appended keys. This is slow, and may run in another thread.
+        """Index the keys that :meth:`append` has added. This is slow, and may run in a thread.
 
         SQLite sorts the keys in temporary files first, since inserting them in random order would
         write one page for each key.

@@ -38,8 +38,8 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 LAG_INTERVAL_SECONDS: Final = 5.0
 PAUSE_CHECK_INTERVAL_SECONDS: Final = 0.5
 CUTOVER_MARKER: Final = "cutover"
-"""The marker file that records the cutover. Clients may have written to the target since then, so a
-later run must not remove anything there.
+"""The file whose existence records that the clients were told to move to the target. They may have
+written to the target since then, so a later run must not remove anything there.
 """
 
 
@@ -124,8 +124,8 @@ class _Migration:
         self._input = _Input()
         self._pause: SourcePause | None = None  # set while the source may be paused
         self._paused_at = 0.0
-        # Set once the operator types `finish`. Unlike `cutover`, that request still applies after
-        # the migration has had to copy everything again.
+        # Set once the operator types `finish`. Unlike a typed `cutover`, `finish` need not be typed
+        # again if the migration has to start over.
         self._is_finishing = False
 
     async def plan(self) -> None:
@@ -151,8 +151,8 @@ class _Migration:
                     "the letters E and A, and keeps them. Otherwise changes are missed."
                 )
             display.warn(report.WEAKER_GUARANTEE)
-        # A real run with PSYNC skips this scan, because the snapshots reveal unreadable types
-        # sooner.
+        # A real run with PSYNC skips this scan for types that the target cannot read, because the
+        # snapshots reveal such types sooner.
         if display.dry_run or not self._uses_psync:
             await report.check_types(source, sources, pool, targets)
         self._plan_overwriting(targets, await find_conflicting_libraries(pool, targets, libraries))
@@ -238,7 +238,10 @@ class _Migration:
             await self._finish_on_request(mirror)
 
     async def _check_notifications(self, mirror: Mirror) -> None:
-        """Raise Failed if `notify-keyspace-events` is no longer set, as may follow a failover."""
+        """Raise Failed if keyspace notifications are needed, but the source has them turned off.
+
+        A master that was promoted in a failover may lack the `notify-keyspace-events` setting.
+        """
         if self._request.follow and not self._uses_psync:
             masters = [feed.master for feed in mirror.feeds]
             await mirror.retry(partial(report.check_notifications, self._source, masters, Failed))
@@ -379,7 +382,7 @@ class _Migration:
             await retry(pause.check, self._request.stall_timeout, self._display)
 
     async def _release(self, *, disconnect: bool = False) -> None:
-        """End the pause, if there is one."""
+        """End the source's write pause, if any. ``disconnect`` first disconnects its clients."""
         pause, self._pause = self._pause, None
         if pause:
             if left := await pause.end(disconnect=disconnect):

@@ -42,7 +42,7 @@ SURVEY_INTERVAL_SECONDS: Final = 1.0
 BUSY_FEED_BYTES: Final = 8 << 10
 MAX_YIELD_SECONDS: Final = 0.1
 SILENT_COMMANDS: Final = ("flushall", "flushdb", "swapdb")
-"""The commands that change keys without a notification."""
+"""The commands that change keys without sending a keyspace notification."""
 
 
 class Mirror:
@@ -182,7 +182,7 @@ class Mirror:
     async def fetch(
         self, feed: ChangeSource, database: int, keys: Sequence[bytes]
     ) -> list[Fetched]:
-        """Read keys from a shard's current master."""
+        """Read keys from the source master whose changes ``feed`` receives."""
 
         async def attempt() -> list[Fetched]:
             master = feed.master
@@ -315,9 +315,10 @@ class Mirror:
                 replays, lambda: feed.queue.size > spooled + ROUND_BYTES
             )
             self.replayed += len(replays)
-        # Copying a list again forces a new copy of any list that received an element from it. Lists
-        # that pass elements back and forth would repeat that forever, so copy them together, at the
-        # same offset.
+        # After a list is copied again, its earlier pops are skipped. The popped elements are then
+        # unknown, so any list that received one must be copied again too. Lists that pass elements
+        # back and forth would repeat that forever, so copy them together, at the same replication
+        # offset.
         together = set(feed.linked) if is_spreading else set()
         await self._refetch(feed, stale - together)
         await self._refetch(feed, together, len(together))

@@ -46,11 +46,16 @@ class SourcePause:
         self._pool = source.pool
         self._masters = masters
         self._canaries: list[AsyncConnection] = []
-        self._ids: dict[Address, int] = {}  # the client ID of each master's canary connection
+        # For each master, the client ID of the connection whose blocked PUBLISH (the canary) proves
+        # that the pause still holds.
+        self._ids: dict[Address, int] = {}
         self._replicas: list[Address] = []  # the replicas that `hold` has paused
 
     async def begin(self, seconds: float) -> None:
-        """Pause the writes of all masters for ``seconds``, and send each master its canary."""
+        """Pause the writes of all masters for ``seconds``.
+
+        Each master is then sent a *canary*: a PUBLISH that stays blocked while the pause lasts.
+        """
 
         async def pause(master: ShardMaster) -> None:
             canary = self._pool.open(master.address, self._pool.timeout)
@@ -106,8 +111,8 @@ class SourcePause:
     async def end(self, *, disconnect: bool = False) -> list[Address]:
         """End the pause. Return the servers that may still be paused because a request failed.
 
-        With ``disconnect``, the masters first close the connections of their clients. Otherwise
-        they would execute and acknowledge the writes that have been waiting.
+        With ``disconnect``, the masters first close the connections of their clients. Otherwise the
+        masters would execute and acknowledge the writes that have been waiting.
         """
         self.close()
         unpause: list[Request] = [["CLIENT", "UNPAUSE"]]
@@ -122,7 +127,7 @@ class SourcePause:
         return [address for address, is_done in zip(addresses, done, strict=True) if not is_done]
 
     def close(self) -> None:
-        """Close the canary connections. This does not end the pause."""
+        """Close the connections that monitor the pause. This does not end the pause."""
         for canary in self._canaries:
             canary.close()
 

@@ -78,7 +78,7 @@ async def check_notifications(
         reply, modules = await source.pool.pipeline(master.address, requests)
         if isinstance(reply, ErrorReply) and is_transient(reply):
             raise reply
-        # A server that refuses to list its modules may have some.
+        # Also require the events of module types, unless the server reports that it has no modules.
         needed = EVENT_CLASSES if modules == [] else EVENT_CLASSES | MODULE_EVENT_CLASS
         if not isinstance(reply, list) or not reply:
             hidden.append(master)
@@ -97,7 +97,10 @@ async def report(
     targets: Sequence[ShardMaster],
     display: Display,
 ) -> list[str]:
-    """Print and return what will not be migrated. Raises Refused if a database is missing."""
+    """Print and return what will not be migrated.
+
+    Raises Refused if the target lacks a database in which the source has keys.
+    """
     last = max((number for master in sources for number in count_keys(master.info)), default=0)
     for master in targets:
         await check_databases(pool, master, last, "source")

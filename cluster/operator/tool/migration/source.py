@@ -50,7 +50,7 @@ class Source:
         self.pool = pool
         self._servers = servers
         self._sentinels = sentinels
-        # The masters of the last survey, keyed by the bitmask of their slots.
+        # The masters that `find_masters` last returned, keyed by the bitmask of their slots.
         self._masters: dict[int, ShardMaster] = {}
 
     @classmethod
@@ -72,7 +72,7 @@ class Source:
 
     @property
     def addresses(self) -> list[Address]:
-        """The masters and replicas of the last survey."""
+        """The addresses of the masters and replicas that :meth:`find_masters` last found."""
         return self._servers.reachable
 
     async def find_masters(self) -> list[ShardMaster]:
@@ -130,7 +130,7 @@ class Source:
     async def fetch(
         self, master: ShardMaster, database: int, keys: Sequence[bytes], with_offset: bool
     ) -> list[Fetched]:
-        """Read keys with their deadlines. Raises Failed for a value that Sentrio cannot read.
+        """Read keys with their expiry times. Raises Failed for a value that Sentrio cannot read.
 
         With ``with_offset``, the replication offset is read in the same transaction as the keys.
         """
@@ -172,7 +172,7 @@ def decode(database: int, key: bytes, payload: Reply, deadline: Reply) -> RdbRec
 
 
 def is_resharding(masters: Sequence[ShardMaster]) -> bool:
-    """Return whether a slot is moving key by key."""
+    """Return whether any of these masters has a slot in the MIGRATING or IMPORTING state."""
     lines = [master.member.me for master in masters if master.member]
     return any(line.migrating or line.importing for line in lines)
 

@@ -94,7 +94,7 @@ class Target:
         return self._loader.masters
 
     def check_evictions(self) -> None:
-        """Raise Failed if a survey has seen evictions since :meth:`clear`."""
+        """Raise Failed if :meth:`survey` has seen the target evict keys since :meth:`clear`."""
         if self._evictions:
             raise Failed(
                 f"The target has evicted {self._evictions} keys, so it may lack some of the "
@@ -110,7 +110,7 @@ class Target:
             )
 
     async def index_ledger(self) -> None:
-        """Index the ledger for :meth:`replay` and :meth:`replace`.
+        """Index the :class:`Ledger`, in which :meth:`replay` and :meth:`replace` look up keys.
 
         This runs in a thread, so that changes can still be received from the source.
         """
@@ -152,12 +152,12 @@ class Target:
     async def replay(
         self, changes: Sequence[KeyChange], is_behind: Callable[[], bool]
     ) -> set[Name]:
-        """Send each change's command at most once. Return the keys that have to be fetched.
+        """Send each change's command at most once. Return the keys to copy from the source again.
 
         When an element moves between lists, the push needs the element from the pop's reply. So the
         push, and later commands for the same key, wait for another round trip. If the migration
         ``is_behind`` after MIN_ROUND_TRIPS, the waiting commands are dropped and their keys are
-        returned for fetching.
+        returned too.
         """
         waiting: dict[Name, deque[KeyChange]] = {}
         new: set[Name] = set()
@@ -205,7 +205,7 @@ class Target:
     async def _replay_at(
         self, address: Address, database: int, work: list[tuple[KeyChange, bool]]
     ) -> set[Name]:
-        """Replay changes on one master, and return the keys that have to be fetched.
+        """Replay changes on one master, and return the keys to copy from the source again.
 
         ``work`` pairs each change with a flag that says whether the change creates a key that the
         migration has not written before.
@@ -326,7 +326,10 @@ class Target:
 
 
 def _take_ready(changes: deque[KeyChange]) -> list[KeyChange]:
-    """Remove and return a key's changes up to the first push whose element is not known yet."""
+    """Remove and return a key's changes up to the first push whose element is not known yet.
+
+    Such a push is the second half of a :class:`ListMove`, and waits for the reply to the pop.
+    """
     ready = []
     while changes:
         change = changes[0]

@@ -13,7 +13,10 @@ MAX_IDLE_POOLS: Final = 64  # the limit for each identity (login, protocol and d
 
 
 class PrivatePools:
-    """Lends pools to clients. A client keeps its pool until it disconnects or changes identity."""
+    """Lends clients pools of private connections, on which their commands can block at a node.
+
+    A client keeps its pool until it disconnects, or changes its login, protocol or database.
+    """
 
     def __init__(self, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
@@ -21,7 +24,7 @@ class PrivatePools:
         self._idle: dict[tuple[bytes, bytes, int, int], list[Pool]] = {}
 
     def borrow(self, client: Client) -> Pool:
-        """Return the client's private pool, after lending it one for its identity if needed."""
+        """Return the client's private pool for its current login, protocol and database."""
         identity = client.identity
         if client.blocking_pool is None or client.blocking_pool.identity.key != identity.key:
             self.release(client)
@@ -48,7 +51,7 @@ class PrivatePools:
             self._dispatcher.close_pool(pool)
 
     def close_idle(self) -> None:
-        """Close the connections that no client has borrowed, unless their identity has clients."""
+        """Close the idle pools whose login, protocol and database no client uses any more."""
         for key in self._idle.keys() - self._dispatcher.shared.keys():
             for pool in self._idle.pop(key):
                 self._dispatcher.close_pool(pool)

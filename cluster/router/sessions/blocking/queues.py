@@ -41,7 +41,8 @@ from sentrio.node.protocol.slots import key_slot
 from sentrio.node.types.stream.entry_id import parse_id
 
 MAX_READING_AGE_NS: Final = 1_000_000_000
-MAX_REPEATED_READINGS: Final = 10  # how many stale readings one tick may repeat
+# How many keys one tick may read again because their last known state is too old.
+MAX_REPEATED_READINGS: Final = 10
 MAX_UNUSED_NS: Final = 10_000_000_000  # the tracking connections are closed after this idle time
 # Once no command with keys on several shards has waited in a key's queue for this long, new
 # commands whose keys are on one node skip the queue and block at that node again.
@@ -83,7 +84,7 @@ class QueueMember:
         raise NotImplementedError
 
     def note_reading(self, queue: KeyQueue) -> None:
-        """Handle the arrival of a reading that was requested with :meth:`KeyQueue.read_for`."""
+        """Continue once the key has been read, as requested with :meth:`KeyQueue.read_for`."""
         raise NotImplementedError
 
     def finish(self, wire: bytes) -> None:
@@ -125,8 +126,9 @@ class KeyQueue:
         self._offer = 0
         # The number of other routers with a client that has waited longer than any in this queue.
         self._earlier_routers = 0
-        # Whether the node has a WAIT_RANK entry for this queue, which must be removed when the
-        # queue ends.
+        # Whether this queue is registered at the key's node by CLUSTER WAIT_RANK, which ranks the
+        # routers by how long their clients have waited. The entry must be removed when the queue
+        # ends.
         self._has_entry = False
         self._claimed = 0  # how many elements the attempts in progress may take in total
         # The last `version` at which a woken command found nothing, although the key seemed to have
@@ -169,7 +171,7 @@ class KeyQueue:
         self._last_serial = max(self._last_serial, member.serial)
 
     def remove(self, member: QueueMember) -> None:
-        """Remove a command. An empty queue is discarded once it has no reading in flight."""
+        """Remove a command. An empty queue is discarded once no read of its key is in flight."""
         del self.members[member]
         if member.spans_shards:
             self._spanning -= 1
@@ -208,7 +210,10 @@ class KeyQueue:
                 self.wake(member)
 
     def stop_deferring(self) -> None:
-        """Stop leaving elements for other routers, and wake this queue's commands to take them."""
+        """Wake this queue's commands to take the elements that were left for other routers.
+
+        Elements are left for a short time if other routers have clients that have waited longer.
+        """
         self._earlier_routers = 0
         self._table.deferring.pop(self, None)
         self.wake_members()
@@ -239,7 +244,7 @@ class KeyQueue:
         self.refresh()
 
     def refresh(self) -> None:
-        """Mark the last reading as stale, and read the key again if a queued command is idle.
+        """Mark the key's known state as stale, and read it again if a queued command is idle.
 
         Otherwise the key is read when a command next becomes idle.
         """
@@ -253,7 +258,7 @@ class KeyQueue:
         self.read()
 
     def read(self) -> None:
-        """Read the key now, or as soon as the reading in flight has arrived."""
+        """Ask the node how much data the key has, now or after the request that is in flight."""
         self.is_current = False
         if self._is_reading:
             self._must_read = True
@@ -281,7 +286,10 @@ class KeyQueue:
         self._table.send(self, argv, self._take_rank)
 
     def _take_rank(self, wire: bytes) -> None:
-        """Take the reply to WAIT_RANK. After an error, no elements are left for other routers."""
+        """Handle the reply to CLUSTER WAIT_RANK: how many routers have a longer-waiting client.
+
+        An error counts as 0, so no elements are then left in the key for other routers.
+        """
         self._has_entry = wire[0] != ERROR and wire not in NULLS
         self._earlier_routers = read_number(wire) if self._has_entry else 0
 
@@ -301,8 +309,9 @@ class KeyQueue:
         self._last_wire = wire
         self._offer = 0 if self._is_outdated else offer
         self.is_wrong_type = wire.startswith(WRONG_TYPE)
-        # `covered` lets commands time out. Do not advance it if the key has elements that are left
-        # for other routers, since their clients may never take the elements.
+        # Commands whose serial is at most `covered` may time out without another read of the key.
+        # Do not advance `covered` if the key has elements that are left for other routers, since
+        # their clients may never take the elements.
         if not (offer and self._earlier_routers):
             self.covered = self._reading_serial
         self.is_current = not (self._must_read or self._is_outdated)
@@ -317,7 +326,7 @@ class KeyQueue:
                 self.read()
 
     def _fail(self, wire: bytes) -> None:
-        """Fail the idle commands with the error of a reading, unless the error is transient."""
+        """Fail the idle commands with an error from reading the key, unless it is transient."""
         if wire.startswith((retries.BUSY, retries.UNCONFIRMED)):
             return
         for member in list(self.members):
@@ -385,7 +394,7 @@ class QueueTable:
         self.queues[queue.name] = self.queues.pop(queue.name)
 
     def find_pool(self, db: int) -> Pool:
-        """Return the tracking connections for a database."""
+        """Return the router's own connections for a database, which have CLIENT TRACKING on."""
         self._used_ns = self._dispatcher.engine.ended_ns
         pool = self._pools.get(db)
         if pool is None:
@@ -466,7 +475,7 @@ def _make_reading(key: bytes, kind: int) -> list[bytes]:
 
 
 def _read_offer(wire: bytes, kind: int, group: bytes) -> int:
-    """Return a key's offer from the reply to a reading, or -1 if the reading has failed.
+    """Return how much data a key offers, from the reply to :func:`_make_reading`; -1 on failure.
 
     The offer is the number of available elements, or the last ID for a plain stream read. If a
     consumer group no longer exists, the offer is UNLIMITED, so that all queued commands wake up and

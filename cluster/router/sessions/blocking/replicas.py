@@ -89,7 +89,7 @@ class ReplicaPoll:
             self._pools.release(self._client)
 
     def _is_lost(self) -> bool:
-        """Return whether a master that has acknowledged writes may have been replaced since."""
+        """Return whether a master may have been replaced since it acknowledged a client's write."""
         return any(target.broken_ns >= ns for target, ns in self._wrote.items())
 
     async def _ask_all(self, seconds: float, replies: list[bytes], done: trio.CancelScope) -> None:
@@ -111,7 +111,10 @@ class ReplicaPoll:
         return replies
 
     async def _ask(self, slot: int, seconds: float, replies: list[bytes]) -> None:
-        """Append a master's encoded reply, unless that master has failed."""
+        """Send the WAIT to the owner of ``slot``, and append its encoded reply to ``replies``.
+
+        Nothing is appended if that master has failed or has become a replica.
+        """
         words = [*self._wait.argv[:-1], b"%d" % max(1, seconds * 1000)]
         request = self._dispatcher.make(words, slot, True)
         request.is_optional = True
@@ -143,7 +146,7 @@ class ReplicaPoll:
             enough = all(count >= int(word) for count, word in zip(counts, argv[1:-1], strict=True))
             reply = encode(counts[0] if len(argv) == 3 else counts, 2)
             # After a broken connection or a failover, the master may not have the client's writes,
-            # and would still confirm the WAIT.
+            # and would still confirm the WAIT. So reply with an error in that case.
             is_lost = self._is_lost()
             if is_lost and any(map(int, argv[1:-1])):
                 reply = LOST_MASTER

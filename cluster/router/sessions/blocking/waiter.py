@@ -136,9 +136,9 @@ class Waiter(QueueMember):
         for number in range(start, len(arguments.keys) if arguments.kind == STREAM else 0):
             if arguments.argv[arguments.ids_at + number] in (b"$", b"+"):
                 key = arguments.keys[number]
-                # A command that blocks at a node uses the client's login: if the lookup is denied,
-                # the node resolves the ID itself. A command that waits in the router has no such
-                # fallback, so it uses the router's login.
+                # Look up the stream's last ID. If the command will block at a node, use the
+                # client's login: should the lookup be denied, the node resolves the ID itself. A
+                # command that waits in the router has no such fallback, so use the router's login.
                 table = self._context.table
                 pool = table.find_pool(self._wait.db.index) if self._is_distributed else client.pool
                 take = partial(self._take_last_entry, number)
@@ -266,8 +266,8 @@ class Waiter(QueueMember):
     def _expire_at_node(self, request: Request) -> None:
         """Time out a command that is blocked at a node, unless it may have taken an element.
 
-        If the command may have taken an element, its connection is closed. The shard's completion
-        records (:mod:`...upstream.recovery`) then tell what the reply was.
+        If the command may have taken an element, its connection is closed. The router then gets the
+        reply from the shard, which records the replies to its writes (:mod:`...upstream.recovery`).
         """
         self._is_expired = True
         pool = self._client.blocking_pool
@@ -277,7 +277,8 @@ class Waiter(QueueMember):
                     upstream.fail()
             hold = pool.holds.get(request.slot)
             if hold is not None and hold.recoveries:
-                request.pinned = True  # so that the recovery does not resend the request
+                # Do not resend the request if it turns out not to have been executed.
+                request.pinned = True
                 return
         self._time_out()
 
@@ -327,7 +328,9 @@ class Waiter(QueueMember):
         if is_new:
             self._join_queues()
             if self._is_expired:
-                self._set_alarm(GRACE_MS)  # the grace period may have run out during the attempt
+                # Set the alarm again, since the grace period after the timeout may have run out
+                # during the attempt.
+                self._set_alarm(GRACE_MS)
         self._end_attempt(self._woken_version)
         self._state, self.is_idle = QUEUED, True
         for queue in self._queues:
@@ -362,7 +365,9 @@ class Waiter(QueueMember):
     def note_reading(self, queue: KeyQueue) -> None:
         self._missing_readings -= 1
         if self.is_idle and self._is_expired:
-            queue.stop_deferring()  # take elements left for other routers before timing out
+            # Before timing out, take any elements that were left in the key for other routers'
+            # clients.
+            queue.stop_deferring()
         if self.is_idle and queue.is_wrong_type and not self._is_expired:
             queue.wake(self)
         elif self.is_idle and self._is_expired and not self._missing_readings:
@@ -416,7 +421,10 @@ class Waiter(QueueMember):
     # Withdrawing the command when the router drains its clients.
 
     def _withdraw(self) -> None:
-        """End the command if it has taken nothing. If that is unknown, ask its node to end it."""
+        """End the command because the router is stopping, provided that it has taken no element.
+
+        If that is unknown, ask the node at which the command is blocked to end it.
+        """
         request, pool = self._request, self._client.blocking_pool
         if request is not None and pool is not None and self._command.flags & WRITE:
             hold = pool.holds.get(request.slot)
@@ -452,7 +460,10 @@ class Waiter(QueueMember):
             self._client.session.engine.blocking.end(self._wait, Encoded(wire))
 
     def _abandon(self, wait: Wait) -> None:
-        """Withdraw whatever is pending. The engine calls this when the wait ends in any way."""
+        """Cancel any attempt or request in progress, and leave all queues.
+
+        The engine calls this when the client's wait ends, for whatever reason.
+        """
         self._state, self.is_idle = ENDED, False
         self._client.withdraw = None
         job, self._job = self._job, None
@@ -460,7 +471,8 @@ class Waiter(QueueMember):
             job.cancel()
         if self._request is not None:
             self._request = None
-            self._context.pools.release(self._client)  # closing the connection unblocks the node
+            # Closing the connection ends the command that is blocked at the node.
+            self._context.pools.release(self._client)
         for queue in self._queues:
             queue.remove(self)
         self._end_attempt(-1)

@@ -24,7 +24,7 @@ def take_format(ctx: Context, args: Arguments, default: bytes) -> bytes | None:
 
 
 def expand(value: Json, name: bytes, layout: Layout) -> Reply:
-    """Return a value in the types of RESP3. With EXPAND1, strings and containers remain JSON."""
+    """Convert a value to a RESP3 reply. FORMAT EXPAND1 keeps strings and containers as JSON."""
     if name == b"EXPAND1" and isinstance(value, (str, list, dict)):
         return layout.format(value)
     if isinstance(value, list):

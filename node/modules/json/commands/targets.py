@@ -25,7 +25,7 @@ MIN_LARGE_RESULT_VALUES: Final = 10_000
 
 
 def load_for_paths(ctx: Context, document: Document, paths: list[Path]) -> Json:
-    """Return a document's tree, and offload the read if its paths search a large document."""
+    """Return a document's tree. If the search would be slow, offload the read to a forked child."""
     tree = load_tree(ctx, document)
     searches = sum([not path.is_static for path in paths])
     ctx.offload(searches * len(document) * SEARCH_NS_PER_BYTE)
@@ -76,7 +76,8 @@ class PathUpdate:
 
         If ``compute`` raises an error, nothing is changed.
         """
-        latest: dict[object, Json] = {}  # the newest value by location; a path may match one twice
+        # The newest value of each location, because a path may match the same location twice.
+        latest: dict[object, Json] = {}
         values = []
         for target in self.targets:
             place = target.place

@@ -42,7 +42,7 @@ def set_value(
 def set_many(ctx: Context, triplets: list[tuple[bytes, bytes, bytes]]) -> Reply:
     checked = [(key, path, _check_triplet(ctx, key, path, text)) for key, path, text in triplets]
     for key, path, text in checked:
-        with suppress(ReplyError):  # an earlier triplet may have invalidated this path
+        with suppress(ReplyError):  # an earlier write of this command may have removed the path
             _store(ctx, key, path, text)
     return OK
 
@@ -112,7 +112,7 @@ def _take_input_format(args: Arguments) -> None:
 
 
 def _check_triplet(ctx: Context, key: bytes, path: bytes, text: bytes) -> bytes:
-    """Return the canonical text, or raise the error that JSON.SET would raise now."""
+    """Check one write of JSON.MSET as JSON.SET would, and return the value's canonical text."""
     document = ctx.get(key, DOCUMENT)
     text = canonicalize(text)
     if path not in ROOTS:

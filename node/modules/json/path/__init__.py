@@ -1,4 +1,4 @@
-"""JSONPath in RedisJSON's dialect, which predates RFC 9535, and the legacy paths of its version 1.
+"""RedisJSON's variant of JSONPath, which predates RFC 9535, and the legacy paths of RedisJSON 1.
 
 The :mod:`.parser` turns text into a :mod:`.query`, which is a list of :mod:`.selectors`. Some of
 them are :mod:`.filters`. The :mod:`.evaluation` limits their work.

@@ -15,7 +15,7 @@ from sentrio.node.module_api import ReplyError
 from sentrio.node.modules.json.text import serialize
 from sentrio.node.modules.json.tree import Json
 
-# A step is about the work of visiting one value.
+# The work of evaluating paths is limited in steps. A step is about the work of visiting one value.
 BASE_STEPS: Final = 250_000
 STEPS_PER_DOCUMENT_BYTE: Final = 4
 MAX_STEPS: Final = 20_000_000  # also bounds the memory of the matches

@@ -28,7 +28,7 @@ class Operand(ABC):
 
     @abstractmethod
     def evaluate(self, current: Match, evaluation: Evaluation) -> Json:
-        """Return the value, or MISSING."""
+        """Return the operand's value, or MISSING if it has none. ``current`` is the match ``@``."""
 
 
 class ConstantOperand(Operand):
@@ -59,7 +59,7 @@ class Condition(ABC):
 
     @abstractmethod
     def holds(self, current: Match, evaluation: Evaluation) -> bool:
-        """Return the result for one value of ``@``."""
+        """Return whether the condition is true for ``current``, the value that ``@`` refers to."""
 
 
 class Existence(Condition):

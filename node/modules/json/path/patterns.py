@@ -16,7 +16,10 @@ INSTRUCTIONS_PER_STEP: Final = 512
 
 
 def contains_pattern(text: str, pattern: str, evaluation: Evaluation) -> bool:
-    """Return whether a pattern occurs in ``text``. As in RedisJSON, invalid patterns never do."""
+    """Return whether a regular expression matches anywhere in ``text``.
+
+    As in RedisJSON, an invalid expression matches nothing.
+    """
     if pattern not in evaluation.patterns:
         program = evaluation.patterns[pattern] = _compile(pattern)
         evaluation.charge(COMPILATION_STEPS + (program.programsize if program else len(pattern)))

@@ -30,7 +30,9 @@ class Path:
         """Return the matches. The work counts against the step budget of ``evaluation``."""
         matches = follow(self._selectors, evaluation.root, evaluation)
         if self._may_overlap and len(matches) > MAX_UNMEASURED_MATCHES:
-            for match in matches:  # overlapping matches can add up to far more than the document
+            # Count the size of each match against the work budget, because overlapping matches can
+            # add up to far more than the document's size.
+            for match in matches:
                 evaluation.charge_size(match.value)
         return matches
 
@@ -45,7 +47,8 @@ class Path:
     def find_new_member(self, tree: Json) -> list[Match]:
         """Return where to add the missing member that the path names, if its parent object exists.
 
-        Raises ReplyError if the path is not static, or names a missing element of an array.
+        Raises ReplyError if the path can match several locations, or names a missing element of an
+        array.
         """
         if not self.is_static:
             raise ReplyError("Err wrong static path")

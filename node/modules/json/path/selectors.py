@@ -11,8 +11,8 @@ from sentrio.node.modules.json.path.evaluation import Evaluation, Match
 class PathSelector(ABC):
     """A part of a path.
 
-    is_static     it names one child
-    may_overlap   it can select a value twice, or both a value and a part of it
+    is_static     the selector names a single child
+    may_overlap   the selector can select a value twice, or both a value and a part of it
     """
 
     def __init__(self, is_static: bool = False, may_overlap: bool = False) -> None:

@@ -123,7 +123,7 @@ async def _aggregate_cluster(ctx: Context, index: Index, request: AggregateReque
 
 
 async def aggregate_shard(ctx: Context, message: bytes) -> bytes:
-    """Run a shard's part of the plan, and return the encoded Result.
+    """Run this shard's part of an FT.AGGREGATE plan, and return the encoded :class:`Result`.
 
     A server that is not sharded runs the whole plan.
     """

@@ -151,7 +151,7 @@ def _make_row(candidate: _Candidate, plan: Plan) -> Row:
 
 
 def _list_hidden(request: HybridRequest, plan: Plan) -> set[bytes]:
-    """Return the properties that the steps may read, but that the reply omits."""
+    """Return the properties that the aggregation steps may read, but that the reply omits."""
     if plan.is_grouped:
         return set()
     loaded = plan.loader.fields.keys() - plan.loader.implicit
@@ -169,7 +169,7 @@ def _omit(stream: RowStream, names: set[bytes]) -> RowStream:
 
 
 async def rank_shard(ctx: Context, message: bytes) -> bytes:
-    """Return one shard's Rankings."""
+    """Return this shard's encoded rankings by text and by vector for an FT.HYBRID request."""
     request = msgpack.decode(message, type=HybridRequest)
     index = await open_index(ctx, request.index, partial(_list_fields, ctx, request))
     budget = Budget(ctx, request.options.timeout_ms)

@@ -67,7 +67,7 @@ class Plan:
         return OPERATION_NS * self._operations
 
     def arrange(self) -> Arrange:
-        """Return the current Arrange step, and append one if necessary.
+        """Return the step for SORTBY and LIMIT (:class:`Arrange`), and append it if it is missing.
 
         As in Redis, all SORTBY and LIMIT clauses since the last GROUPBY share one step.
         """
@@ -133,8 +133,8 @@ class Plan:
             raise ReplyError(
                 "Multiple SORTBY steps are not allowed. Sort multiple fields in a single step"
             )
-        # Move the step to the end. An earlier LIMIT may have created it ahead of the steps that
-        # compute its sort keys.
+        # Move the sorting step to the end of the plan. It also serves LIMIT, so an earlier LIMIT
+        # may have created it ahead of the steps that compute its sort keys.
         self.steps = [*(each for each in self.steps if each is not step), step]
         step.keys = [(self._require(name), is_descending) for name, is_descending in clause.keys]
         step.count = clause.count or step.count

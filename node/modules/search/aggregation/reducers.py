@@ -23,14 +23,14 @@ MAX_SAMPLE_SIZE: Final = 1000
 
 
 class Reducer(ABC):
-    """The state of one function for one group. ``name`` is the property that it reads."""
+    """The state of one REDUCE function for one group. ``name`` is the property that it reads."""
 
     def __init__(self, name: bytes) -> None:
         self._name = name
 
     @abstractmethod
     def add(self, row: Row) -> None:
-        """Include a row."""
+        """Update the state with a row of the group."""
 
     @abstractmethod
     def export(self) -> Value:
@@ -41,7 +41,7 @@ class Reducer(ABC):
         """Include the state of another reducer of this kind."""
 
     def finish(self) -> Value:
-        """Return the result."""
+        """Return the function's final value for the group."""
         return self.export()
 
 
@@ -183,7 +183,8 @@ class FirstValue(Reducer):
         super().__init__(name)
         self._by = by
         self._is_descending = is_descending
-        self._first: tuple[Value, ...] = ()  # the sort value and the value of the best row so far
+        # The properties `by` and `name` of the row that sorts first so far, or () without a row.
+        self._first: tuple[Value, ...] = ()
 
     def add(self, row: Row) -> None:
         self.merge((None if self._by is None else row.get(self._by), row.get(self._name)))
@@ -215,7 +216,8 @@ class RandomSample(Reducer):
     def add(self, row: Row) -> None:
         value = row.get(self._name)
         if tuple in map(type, list_elements(value)):
-            # Refuse nested arrays, with which each further GROUPBY could multiply a value's size.
+            # Refuse nested arrays. If they were allowed, each further GROUPBY with RANDOM_SAMPLE
+            # could multiply the size of a value.
             raise refuse(b"RANDOM_SAMPLE of nested arrays")
         if value is not None:
             self.merge(((self._draw(), value),))
@@ -256,7 +258,10 @@ _UNARY: Final[dict[bytes, Callable[[bytes], Reducer]]] = {
 def take_reducer(
     function: bytes, args: Arguments, require: Callable[[bytes], bytes], draw: Callable[[], float]
 ) -> MakeReducer:
-    """Take a function's arguments, and pass each property to ``require``. Raises ReplyError."""
+    """Parse the arguments of a REDUCE function, and return a factory for its reducers.
+
+    ``require`` is called with each property that the function reads. Raises ReplyError.
+    """
 
     def take_property() -> bytes:
         return require(take_value(args, function).removeprefix(b"@"))

@@ -115,7 +115,7 @@ class GroupBy:
         yield from self._drain(groups)
 
     def _list_keys(self, row: Row) -> Iterable[tuple[Value, ...]]:
-        """Return the groups of a row: one for each combination of the elements of its arrays."""
+        """Return a row's group keys: one for each combination of the elements of its arrays."""
         # Replace every NaN by the same object, because a dict finds NaN only by its identity.
         key = tuple([value if value == value else nan for value in map(row.get, self.names)])
         if tuple not in map(type, key):

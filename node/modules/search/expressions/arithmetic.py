@@ -1,4 +1,4 @@
-"""Numeric operators and functions. As in C, they return infinity or NaN where Python raises."""
+"""Numeric operators and functions. As in C, they return infinity or NaN instead of raising."""
 
 from __future__ import annotations
 

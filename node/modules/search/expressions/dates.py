@@ -49,7 +49,7 @@ def _expand(pattern: bytes, directives: dict[str, str]) -> str:
 
 
 def make_function(part: Callable[[datetime], float]) -> Callable[[Value], Value]:
-    """Wrap a function from PARTS so that it takes a Unix time and returns null if invalid."""
+    """Wrap a function from PARTS to take a Unix time, and to return null for an invalid time."""
 
     def apply(value: Value) -> Value:
         date = _to_date(value)

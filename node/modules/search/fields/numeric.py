@@ -29,7 +29,7 @@ from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.fields.base import Container, FieldIndex
 from sentrio.node.modules.search.fields.columns import Column, to_bitmap, to_ids, unite
 
-# These are not Final, because mypyc would inline them, and tests could then not lower them.
+# Tests lower these constants. They are not Final, because mypyc would then inline them.
 MAX_BINS = 2048
 MIN_SPLIT_DOCS = 512
 MAX_MARKS = 192  # a mark's bitmap takes at most one bit per document
@@ -134,7 +134,8 @@ class NumericIndex(FieldIndex):
     def _balance_marks(self) -> None:
         """Add a mark in the widest gap between marks, if that gap is too wide.
 
-        If there are too many marks, remove the mark whose neighbors are closest together.
+        A mark is a bin position with a precomputed bitmap of all earlier bins. If there are too
+        many marks, remove the mark whose neighbors are closest together.
         """
         marks = self._marks
         gap, at = max([(marks[at + 1] - marks[at], at) for at in range(len(marks) - 1)])
@@ -170,9 +171,10 @@ class NumericIndex(FieldIndex):
     def find_first(
         self, low: float, high: float, within: BitMap, limit: int, budget: Budget
     ) -> tuple[BitMap, int]:
-        """Return at least the ``limit`` lowest IDs in an interval, and the number of all matches.
+        """Return the first documents with a value in an interval, and the number of all matches.
 
-        The other matches are only counted, which is much faster than listing them.
+        The bitmap has at least the ``limit`` matches with the lowest IDs. The other matches are
+        only counted, which is much faster than listing them.
         """
         if self._extras or not low <= high:
             found = self.find(low, high, within, budget)
@@ -208,7 +210,8 @@ class NumericIndex(FieldIndex):
         expected = count * (marks[upper] - marks[lower]) // len(self._bins)
         if count > self._count * SPARSE_FRACTION or not self._are_few(expected):
             return None
-        if marks[lower] + marks[upper] < len(self._bins):  # begin with the mark that excludes more
+        # Apply the bound that excludes more bins first, to keep the intermediate bitmap small.
+        if marks[lower] + marks[upper] < len(self._bins):
             docs = (within & self._below[upper]) - self._below[lower]
         else:
             docs = (within - self._below[lower]) & self._below[upper]
@@ -236,7 +239,10 @@ class NumericIndex(FieldIndex):
         return self.column.select(docs, low, high)
 
     def _approach(self, position: int) -> tuple[int, list[BitMap]]:
-        """Return the index in ``_marks`` nearest to a bin position, and the bins in between."""
+        """Return the index of the mark nearest to a bin position, and the bins between the two.
+
+        A mark is a bin position with a precomputed bitmap of all earlier bins (``_below``).
+        """
         marks = self._marks
         at = bisect_left(marks, position)
         if at and position - marks[at - 1] < marks[at] - position:
@@ -246,8 +252,8 @@ class NumericIndex(FieldIndex):
     def _count_below(self, position: int, within: BitMap) -> int:
         at, bins = self._approach(position)
         count = within.intersection_cardinality
-        # Count the mark's bitmap first. That reads ``within`` sequentially, which is the fastest
-        # way to load it into the CPU cache.
+        # Intersect with the large, precomputed bitmap before the single bins. That reads ``within``
+        # sequentially, which is the fastest way to load it into the CPU cache.
         total: int = count(self._below[at])
         correction: int = sum([count(docs) for docs in bins])
         return total + correction if self._marks[at] < position else total - correction

@@ -12,8 +12,8 @@ from sentrio.node.modules.search.schema import Field, Schema
 from sentrio.node.modules.search.words import MIN_STEMMED_BYTES, find_stem, split_words
 
 # Control characters can serve as markers, because words never contain them.
-# The prefix that marks a term as a stem. Such a term lists the documents with any word that has the
-# stem, other than the stem itself.
+# The prefix that marks a term as a stem. The term for the stem "run" lists the documents with words
+# such as "running" or "runs", but not those that only have "run" itself.
 STEM_MARK: Final = b"\1"
 _DELIMITER: Final = b"\0"
 _FILLER: Final = b"\2"

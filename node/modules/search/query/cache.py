@@ -1,6 +1,6 @@
 """Caches the parse trees of recent queries.
 
-Vector queries benefit, because they usually differ only in the value of a parameter.
+Vector queries benefit from the cache, because they usually differ only in the value of a parameter.
 """
 
 # Compiled by mypyc.

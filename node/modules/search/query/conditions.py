@@ -39,13 +39,16 @@ def take_field(tokens: Tokens, schema: Schema, kind: str = "field") -> Field:
 
 
 def require_type(tokens: Tokens, field: Field, expected: str, back: int) -> None:
-    """Raise ReplyError if a field has the wrong type. The error points ``back`` tokens back."""
+    """Raise ReplyError unless a field has the ``expected`` type.
+
+    The message quotes the token that lies ``back`` tokens before the next one.
+    """
     if field.type != expected:
         raise tokens.fail(b"Expected a %b field" % expected.encode(), back)
 
 
 def take_pattern(tokens: Tokens) -> Pattern:
-    """Take ``a*``, ``*a``, ``*a*`` or ``w'a?b*'``."""
+    """Parse a pattern for words or tags: ``a*``, ``*a``, ``*a*`` or ``w'a?b*'``."""
     if tokens.kind == "wildcard":
         text = tokens.take("wildcard")[2:-1]
         return Pattern("WILDCARD", tokens.resolve(text) if text.startswith(b"$") else text)
@@ -143,7 +146,7 @@ def _take_vector_range(tokens: Tokens, field: Field) -> VectorRange:
 
 
 def take_knn(tokens: Tokens, schema: Schema) -> Knn:
-    """Take what follows ``=>[``, up to the closing bracket."""
+    """Parse the KNN clause that follows ``=>[``, including the closing bracket."""
     if not tokens.accept_keyword(b"knn"):
         raise tokens.fail()
     count = parse_integer(tokens.take_value())

@@ -38,15 +38,17 @@ from sentrio.node.modules.search.query.terms import find_terms
 NODE_NS: Final = 5000
 SLOT_NS: Final = 300
 WORD_NS: Final = 200
-# The order in which an intersection evaluates its conditions, lowest number first. Other node types
-# have 2. The first conditions are those whose cost does not depend on the number of candidates.
+# The order in which an intersection evaluates its conditions, lowest number first. Node types that
+# are not listed get 2. The conditions whose cost does not depend on the number of candidates come
+# first.
 _STAGES: Final[dict[type, int]] = {Tags: 0, TextMatch: 0, Missing: 0, Range: 1, VectorRange: 3}
 
 
 def find_visible(ctx: Context, index: Index, budget: Budget) -> BitMap:
     """Return the documents that this shard must report.
 
-    That is all of its documents, except for those that another shard reports during a slot move.
+    These are all documents in the index, except for those that another shard also stores and
+    reports while their slot is being moved.
     """
     if not ctx.is_sharded:
         return index.docs
@@ -179,7 +181,7 @@ class Matches:
         return BitMap(distances)
 
     def charge_words(self, docs: BitMap, passes: int) -> None:
-        """Count the cost of reading all words of ``docs``, ``passes`` times, in the budget."""
+        """Charge the query's budget for ``passes`` passes over all words of ``docs``."""
         ids = to_ids(docs)
         for text in self.index.texts.values():
             words = int(text.lengths.take(ids).sum())

@@ -26,7 +26,7 @@ class Pattern:
 
 
 class Node:
-    """A condition. ``weight`` is the factor of its score."""
+    """A condition in a query's parse tree. Its score is multiplied by ``weight``."""
 
     weight: float = 1.0
 

@@ -1,8 +1,9 @@
 """Parses the query language, by the binding power of its operators (a Pratt parser).
 
-In dialect 2, ``-``, ``~`` and ``@field:`` apply to one operand, and an intersection binds more
-tightly than a union. In dialect 1, adjacent words are one operand, a union binds more tightly than
-an intersection, and the prefix operators reach as far as the tables below say.
+A client selects one of two grammars with the DIALECT option. In dialect 2, ``-``, ``~`` and
+``@field:`` apply to one operand, and an intersection binds more tightly than a union. In dialect 1,
+adjacent words are one operand, a union binds more tightly than an intersection, and the prefix
+operators reach as far as the tables below say.
 """
 
 # Compiled by mypyc.
@@ -52,14 +53,14 @@ _OPERANDS: Final = [
     "-",
     "~",
 ]
-# The left binding power of each token, by dialect: how tightly the token binds the expression on
-# its left.
+# The left binding power of each token, for each value of the DIALECT option: how tightly the token
+# binds the expression on its left.
 _LEFT_POWERS: Final = {
     1: {**dict.fromkeys(_OPERANDS, 4), "~": 1, "quoted": 2, "-": 3, "|": 5},
     2: {**dict.fromkeys(_OPERANDS, 2), "|": 1},
 }
-# The right binding power of each operator, by dialect: how tightly the operator binds the
-# expression on its right.
+# The right binding power of each operator, for each value of the DIALECT option: how tightly the
+# operator binds the expression on its right.
 _RIGHT_POWERS: Final = {
     1: {"~": 1, "-": 3, "field": 4, "and": 4, "|": 5},
     2: {"~": 2, "-": 2, "field": 2, "and": 2, "|": 1},
@@ -82,7 +83,7 @@ class QueryParser:
         self._similarities: list[Similarity] = []
 
     def parse(self) -> Query:
-        """Return the query. Raises ReplyError."""
+        """Parse the whole query, and return its tree. Raises ReplyError."""
         tokens = self._tokens
         root: Node | None = None
         if tokens.accept("*"):
@@ -214,7 +215,8 @@ class QueryParser:
         if field.type == "TEXT" or self._tokens.dialect == 1:
             return self._take_scoped([field])
         text = self._tokens.fail(b"Expected a TEXT field", back=2).text
-        self._take_scoped([field])  # Redis reports a syntax error in the operand first
+        # Parse the operand anyway, because Redis reports its syntax errors before the wrong type.
+        self._take_scoped([field])
         raise ReplyError(text)
 
     def _take_field_list(self, first: Field) -> list[Field]:

@@ -30,7 +30,10 @@ class Statistics(Struct):
 
 
 def name_term(node: Node, term: bytes) -> bytes:
-    """Return a term's key in the statistics. All TEXT fields share their terms."""
+    """Return a term's key in :attr:`Statistics.frequencies`.
+
+    A tag's key includes the name of its field. A word has the same key in all TEXT fields.
+    """
     return b"%b\0%b" % (node.field, term) if isinstance(node, Tags) else term
 
 

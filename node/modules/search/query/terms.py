@@ -18,7 +18,7 @@ LOOKUP_NS: Final = 3000
 
 
 def find_terms(index: Index, node: TextMatch | Tags, budget: Budget) -> dict[bytes, BitMap]:
-    """Expand a node to its terms, and return each term's documents in the node's fields."""
+    """Expand a query condition to its terms, and return each term's documents in its fields."""
     if isinstance(node, Tags):
         postings = index.tags[node.field].postings
         tags: list[bytes] = []

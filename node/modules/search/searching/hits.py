@@ -1,4 +1,4 @@
-"""The result of a search, as the shards send it to the coordinator."""
+"""The result of a search, as the shards send it to the node that received the command."""
 
 from __future__ import annotations
 

@@ -27,7 +27,8 @@ HITS_PER_CHECK: Final = 64
 def needs_scores(index: Index, query: Query, request: SearchRequest) -> bool:
     """Return whether scores affect the reply."""
     if request.count == 0 or (query.knn is not None and isinstance(query.root, Everything)):
-        return False  # a pure vector search gives every document the score 0
+        # There are no hits to score, or a pure vector search gives every document the score 0.
+        return False
     if request.with_scores:
         return True
     return request.sort_by is None and not are_scores_equal(index, query.root, request.options)

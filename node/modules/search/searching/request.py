@@ -26,7 +26,7 @@ _UNSUPPORTED: Final = (
 
 
 class SearchRequest(Struct):
-    """A search, as the coordinator sends it to the shards."""
+    """The parsed arguments of FT.SEARCH, which are also sent to the shards."""
 
     index: bytes
     text: bytes

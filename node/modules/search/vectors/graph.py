@@ -23,7 +23,8 @@ MAX_GRAPH_ELEMENTS: Final = 1 << 26
 COPY_TOLERANCE: Final = 3e-4
 TOMBSTONE: Final = -1
 FIRST_RANGE_COUNT: Final = 32
-# Scanning this many rows takes about as long as one unit of `ef` in a graph search.
+# Scanning this many rows takes about as long as one candidate of a graph search. (HNSW's parameter
+# `ef` is the number of candidates.)
 ROWS_PER_CANDIDATE: Final = 24
 
 
@@ -86,7 +87,8 @@ class GraphSegment(Segment):
         available = self.size if eligible is None else int(np.count_nonzero(eligible))
         count = probe.count if probe.radius is None else FIRST_RANGE_COUNT
         while available and not probe.is_exact:
-            # Scale up `ef`, because faiss also counts the candidates that are not eligible.
+            # Scale up `ef`, the length of HNSW's candidate list, because faiss also counts
+            # candidates that are deleted or filtered out.
             ef = max(probe.ef, count) * self.size // available
             if ef * ROWS_PER_CANDIDATE >= available:
                 break
@@ -122,6 +124,6 @@ class GraphSegment(Segment):
         self._graph.search_c(1, pointer(query), count, pointer(scores), pointer(rows), parameters)
         if rows[-1] < 0:
             rows = rows[rows >= 0]
-        # Recompute the distances. faiss rounds differently, and a distance must not change when its
-        # vector moves into a graph.
+        # Recompute the distances as a scan does. faiss rounds differently, and a distance must not
+        # change when its vector moves from a flat segment into a graph.
         return probe.measure(self._matrix.take(rows, 0)).tolist(), self._docs.take(rows).tolist()

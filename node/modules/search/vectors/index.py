@@ -31,9 +31,9 @@ LINK_BYTES: Final = 4
 class VectorIndex:
     """A FLAT or HNSW index.
 
-    A new vector enters a flat segment, where it can be found at once. With HNSW, :meth:`work` later
-    moves it to a graph. That method also rebuilds a graph with too many tombstones, by moving its
-    live vectors to another graph.
+    A new vector enters a flat segment, a matrix that queries scan, so it can be found at once. With
+    HNSW, :meth:`work` later moves it to a graph. That method also rebuilds a graph with too many
+    tombstones (deleted rows), by moving its live vectors to another graph.
     """
 
     def __init__(self, options: VectorOptions) -> None:
@@ -51,7 +51,8 @@ class VectorIndex:
     def memory(self) -> int:
         """The size of the live vectors in bytes.
 
-        Tombstones are not counted, because eviction expects each removal to lower the size at once.
+        Deleted vectors that remain in a graph are not counted, because eviction expects each
+        removal to lower the size at once.
         """
         return self._count * self._vector_bytes
 
@@ -103,7 +104,7 @@ class VectorIndex:
         return [*filter(_is_sparse, self._graphs), *(self._flat if is_large else [])]
 
     def work(self) -> None:
-        """Move one vector of the backlog to a graph."""
+        """Move one of the waiting vectors (see :attr:`backlog`) into an HNSW graph."""
         # Import faiss only now. Most indexes are too small for a graph, and so avoid the time and
         # memory that the import takes.
         from sentrio.node.modules.search.vectors.graph import GraphSegment

@@ -19,7 +19,7 @@ MAX_GRAPH_NORM: Final = 1e18
 
 
 def prepare(vector: Floats, metric: bytes) -> tuple[Floats, bool]:
-    """Return a vector, normalized if the metric is COSINE, and whether a graph can handle it."""
+    """Return a vector, normalized for the metric COSINE, and whether an HNSW graph can hold it."""
     wide = vector.astype(np.float64)
     norm = sqrt(wide.dot(wide))
     if metric != b"COSINE":
@@ -50,8 +50,8 @@ class Probe:
 
     def measure(self, matrix: Floats) -> Floats:
         """Return the distance to each row of a matrix. An undefined distance counts as infinite."""
-        # Unlike a matrix product, vecdot rounds a row's result the same way wherever the row is in
-        # the matrix.
+        # Use vecdot instead of a matrix product, whose rounding of a row's result can depend on the
+        # row's position in the matrix.
         if self.options.metric == b"L2":
             differences = matrix - self.vector
             distances: Floats = np.vecdot(differences, differences)

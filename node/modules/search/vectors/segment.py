@@ -17,7 +17,7 @@ Neighbors: TypeAlias = list[tuple[float, int]]
 
 MAX_FLAT_ELEMENTS: Final = 1 << 20
 MAX_FLAT_ROWS: Final = 1 << 14
-CHUNK_ELEMENTS: Final = 1 << 16  # so that the temporary arrays of a scan stay in the cache
+CHUNK_ELEMENTS: Final = 1 << 16  # so that the temporary arrays of a scan stay in the CPU cache
 NEIGHBOR_NS: Final = 1000
 
 
@@ -91,7 +91,7 @@ class Segment(ABC):
         self._matrix = put_row(self._matrix, self.size, vector)
 
     def _find_eligible(self, probe: Probe) -> NDArray[np.bool_] | None:
-        """Return a mask of the rows that a probe may find, or None for all."""
+        """Return a mask of the rows that are not deleted and pass the filter, or None for all."""
         if probe.allowed is not None:
             return probe.allowed.take(self._docs[: self.size])
         return None if self.live == self.size else self._docs[: self.size] >= 0

@@ -28,7 +28,7 @@ class CatalogAcceptor:
         self.catalog = Catalog()
         self.topology = CatalogTopology()
         self.unsaved = False
-        self._vote: Vote[Batch] = Vote()  # its `record` stays None; `catalog` has that data
+        self._vote: Vote[Batch] = Vote()  # `record` stays None, since `catalog` has that data
         # The last report of each node and its arrival time, by node ID.
         self._reports: dict[str, tuple[NodeReport, int]] = {}
         self._keys: list[dict[str, None]] = [{} for _ in range(BUCKETS)]
@@ -36,7 +36,7 @@ class CatalogAcceptor:
         self._head = ""  # the cached first line of the dump (epoch, voters, vote); "": outdated
 
     def load(self, line: str) -> None:
-        """Add one line of a dump. Raises ValueError if it is malformed."""
+        """Restore one line that :meth:`dump` has returned. Raises ValueError if it is malformed."""
         vote = decode(Vote[Batch], line)
         record = vote.record or Batch(0, 0, ())
         changes: Changes = {change.key: change.value for change in record.changes}

@@ -72,7 +72,7 @@ class Catalog:
         return Batch(since, self.epoch, self.voters, _pack(changes))
 
     def apply(self, batch: Batch) -> Changes:
-        """Apply a decided batch, unless it is old or leaves a gap. Return what has changed."""
+        """Apply a decided batch, unless it is outdated or skips epochs. Return the changes."""
         if not batch.since <= self.epoch < batch.epoch:
             return {}
         changes = self._find_effect(batch)

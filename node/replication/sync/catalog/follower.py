@@ -18,10 +18,10 @@ from sentrio.node.replication.sync.machine.state import generate_id
 
 # The time between two polls of the sentinels while the node waits for a decision or an epoch.
 RETRY_INTERVAL_MS: Final = 200
-FETCH_TIMEOUT_MS: Final = (
-    2_000  # how long to keep fetching an announced epoch before relying on regular polls
-)
-# Extra backoff for each competing proposer, so that one of them succeeds even in a large cluster.
+# How long a node keeps requesting an epoch that another node or a sentinel has announced, before it
+# relies on its regular polls again.
+FETCH_TIMEOUT_MS: Final = 2_000
+# Extra Paxos backoff per competing proposer, so that one proposer succeeds even in a large cluster.
 BACKOFF_MS_PER_NODE: Final = 5
 RESPONSE_VALIDITY_MS: Final = 2_000
 
@@ -62,7 +62,7 @@ class CatalogFollower:
         # True if this node was the first to see the current epoch decided, and too few sentinels
         # have learned the decision yet.
         self._is_unannounced = False
-        # The last set of voters of which a majority has answered.
+        # The catalog's voters (sentinel IDs) at the last time that a majority of them answered.
         self._reached_voters: tuple[str, ...] = ()
         self._known_voters: set[str] = set()  # the voters of all epochs that this node has seen
         self._polled_at = 0
@@ -104,7 +104,7 @@ class CatalogFollower:
             return {}
         self._proposer = self._make_proposer()
         if all(each.vote.epoch <= epoch for each, _ in self._responses.values()):
-            # A majority has accepted the batch, and no sentinel knows that yet.
+            # A majority has accepted the batch, but no sentinel knows of the decision. Tell them.
             self._is_unannounced = True
             for sentinel in self.sentinels:
                 self._lagging.setdefault(sentinel, epoch)
@@ -199,11 +199,11 @@ class CatalogFollower:
         return any(responses[name][0].is_open for name in self.sentinels if name in responses)
 
     def has_quorum(self, since: int) -> bool:
-        """Return whether a majority of the voters has answered since the time ``since``."""
+        """Return whether a majority of the voting sentinels has answered since time ``since``."""
         return 2 * len(self._list_voters(since)) > len(self.catalog.voters)
 
     def list_down(self, now: int) -> set[str] | None:
-        """Return the nodes that a majority of voters considers down, or None without a quorum."""
+        """Return the nodes that most voting sentinels consider down, or None if too few answer."""
         responses = self._list_voters(now - RESPONSE_VALIDITY_MS).values()
         voters = len(self.catalog.voters)
         if 2 * len(responses) <= voters:
@@ -212,12 +212,12 @@ class CatalogFollower:
         return {name for name, count in counts.items() if 2 * count > voters}
 
     def list_reports(self, now: int) -> list[NodeReport]:
-        """Return the node reports that the voting sentinels have recently sent, one per node."""
+        """Return each node's :class:`NodeReport`, as recently relayed by the voting sentinels."""
         responses = self._list_voters(now - RESPONSE_VALIDITY_MS).values()
         return list({each.node: each for r in responses for each in r.reports}.values())
 
     def is_lost(self, now: int) -> bool:
-        """Return whether the catalog has lost the quorum of its voters.
+        """Return whether a majority of the sentinels that vote on the catalog is lost for good.
 
         That is the case if all configured sentinels have answered, but they do not include a
         majority of the voters. The quorum does not count as lost if the voters have changed, and

@@ -42,7 +42,8 @@ class CatalogRequest:
                 to lack
     ballot      asks for a promise (phase 1 of Paxos)
     proposal    asks the sentinel to accept this batch as the next epoch (phase 2)
-    unverified  the epoch that the node is verifying, or 0 (:mod:`..machine.corroboration`)
+    unverified  an epoch that only one sentinel has reported and that the node is verifying,
+                or 0 (:mod:`..machine.corroboration`)
 
     ``refuted`` is the ID of a sentinel that has reported a false epoch, or "".
     """
@@ -61,11 +62,11 @@ class CatalogRequest:
 class CatalogResponse:
     """A sentinel's response to a :class:`CatalogRequest`.
 
-    voter       the sentinel's ID; a sentinel that loses its votes also loses this ID
+    voter       the sentinel's ID; a sentinel that loses its stored votes gets a new ID
     vote        the sentinel's vote; its ``record`` is a batch up to the sentinel's epoch, with
                 the changes that the node lacks
     down        the IDs of the nodes that the sentinel considers down
-    reports     the recent reports of all nodes; sent only together with a promise
+    reports     the recent reports of all nodes; sent only with a Paxos promise (phase 1)
     is_open     whether the sentinel needs no password for this request
     unverified  copied from the request
     """

@@ -65,7 +65,8 @@ class ShardEntry(NamedTuple):
     """The catalog's entry for a shard that has a record (an in-sync set) at the sentinels.
 
     master        the ID of the node that was promoted in ``master_epoch`` of the shard's record
-    fence         a catalog epoch; the shard's earlier grants of slots to other shards are void
+    fence         a catalog epoch; if the shard granted slots to another shard before this epoch,
+                  that grant is void
     config_epoch  unique among the shards; used by clients and by nodes that know only gossip
     slots         a bitmap in which bit n stands for slot n
     """
@@ -145,7 +146,7 @@ class TopologyDraft:
         self.removed.pop(name, None)
 
     def drop_node(self, name: str) -> None:
-        """Delete a node's entries. The node may add itself again."""
+        """Delete a node's entries from the catalog. The node may add itself again."""
         self.nodes.pop(name, None)
         self.failed.pop(name, None)
 

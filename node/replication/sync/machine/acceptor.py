@@ -72,7 +72,7 @@ class Acceptor:
         self._reports.pop(run, None)
 
     def list_reports(self, shard: str, now: int) -> tuple[Report, ...]:
-        """Return the reports of a shard's running nodes."""
+        """Return the last :class:`Report` of each node of a shard that has recently sent one."""
         reports = []
         for name, report, at in list(self._reports.values()):
             if now - at >= REPORT_VALIDITY_MS:

@@ -46,12 +46,13 @@ class Progress:
     def __init__(self, member: InSyncMember, offset: int, now: int) -> None:
         self.member = member
         self.offset = -1  # the highest offset that the replica has acknowledged
-        # A lease request is identified by its time. These are the last request that the replica has
-        # granted, and the last request sent on its current connection. 0 means none.
+        # By granting a lease, a replica promises not to serve as a master for a short time. A lease
+        # request is identified by its time. `granted` is the last request that the replica has
+        # granted, and `asked` the last one sent on its current connection. 0 means none.
         self.granted = 0
         self.asked = 0
         self.has_replied = False  # whether an ACK has arrived since `InSyncSet.review` last ran
-        self.is_eligible = True  # the replica is willing and able to be a member
+        self.is_eligible = True  # the replica is willing and able to be in the in-sync set
         self.has_disk_fault = False  # according to the replica's last report
         self.is_required = False  # replies to clients wait for this replica
         self.is_connected = False
@@ -72,8 +73,9 @@ class Progress:
 class CommitPoint:
     """The offset and the lease that all required replicas, and the disk if needed, have confirmed.
 
-    The reply to a request may be sent once :meth:`covers` is true for the offset after the request
-    and for a time after its execution.
+    A lease is a replica's promise not to serve as a master for a short time, which makes reads
+    safe. The reply to a request may be sent once :meth:`covers` is true for the offset after the
+    request and for a time after its execution.
 
     >>> commit, replica = CommitPoint(), Progress(InSyncMember("n", "r", "db:6379"), 0, now=1000)
     >>> commit.configure([replica], is_open=True, needs_disk=False)
@@ -96,7 +98,7 @@ class CommitPoint:
         self._synced = -1
 
     def covers(self, offset: int, time: int) -> bool:
-        """Return whether the data up to ``offset`` are committed, and were current at ``time``."""
+        """Return whether ``offset`` is committed, and this master held its lease at ``time``."""
         return offset <= self.offset and time < self.lease_end
 
     def renew(self, now: int) -> bool:

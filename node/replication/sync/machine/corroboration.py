@@ -36,10 +36,10 @@ class Response(Protocol):
 
     @property
     def unverified(self) -> int:
-        """The request's ``unverified`` epoch, echoed to show that the response is newer.
+        """The epoch that the node was verifying when it sent the request, echoed back.
 
-        If it equals the epoch of a claim, the sentinel responded after the node had seen that
-        claim.
+        If it equals the epoch that another sentinel claims to be decided, this response was sent
+        after the node had seen that claim.
         """
 
 
@@ -104,7 +104,8 @@ class Corroboration(Generic[D]):
         base = self._base
         if base is None:
             return False
-        # A sentinel that has accepted a change of voters cannot deny the claim. The change may have
+        # A claim that a newer value was decided is refuted if most voting sentinels know nothing of
+        # it. A sentinel that has accepted a change of voters does not count: the change may have
         # been decided, and the new voters may have made further decisions without the old voters.
         denying = {
             each.voter

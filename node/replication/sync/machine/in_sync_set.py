@@ -17,15 +17,15 @@ MAX_SILENCE_MS: Final = 2_500
 second.
 """
 MAX_JOIN_LAG_MS: Final = 250
-"""How far behind a replica may be when the master begins to wait for it."""
+"""How far behind a replica may be when it begins to join the in-sync set, and delays replies."""
 MAX_USUAL_DELAY_MS: Final = 200
-"""How long a member may take to acknowledge before the master polls the sentinels more often.
+"""How long an in-sync replica may take to acknowledge before the master polls more often.
 
 The polls make the sentinels check whether the master is reachable, before the master asks them to
-remove the member.
+remove the replica from the in-sync set.
 """
 MIN_DELAY_DIVISOR: Final = 5
-"""A replica's delay counts towards a :class:`Probation` once it exceeds the timeout / this."""
+"""A delay counts towards a :class:`Probation` if it exceeds the replica timeout divided by this."""
 REPLAY_FACTOR: Final = 2
 """A replica may take this multiple of its master's time to execute a long write."""
 
@@ -41,10 +41,11 @@ class InSyncSet:
         self.record = record
         self.open_at = open_at
         self.commit = CommitPoint()
-        self.proposed: Record | None = None  # a change that may be decided at any time
+        self.proposed: Record | None = None  # a change that the sentinels may decide at any time
         self.replicas = {m.run: Progress(m, offset, now) for m in record.members[1:]}  # by run
         self.replaying_until = 0  # until this time, the replicas may be executing a long write
-        # Probations are stored by node ID, so that they outlast connections.
+        # A probation keeps a repeatedly slow replica out of the set for a while. Probations are
+        # stored by node ID, so that they outlast connections.
         self._probations: dict[str, Probation] = {}
         self._reviewed_at = now
 
@@ -149,7 +150,7 @@ class InSyncSet:
     def _note_delay(
         self, progress: Progress, elapsed: int, timeout: int, since: int, now: int
     ) -> None:
-        """Mark a late replica as lagging after ``timeout``, and count its delay for probation.
+        """Mark a late replica as lagging after ``timeout``, and update its :class:`Probation`.
 
         ``elapsed`` is how long the replica has been slower than the others since the last review.
         """
@@ -176,8 +177,8 @@ class InSyncSet:
 
     def _advance_target(self, progress: Progress, offset: int, now: int) -> None:
         is_close = progress.offset >= offset or now - progress.target_at <= MAX_JOIN_LAG_MS
-        # A replica may join only after the previous master's lease has expired, because the new
-        # member would know nothing of that lease.
+        # A replica may join the in-sync set only after the previous master's lease has expired. The
+        # replica knows nothing of that lease, so it would not wait for it after a promotion.
         if is_close and self.commit.is_open and not progress.is_required:
             progress.join_offset = offset
             progress.must_leave = False
@@ -199,7 +200,7 @@ class InSyncSet:
 
     @property
     def is_settled(self) -> bool:
-        """Whether all members are connected and up to date, and no replica is joining."""
+        """Whether all in-sync replicas are connected and up to date, and no replica is joining."""
         return self.commit.is_open and all(
             progress.is_connected
             and progress.join_offset < 0
@@ -211,7 +212,7 @@ class InSyncSet:
         )
 
     def adopt(self, record: Record) -> None:
-        """Continue with the next record, which this master has proposed."""
+        """Adopt the record that this master proposed, now that the sentinels have decided it."""
         for run, progress in self.replicas.items():
             if self.is_listed(run):
                 progress.join_offset = -1
@@ -219,7 +220,7 @@ class InSyncSet:
         self.proposed = None
 
     def update_commit(self, *, is_open: bool, needs_disk: bool) -> None:
-        """Make replies wait for members and joining replicas, and for the disk if needed."""
+        """Make replies wait for in-sync and joining replicas, and for the disk if needed."""
         for run, progress in self.replicas.items():
             progress.is_required = progress.join_offset >= 0 or self.is_listed(run)
         required = [progress for progress in self.replicas.values() if progress.is_required]

@@ -63,7 +63,7 @@ class SyncDriver(Protocol):
         """Return whether the node has the role of a master."""
 
     def may_begin(self) -> bool:
-        """Return whether this master is ready to propose the first record of its shard."""
+        """Return whether this master is ready to register its shard's first in-sync set."""
 
     def position(self) -> tuple[str, int]:
         """Return the replication ID and offset of the node's data."""
@@ -72,7 +72,7 @@ class SyncDriver(Protocol):
         """Return the offset after the last request in the stream that changed data."""
 
     def sync_aof(self) -> bool:
-        """Sync the whole append-only file, with its position. Return False if that fails."""
+        """Add the replication offset to the AOF, and fsync it. Return False if that fails."""
 
     def drop_master(self) -> None:
         """Close the connection to the master, whatever its state."""
@@ -85,7 +85,7 @@ class SyncDriver(Protocol):
 class SyncSettings:
     """The node's configuration. :meth:`SyncMachine.configure` applies a change."""
 
-    shard: str  # the shard's name until there is a record
+    shard: str  # the shard's name; once there is a `Record`, the name in the record applies
     name: str  # the node's address, used as `InSyncMember.name`
     sentinels: tuple[str, ...]  # the sentinels' addresses
     server_id: str = ""  # ``run_id`` in INFO
@@ -106,7 +106,7 @@ class PromotionRequest:
     """A promotion that a sentinel or an operator has asked for."""
 
     deadline: int
-    is_planned: bool  # the old master takes part, and stays a member
+    is_planned: bool  # the old master hands its role over, and stays in the in-sync set
     accepts_loss: bool
 
 
@@ -118,8 +118,8 @@ class SyncMachine:
     replies are waiting, and as soon as ``deadline`` is reached, unless ``deadline`` is 0.
 
     After each call, the caller checks ``in_sync``. If it is a new object, the node has been
-    promoted: the caller takes the master role, begins a new history, and calls :meth:`take_over`.
-    If it has become None, no reply that is still waiting may be sent.
+    promoted: the caller takes the master role and a new replication ID, and calls
+    :meth:`take_over`. If it has become None, no reply that is still waiting may be sent.
 
     ``loaded`` is the replication ID and offset of the data that the node loaded at startup.
     """
@@ -178,7 +178,7 @@ class SyncMachine:
 
     @property
     def record(self) -> Record | None:
-        """The newest record that this node knows."""
+        """The newest known record of the shard, which names its master and in-sync replicas."""
         return self.state.record
 
     @property
@@ -197,7 +197,7 @@ class SyncMachine:
 
     @property
     def is_member(self) -> bool:
-        """Whether this node has all acknowledged writes, according to its newest record."""
+        """Whether this node is in the in-sync set, and so has all acknowledged writes."""
         return self.record is not None and self.record.find(self._runs) is not None
 
     @property
@@ -225,7 +225,7 @@ class SyncMachine:
     def has_lost_voters(self) -> bool:
         """Whether a majority of the voting sentinels have lost their state.
 
-        Only an operator can then replace the voters.
+        Only an operator can then replace these sentinels, with FAILOVER ACCEPT-LOSS.
         """
         return self.has_members and self._proposer.has_lost_voters()
 
@@ -269,20 +269,21 @@ class SyncMachine:
         return self.record is None or self.record.find_node(replica.node) is None
 
     def list_awaited(self) -> list[InSyncMember]:
-        """Return the missing members that this node waits for while the shard has no master.
+        """Return the absent members of the in-sync set that this node waits for.
 
-        The shard gets a master when one of them is promoted, or when all of them have restarted.
+        A shard without a master gets one when one of these members is promoted, or when all of them
+        have restarted.
         """
         if self.record is None or self.is_member or self.is_linked:
             return []
         return list_missing(self.record, self._list_reports())
 
     def count_voters(self, now: int) -> int:
-        """Return how many of the record's voters have answered recently."""
+        """Return how many of the sentinels that store the in-sync set have answered recently."""
         return self._proposer.count_voters(now - 2 * self._poll_interval() - STALL_MS)
 
     def has_quorum(self, now: int) -> bool:
-        """Return whether a majority of the voters have recently answered, or decided a record."""
+        """Return whether most voting sentinels have recently answered, or decided on a change."""
         voters = 0 if self.record is None else len(self.record.voters)
         return 2 * self.count_voters(now) > voters or now - self._learned_at < MASTER_POLL_MS
 
@@ -329,7 +330,7 @@ class SyncMachine:
         self._advance()
 
     def learn(self, record: Record, now: int) -> None:
-        """Adopt a decided record from another node, if it is a newer record of this shard."""
+        """Adopt a :class:`Record` that another node has sent, if it is newer and for this shard."""
         self._enter(now)
         if record.shard == self.shard and (self.record is None or record.epoch > self.record.epoch):
             self._learn(record)
@@ -354,11 +355,11 @@ class SyncMachine:
         self._advance()
 
     def request_poll(self) -> None:
-        """Have the next event send a request to the sentinels."""
+        """Make the next call of :meth:`tick`, or any other event, poll the sentinels."""
         self._polled_at = self._now - REPLICA_POLL_MS
 
     def dismiss_loss(self, now: int) -> None:
-        """On the master, remove the report of the last possible data loss from the record."""
+        """On the master, clear the note about possible data loss in the shard's :class:`Record`."""
         self._enter(now)
         if self.in_sync is not None:
             self._dismissed_loss = self.in_sync.record.loss
@@ -375,7 +376,8 @@ class SyncMachine:
             and self.in_sync.commit.needs_disk
             and self.in_sync.may_be_alone
         ):
-            # Use the committed offset rather than `offset`, because the last sync may have failed.
+            # Record how far the files must reach at the next start. Use the committed offset rather
+            # than `offset`, because the last fsync may have failed.
             self.state.min_offset = max(self.state.min_offset, self.in_sync.commit.offset)
         self._save()
 
@@ -385,7 +387,7 @@ class SyncMachine:
         """Try to become the master. ``request`` is set until the attempt succeeds or fails.
 
         With ``accepts_loss``, the node need not be in the in-sync set. It does not need a majority
-        of the recorded voters either, if all configured sentinels agree. Such a promotion is the
+        of the voting sentinels either, if all configured sentinels agree. Such a promotion is the
         only event after which an acknowledged write may be lost.
         """
         self._enter(now)
@@ -397,7 +399,7 @@ class SyncMachine:
         self._advance()
 
     def take_over(self, now: int) -> None:
-        """Note that the promoted node has taken the master role and begun a new history."""
+        """Note that the promoted node has taken the master role and a new replication ID."""
         self._enter(now)
         assert self.in_sync is not None
         self._has_taken_over = True
@@ -431,7 +433,7 @@ class SyncMachine:
         self._advance()
 
     def adopt_shard(self, record: Record, now: int) -> None:
-        """Leave this shard, and join the shard of a cluster's master that has ``record``."""
+        """Leave the current shard, and join the cluster shard that ``record`` describes."""
         self.leave(now)
         self._learn(record)
 
@@ -462,7 +464,7 @@ class SyncMachine:
         self._save()
 
     def link_up(self, now: int) -> None:
-        """Note that the stream of the admitted master begins."""
+        """Note that the stream begins, from the master that :meth:`admit_master` has accepted."""
         self._enter(now)
         self._note_master()
         self.is_linked = not self.follows_async
@@ -485,7 +487,10 @@ class SyncMachine:
         self.deadline = now
 
     def grant(self, now: int) -> None:
-        """Grant the master a lease. The node may acknowledge only while ``is_linked`` is set."""
+        """Grant the master a lease: a promise not to serve as a master for ``GRANT_MS``.
+
+        The node may send the acknowledgement only while ``is_linked`` is set.
+        """
         self._granted_until = now + GRANT_MS
 
     def diverge(self, now: int) -> None:
@@ -500,7 +505,7 @@ class SyncMachine:
         self._driver.drop_master()
 
     def _forfeit(self) -> None:
-        """Give up membership in the in-sync set by taking a new run ID, which no record lists."""
+        """Leave the in-sync set by taking a new run ID, since the set lists nodes by run ID."""
         self.run = generate_id(self._random)
         self._runs = (self.run,)
         self.is_linked = False
@@ -511,10 +516,10 @@ class SyncMachine:
     # Detection of processes that run on copies of the same node's files.
 
     def _note_duplicate(self, report: Report) -> None:
-        """Process the report of another process with this node's ID.
+        """Handle a :class:`Report` from another process that has this node's ID.
 
-        Usually that process is an earlier run of this node, and has ended. If it has seen the
-        current run too, both were running at once, so one of them uses copied files.
+        Usually that process is an earlier run of this node, and has ended. If that process has also
+        seen the current one, both were running at once, so one of them uses copied files.
         """
         if self.run in report.duplicates and self.record and self.record.find((report.run,)):
             self._renew_identity("is running")
@@ -557,7 +562,7 @@ class SyncMachine:
         self.state.record = record
         self._learned_at = self._now
         self._proposer = self._make_proposer()
-        self._polled_at = self._now - REPLICA_POLL_MS  # poll at once, to tell the sentinels
+        self._polled_at = self._now - REPLICA_POLL_MS  # pass the record to the sentinels now
         if old is None or old.master_epoch != record.master_epoch:
             self._master_changed_at = self._now
         if not (self._is_alone() and record.members[0].node == self.state.node):
@@ -691,8 +696,8 @@ class SyncMachine:
 
     def _update_commit(self, in_sync: InSyncSet) -> None:
         is_open = self._has_taken_over and self._now >= in_sync.open_at
-        # Imported keys may have been on the source's disk for a long time, and must not become less
-        # durable.
+        # Replies also wait for fsync during a slot import. The imported keys may have been on the
+        # source node's disk for a long time, and must not become less durable.
         needs_disk = self.settings.has_aof and (in_sync.may_be_alone or self.settings.is_importing)
         in_sync.update_commit(is_open=is_open, needs_disk=needs_disk)
 
@@ -709,7 +714,9 @@ class SyncMachine:
         if self._driver.is_master():
             return FAST_POLL_MS if self.has_members or self._driver.may_begin() else MASTER_POLL_MS
         if not self.is_member and self.record and self.record.find_node(self.state.node):
-            return FAST_POLL_MS  # this node has restarted, or runs on a copy of a member's files
+            # The in-sync set lists this node's ID, but with another run ID. So this node has
+            # restarted, or it runs on a copy of another node's files.
+            return FAST_POLL_MS
         if self.is_linked or self.follows_async or not self.has_members:
             return REPLICA_POLL_MS
         return FAST_POLL_MS
@@ -720,16 +727,16 @@ class SyncMachine:
         return is_recent and not self.has_members and not self._proposer.count_voters(0)
 
     def _is_named(self) -> bool:
-        """Return whether the record names this node as the master, in any of its runs."""
+        """Return whether the sentinels list this node as the master, even from before a restart."""
         master = None if self.record is None else self.record.master
         return master is not None and master.node == self.state.node
 
     def _plan(self) -> Record | None:
-        """Return the record that this node wants to propose next, or None."""
+        """Return the :class:`Record` that this node wants to propose to the sentinels, or None."""
         record = self.record
         if not self.settings.is_enabled or (self.follows_async and self.request is None):
             # If the record names this node as the master, empty the in-sync set. The node has
-            # stopped replicating synchronously, so it cannot keep the members up to date.
+            # stopped replicating synchronously, so it cannot keep the set's replicas up to date.
             return self._plan_promotion(()) if self._is_named() else None
         if self.in_sync is not None:
             return self._plan_change(self.in_sync)
@@ -775,15 +782,15 @@ class SyncMachine:
         )
 
     def _may_claim(self, listed: InSyncMember) -> bool:
-        """Return whether this member is to become the master without a request."""
+        """Return whether this in-sync node should promote itself, although nobody asked it to."""
         if self._is_named():
             since = self._stepped_down_at
         elif self._driver.is_master():
             since = self._master_changed_at
         else:
             return False
-        # Do not take over while the process that the record lists is still alive, because this
-        # process must then be running on a copy of its files.
+        # Do not take over if the in-sync set lists another process with this node's ID, and that
+        # process is still alive. This process must then be running on a copy of the other's files.
         return self._now - since >= CLAIM_DELAY_MS and not any(
             report.run == listed.run != self.run for report in self._list_reports()
         )
@@ -807,11 +814,18 @@ class SyncMachine:
         return replace(record, epoch=record.epoch + 1, members=members, voters=voters, loss=loss)
 
     def _plan_voters(self) -> tuple[str, ...]:
-        """Return the configured sentinels' IDs if all have answered, or else the current voters."""
+        """Return the IDs of the sentinels that are to vote on the shard's later records.
+
+        These are the configured sentinels if all have answered, or else the current voters.
+        """
         return self._proposer.list_voters() or (self.record.voters if self.record else ())
 
     def _prepare(self, record: Record) -> bool:
-        """Do what must precede the proposal of a record. Return False if that is impossible."""
+        """Prepare to propose ``record`` to the sentinels. Return False if the AOF cannot be synced.
+
+        A node stops following its master before it proposes its own promotion. It syncs its AOF
+        before it proposes to be the only member of the in-sync set.
+        """
         invariants.check_proposal(self, record)
         if record.is_promotion and record.members:
             self._fence()

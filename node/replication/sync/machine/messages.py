@@ -29,7 +29,7 @@ D = TypeVar("D", bound=Decree)
 
 @dataclass(frozen=True, slots=True, order=True)
 class Ballot:
-    """One attempt to decide on a shard's next record. ``run`` identifies the proposer."""
+    """A Paxos ballot, which numbers one attempt at a decision. ``run`` is the proposer's ID."""
 
     round: int
     run: str
@@ -39,18 +39,18 @@ class Ballot:
 class Report:
     """A running node's account of its data, which the sentinels pass on to the shard's other nodes.
 
-    - ``epoch``: the epoch of the node's record.
-    - ``is_member``: the node is a member in that record, and so has all acknowledged writes.
+    - ``epoch``: the epoch of the newest :class:`~.record.Record` that the node knows.
+    - ``is_member``: that record lists the node as in sync, so it has all acknowledged writes.
     - ``log_epoch``: the ``master_epoch`` of the master from which the node's data came, or 0 if
       unknown.
     - ``offset``: the node's replication offset.
-    - ``duplicates``: other runs with the same node ID whose reports the node has seen. A run that
-      finds itself in this list knows that both have run at the same time, so one of the two uses a
-      copy of the files.
+    - ``duplicates``: the run IDs of other processes with the same node ID, whose reports the node
+      has seen. A process that finds itself in this list knows that both have run at the same time,
+      so one of the two uses a copy of the files.
     - ``name``: the node's address, as in `InSyncMember.name`.
     - ``is_damaged``: the node's files have lost data.
-    - ``is_complete``: the node crashed as a member, and its intact files have all acknowledged
-      writes.
+    - ``is_complete``: the node crashed while it was in sync, and its intact files have all
+      acknowledged writes.
     """
 
     node: str

@@ -13,18 +13,21 @@ from __future__ import annotations
 
 from typing import Final
 
-# The length of a probation, in multiples of the replica timeout, after the first strike, the
-# second, and any later strike.
+# How long a replica stays out of the in-sync set, in multiples of `sync-replica-timeout`, after its
+# first strike (a delay that reaches the timeout), its second, and any later strike.
 PROBATION_TIMEOUTS: Final = (0, 10, 30)
 # The longest probation, in multiples of the replica timeout, if the master has no other replica.
 MAX_LONE_PROBATION_TIMEOUTS: Final = 10
 # After this many replica timeouts without a strike, earlier strikes are forgotten.
 MEMORY_TIMEOUTS: Final = 120
-DELAY_ALLOWANCE: Final = 0.05  # the share of the time for which a member may delay replies
+DELAY_ALLOWANCE: Final = 0.05  # the share of time for which a replica may delay replies
 
 
 class Probation:
-    """The recent delays of one replica. Times are milliseconds.
+    """Keeps one replica out of the in-sync set for a while if it delays replies repeatedly.
+
+    A *strike* is a delay that reaches ``sync-replica-timeout``. The probation gets longer with
+    repeated strikes. Times are milliseconds.
 
     >>> probation = Probation()
     >>> probation.strike(timeout=1000, now=5_000)

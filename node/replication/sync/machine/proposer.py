@@ -20,7 +20,7 @@ from sentrio.node.replication.sync.machine.record import Record
 # doubles with each further loss.
 MAX_BACKOFF_MS: Final = 50
 MAX_BACKOFF_DOUBLINGS: Final = 5
-# How long the reports and the monitored master in a sentinel's response stay valid.
+# How long the nodes' reports (`Report`) in a sentinel's response stay valid.
 RESPONSE_VALIDITY_MS: Final = 1_000
 
 
@@ -105,7 +105,7 @@ class Proposer(Generic[D, R]):
         return self.proposal is not None
 
     def _find_accepted(self) -> D | None:
-        """Return the value that may have been decided already, and so must be proposed again."""
+        """Return the accepted value with the highest ballot, which Paxos must propose again."""
         votes: list[Vote[D]] = [response.vote for response, _ in self._responses.values()]
         accepted = {
             v.accepted: v.proposal for v in votes if v.accepted and v.promised == self.ballot
@@ -137,12 +137,15 @@ class Proposer(Generic[D, R]):
         return tuple(voters) if len(voters) == len(self.sentinels) else ()
 
     def count_voters(self, since: int) -> int:
-        """Return how many voters of ``base`` have answered since the time ``since``."""
+        """Return how many of the sentinels that may vote have answered since the time ``since``."""
         answered = {response.voter for response in self._list_responses(since)}
         return len(answered if self.base is None else answered.intersection(self.base.voters))
 
     def has_lost_voters(self) -> bool:
-        """Return whether so many sentinels have new IDs that the remaining voters lack a quorum."""
+        """Return whether too many sentinels have lost their state for the rest to form a quorum.
+
+        A sentinel that loses its state gets a new ID, which ``base`` does not list as a voter.
+        """
         if self.base is None:
             return False
         voters = self.base.voters
@@ -154,7 +157,7 @@ class RecordProposer(Proposer[Record, VoteResponse]):
     """The proposer for a shard's next record. Its responses also carry the nodes' reports."""
 
     def list_reports(self, now: int) -> list[Report]:
-        """Return the recent reports of the shard's nodes. The list may contain duplicates."""
+        """Return the recent :class:`Report` objects of the shard's nodes, possibly repeated."""
         responses = self._list_responses(now - RESPONSE_VALIDITY_MS)
         return [report for response in responses for report in response.reports]
 

@@ -47,11 +47,11 @@ class Record:
 
     @property
     def is_promotion(self) -> bool:
-        """Whether this record is the first one with its master."""
+        """Whether this record promotes its master, rather than only updating an earlier record."""
         return self.epoch == self.master_epoch
 
     def find(self, runs: Collection[str]) -> InSyncMember | None:
-        """Return the member whose run is in ``runs``, or None."""
+        """Return the member of the in-sync set whose run ID is in ``runs``, or None."""
         for member in self.members:
             if member.run in runs:
                 return member

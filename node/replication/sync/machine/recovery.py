@@ -16,14 +16,19 @@ from sentrio.node.replication.sync.machine.record import InSyncMember, Record
 
 
 def list_missing(record: Record, reports: Sequence[Report]) -> list[InSyncMember]:
-    """Return the members that have not reported an unclean restart in the record's epoch."""
+    """Return the members of the in-sync set that have not reported an unclean restart.
+
+    Only reports from nodes that know ``record`` count.
+    """
     return [member for member in record.members if _find(record, member, reports) is None]
 
 
 def choose_successor(record: Record, reports: Sequence[Report]) -> Report | None:
-    """Return the report of the node to promote, or None while a member or a good copy is missing.
+    """Return the report of the node to promote after the whole in-sync set has crashed.
 
-    Among equal logs, the former master is preferred.
+    The node with the newest data wins, and the former master wins a tie. The result is None while a
+    member of the set is missing. If any member has lost data, only a node whose files provably have
+    every acknowledged write can win.
     """
     if not is_everyone_back(record, reports):
         return None
@@ -35,10 +40,10 @@ def choose_successor(record: Record, reports: Sequence[Report]) -> Report | None
 
 
 def is_everyone_back(record: Record, reports: Sequence[Report]) -> bool:
-    """Return whether each member has restarted uncleanly, or a new node has taken its address.
+    """Return whether each in-sync node has restarted uncleanly, or a new node has its address.
 
-    A new node at a member's address proves nothing about the data. It only shows that waiting for
-    that member is futile.
+    A new node at the address proves nothing about the data. It only shows that waiting for the old
+    node is futile.
     """
     nodes = {report.node for report in reports}
     names = {report.name for report in reports if record.find_node(report.node) is None}
@@ -51,7 +56,7 @@ def is_everyone_back(record: Record, reports: Sequence[Report]) -> bool:
 def _find(record: Record, member: InSyncMember, reports: Sequence[Report]) -> Report | None:
     own = [report for report in reports if report.node == member.node]
     # A second process may be running on a copy of the node's files. While the original process is
-    # still a member, the copy must not count as a restart of that member.
+    # still in the in-sync set, the second process must not count as a restart of it.
     if any(report.run == member.run and report.is_member for report in own):
         return None
     current = [report for report in own if report.epoch == record.epoch]

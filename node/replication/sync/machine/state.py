@@ -9,17 +9,17 @@ from typing import Final
 from sentrio.node.replication.sync.machine.record import Record
 
 MAX_HISTORIES: Final = 16
-MAX_RUNS: Final = 8  # how many recent runs are remembered, besides the one in the in-sync set
+MAX_RUNS: Final = 8  # how many process lifetimes are remembered, besides one in the in-sync set
 
 
 def generate_id(random: Random) -> str:
-    """Return a new ID for a node, a run or a voter: 32 hexadecimal digits."""
+    """Return a new ID for a node, a process lifetime or a sentinel: 32 hexadecimal digits."""
     return f"{random.getrandbits(128):032x}"
 
 
 @dataclass(frozen=True, slots=True)
 class HistoryEpoch:
-    """A replication ID, and the ``master_epoch`` of the master that wrote that history."""
+    """A replication ID, and the epoch in which the master that used this ID was promoted."""
 
     id: str
     epoch: int
@@ -27,7 +27,10 @@ class HistoryEpoch:
 
 @dataclass(frozen=True, slots=True)
 class CleanShutdown:
-    """The replication ID and offset at a clean shutdown, and the runs whose data the node had."""
+    """The replication ID and offset at a clean shutdown.
+
+    ``runs`` are the IDs of the node's process lifetimes whose data it had at the shutdown.
+    """
 
     id: str
     offset: int
@@ -56,10 +59,10 @@ class SavedState:
     - ``shutdown``: set by a clean shutdown, and cleared by the next start.
     - ``histories``: the epoch of each recent replication ID, newest first. This mapping is needed
       because data files record only a replication ID.
-    - ``min_offset``: the offset up to which the node, as the only member, is known to have synced
-      its append-only file.
-    - ``runs``: the recent runs, newest first. If a member's run is missing here, it used other
-      files.
+    - ``min_offset``: the offset up to which the node is known to have synced its append-only file
+      while it was alone in the in-sync set.
+    - ``runs``: the recent runs (process lifetimes), newest first. If the in-sync set lists this
+      node with a run that is missing here, that run used other files.
     - ``damage``: the damage found at a start. It is cleared when the data are replaced or accepted.
     """
 
@@ -73,17 +76,17 @@ class SavedState:
 
     @property
     def had_aof(self) -> bool:
-        """Whether the run that the record lists for this node used an append-only file."""
+        """Whether the process of this node that is listed in the in-sync set used an AOF."""
         listed = self.record.find_node(self.node) if self.record is not None else None
         run = None if listed is None else self.find_run(listed.run)
         return run is not None and run.has_aof
 
     def find_epoch(self, id: str) -> int:
-        """Return the epoch of the history with this replication ID, or 0."""
+        """Return the epoch in which the master with this replication ID was promoted, or 0."""
         return next((history.epoch for history in self.histories if history.id == id), 0)
 
     def note_history(self, id: str, epoch: int) -> None:
-        """Remember the epoch of the current history."""
+        """Remember that the master with the replication ID ``id`` was promoted in ``epoch``."""
         others = [history for history in self.histories if history.id != id]
         self.histories = (HistoryEpoch(id, epoch), *others)[:MAX_HISTORIES]
 
@@ -101,7 +104,7 @@ class SavedState:
             self.runs = (*runs[:MAX_RUNS], *listed)
 
     def disown_data(self) -> None:
-        """Clear the durability flags of all runs, since the files may no longer have their data."""
+        """Clear the flags of each :class:`SavedRun`, since the files may have lost its data."""
         self.runs = tuple(SavedRun(run.id) for run in self.runs)
 
     def note_damage(self, damage: str) -> None:
@@ -112,10 +115,11 @@ class SavedState:
         self.disown_data()
 
     def take_runs(self, id: str, offset: int) -> tuple[str, ...]:
-        """Return the earlier runs whose data are complete in files that end at this position.
+        """Return the IDs of the earlier runs whose data are complete in the loaded files.
 
-        The result is empty after a crash, or if the files have changed since the shutdown. The
-        saved shutdown is cleared.
+        ``id`` and ``offset`` are the replication position at which those files end. The result is
+        empty after a crash, or if the files have changed since the shutdown. ``shutdown`` is
+        cleared.
         """
         shutdown, self.shutdown = self.shutdown, None
         is_clean = shutdown is not None and (shutdown.id, shutdown.offset) == (id, offset)
