@@ -115,7 +115,9 @@ class SlotMove:
         self.updated = 0  # when the state last changed
         self.last_received_at = 0  # when the other side last sent something
         self.acked_at = 0  # when this side last sent an ACK
-        self.probed_at = 0  # when the source pinged the target after the grant; 0: not yet
+        # When the source pinged the target to learn whether it has taken the slots, after the
+        # permission to take them had expired. 0: not yet.
+        self.probed_at = 0
         self.paused_at = 0  # when the source began to postpone writes; 0: it has not
         self.final_state = FAILED  # what follows CLEANING: FAILED or CANCELLED
         self.subscribers = 0  # for an import: how many subscriptions routers had at the source

@@ -308,7 +308,10 @@ class ClientRoutes(Directive):
             raise ConfigError(str(error)) from None
 
     def accumulate(self, words: Sequence[str], current: Value, first: bool) -> Value:
-        """Return the value after another line in a config file, which adds to the earlier ones."""
+        """Return ``current`` extended by the networks in one line of a config file.
+
+        The directive's first line (``first``) replaces ``current``. An empty argument clears it.
+        """
         value = self.parse(words, current)
         assert isinstance(value, tuple)
         assert isinstance(current, tuple)

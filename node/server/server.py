@@ -74,7 +74,10 @@ class ShutdownDelay(Protocol):
     """A component that may postpone a shutdown, to wait for replicas for example."""
 
     def begin(self, request: ShutdownRequest) -> bool:
-        """Return True to postpone the shutdown, and to call `Server.finish_shutdown` later."""
+        """Return True to postpone the shutdown.
+
+        This component must then call `Server.finish_shutdown` when the shutdown may proceed.
+        """
 
     def abort(self) -> bool:
         """Cancel the shutdown that this component has postponed. Return False if there is none."""

@@ -38,7 +38,8 @@ class StallWatch(Protocol):
     def start(self, command: tuple[bytes, ...], greeting: bytes, /) -> None:
         """Start or restart the watching thread. Raises OSError.
 
-        ``command`` starts the reporter process, whose input begins with the line ``greeting``.
+        At the server's first stall, the thread runs ``command`` to start a process that reports
+        stalls. The first line of that process's input is ``greeting``.
         """
 
     def stop(self) -> None:

@@ -83,8 +83,8 @@ ADOPT: Final = b"ADOPT"
 SEND: Final = b"SEND"
 # Receives a chunk of a command's input. The words are the chunk's number, the chunk and a name.
 RECEIVE: Final = b"RECEIVE"
-# Like RECEIVE, but the node stores the chunk in a temporary key, and logs it. A further word gives
-# the key's database.
+# Adds a chunk of a large value to a temporary key. Unlike RECEIVE, it reaches the AOF and the
+# replicas. The words are the chunk's number, the chunk, the key's name and its database.
 STAGE: Final = b"STAGE"
 DEFER: Final = b"DEFER"  # a command that is executed at the commit
 # Wraps the kind and the words of a read-only step. If the step is slow, a child process executes

@@ -176,7 +176,11 @@ class TransactionBatch:
                 self.masters.post(message.node, message.argv, None)
 
     def admit(self, size: int) -> bool:
-        """Return whether a node's reply of ``size`` bytes is within the client's limit."""
+        """Return whether a node's reply of ``size`` bytes may be buffered.
+
+        A reply above the client's output limit disconnects the client. The limit is not checked
+        if the batch is shared by several jobs, or if the client never sees the attempt's replies.
+        """
         if self.is_shared or (self.attempt is not None and self.attempt.is_private):
             return True
         return self.jobs[0].client.admit(size)

@@ -57,7 +57,10 @@ class Track(msgspec.Struct):
 
 
 class Chunk(msgspec.Struct, array_like=True):
-    """``size`` bytes of a track's stream, which replace any earlier data from ``offset`` on."""
+    """``size`` bytes of a shard's replication stream, in the :class:`Track` named ``track``.
+
+    They replace any data that was archived earlier from the replication offset ``offset`` on.
+    """
 
     track: str
     offset: int
