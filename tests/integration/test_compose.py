@@ -131,14 +131,22 @@ def write() -> None:
 def check(port: int) -> None:
     """Check that redis-cli -c on the host reads all keys, from the node at a port."""
     requests = "".join(f"GET key:{number}\n" for number in range(KEYS))
-    done = subprocess.run(
-        [require_program("redis-cli"), "-c", "-p", str(port)],
-        input=requests,
-        capture_output=True,
-        text=True,
-        check=True,
-    )
-    lines = [line for line in done.stdout.splitlines() if not line.startswith("->")]
+    lines: list[str] = []
+
+    def is_served() -> bool:
+        done = subprocess.run(
+            [require_program("redis-cli"), "-c", "-p", str(port)],
+            input=requests,
+            capture_output=True,
+            text=True,
+            check=True,
+        )
+        lines[:] = [line for line in done.stdout.splitlines() if not line.startswith("->")]
+        return not any(line.startswith("CLUSTERDOWN") for line in lines)
+
+    # Writing the image can stall the disk, and masters then hand over their roles. Unlike client
+    # libraries, redis-cli does not retry meanwhile.
+    wait_until(is_served, "all slots to be served", LIMIT)
     assert lines == [str(number) for number in range(KEYS)]
 
 

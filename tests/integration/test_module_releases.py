@@ -136,7 +136,8 @@ def test_a_replica_that_returns_with_an_older_release_says_so_and_catches_up_lat
             "a sync or a promotion",
         )
         assert replica.call("ROLE")[0] == "slave"
-        assert master.call("TILL.ADD", "a", 0) == 10
+        # The master answers TRYAGAIN until it has learned of the replica's new release.
+        wait_until(lambda: ask(master, "TILL.ADD", "a", 0) == 10, "the master to accept the format")
         assert replica.call("DBSIZE") == 2
 
 
