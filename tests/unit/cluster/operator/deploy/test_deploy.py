@@ -163,7 +163,7 @@ def test_files_are_overwritten_only_on_request(tmp_path: Path) -> None:
     assert third["10.0.0.1/tls/tls.crt"] != first["10.0.0.1/tls/tls.crt"]
 
     (tmp_path / "ca.key").unlink()
-    assert "restore a copy" in run(tmp_path, "--add", "10.0.0.5").output
+    assert "Restore it from a copy" in run(tmp_path, "--add", "10.0.0.5").output
     assert not (tmp_path / "10.0.0.5").exists()
 
 
