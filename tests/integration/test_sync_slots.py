@@ -80,7 +80,8 @@ def test_the_tool_reshapes_a_cluster_under_load() -> None:
             tool("del-node", entry, third.id, "--yes")
             cluster.wait_until(lambda: count_members(second) == 3, "a smaller set")
         books.audit([heir, second])
-        tool("check", entry)
+        # The sentinel does not monitor the cluster, so no failover is possible.
+        assert "No failover: All keys are served" in run_tool("check", entry).stdout
 
 
 @pytest.mark.parametrize("program", ["valkey", pytest.param("redis", marks=pytest.mark.long)])
