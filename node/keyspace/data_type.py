@@ -18,7 +18,7 @@ from sentrio.node.rdb.codec import Codec, Codecs
 from sentrio.node.structures.collection import Collection, Limits, Packable, Value
 from sentrio.node.structures.digest import EXPIRES, SIZE, hash_bytes, mix
 from sentrio.node.structures.module_value import ModuleValue
-from sentrio.node.structures.packer import PACKED_KINDS, Packer
+from sentrio.node.structures.packer import CAN_PACK, PACKED_KINDS, Packer
 from sentrio.node.structures.part import Part
 
 if TYPE_CHECKING:
@@ -182,10 +182,13 @@ class TypeRegistry:
         raise TypeError(f"{type(value).__name__} is not in the value_classes of any DataType")
 
     def make_packer(self, limits: Limits) -> Packer | None:
-        """Return the packer for key tables, or None if a packable type is not registered."""
+        """Return the packer for key tables, or None if values must stay unpacked.
+
+        Packing needs a tested Python (`CAN_PACK`), and all packable types to be registered.
+        """
         classes = {each.packed_kind: each.value_classes for each in self.all}
         packed = [classes[kind][0] for kind in range(PACKED_KINDS) if kind in classes]
-        if len(packed) < PACKED_KINDS:
+        if not CAN_PACK or len(packed) < PACKED_KINDS:
             return None
         return Packer(limits, tuple(cast("list[type[Packable]]", packed)))
 

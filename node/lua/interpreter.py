@@ -15,7 +15,7 @@ from lupa import lua51
 
 from sentrio.node.lua.conversion import CompileError, Failure, Function, make_reply
 from sentrio.node.lua.portable import PortableMachine
-from sentrio.node.lua.sandbox import Sandbox
+from sentrio.node.lua.sandbox import HAS_C_LIBRARIES, Sandbox
 from sentrio.node.protocol.resp import Reply
 from sentrio.node.system.compilation import USE_C
 
@@ -37,7 +37,7 @@ class Interpreter:
         make: Callable[[bytes, Any], Reply] = make_reply,
         *,
         library: Sequence[bytes] = (),
-        portable: bool = not USE_C,
+        portable: bool = not HAS_C_LIBRARIES,
     ) -> None:
         """Create the Lua state.
 

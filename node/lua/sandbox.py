@@ -2,7 +2,7 @@
 
 Redis decides this in luaRegisterRedisAPI and luaSetTableProtectionRecursively (script_lua.c). Lua
 itself is the one inside lupa. The libraries are written twice: in C, and in Lua for installations
-without a C compiler.
+without a C compiler, or with a build of lupa that hides Lua's functions.
 """
 
 from __future__ import annotations
@@ -20,7 +20,23 @@ _FOLDER: Final = Path(__file__).parent
 if USE_C:
     from sentrio.node.native import lua_libraries
 
-    lua_libraries.connect(lua51.__file__)
+
+def _connect_c_libraries() -> bool:
+    """Bind the C libraries to the Lua inside lupa. Return False if lupa does not allow that.
+
+    lupa does not promise to export Lua's functions, or to keep its version of Lua.
+    """
+    if not USE_C or lua51.LUA_VERSION != (5, 1):
+        return False
+    try:
+        lua_libraries.connect(lua51.__file__)
+    except ImportError:
+        return False
+    return True
+
+
+HAS_C_LIBRARIES: Final = _connect_c_libraries()
+"""Whether scripts can use the libraries in C. Otherwise they use the slower ones in Lua."""
 
 
 def _refuse_attribute(owner: object, name: object, is_write: bool) -> NoReturn:
@@ -41,7 +57,7 @@ class Sandbox:
         sandbox.compile(b"return redis.sha1hex(KEYS[1])", b"@user_script")()
     """
 
-    def __init__(self, *, portable: bool = not USE_C) -> None:
+    def __init__(self, *, portable: bool = not HAS_C_LIBRARIES) -> None:
         """Create the runtime. With ``portable``, do not use the compiled libraries."""
         self.runtime: Final = lua51.LuaRuntime(
             encoding=None,

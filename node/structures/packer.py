@@ -15,11 +15,13 @@ To pack the values of another type:
 # Compiled by mypyc.
 from __future__ import annotations
 
+import sys
 from typing import Final
 
 from mypy_extensions import mypyc_attr
 
 from sentrio.node.structures.collection import Limits, Packable
+from sentrio.node.system.version import IS_TESTED_PYTHON
 
 # The kinds of packed values, as the C code numbers them.
 PACKED_HASH: Final = 0
@@ -27,6 +29,22 @@ PACKED_SET: Final = 1
 PACKED_ZSET: Final = 2
 PACKED_LIST: Final = 3
 PACKED_KINDS: Final = 4
+
+
+def _are_references_counted() -> bool:
+    """Return whether a local variable adds one to the reference count of its value."""
+    table = [object()]
+    before = sys.getrefcount(table[0])
+    value = table[0]
+    return sys.getrefcount(table[0]) == before + 1 and value is table[0]
+
+
+CAN_PACK: Final = IS_TESTED_PYTHON and _are_references_counted()
+"""Whether values may be packed.
+
+The key table packs a value, and reuses its object, only if the reference count shows that no
+running command holds the object. Python does not promise exact reference counts.
+"""
 
 
 @mypyc_attr(acyclic=True)

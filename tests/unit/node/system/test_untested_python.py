@@ -1,4 +1,4 @@
-"""Code that relies on CPython's internals turns itself off on an untested version."""
+"""Code that relies on the internals of CPython or lupa turns itself off on an untested version."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ sys.version_info = actual
 
 from sentrio.node.keyspace.defragmenter import register_layouts
 from sentrio.node.native import heap
+from sentrio.node.structures.packer import CAN_PACK
 from sentrio.node.system import tls
 from sentrio.node.system.heap import install_allocator
 
@@ -29,6 +30,8 @@ if install_allocator():
 register_layouts([])
 if heap.layouts:
     print("layouts")
+if CAN_PACK:
+    print("packing")
 try:
     tls.configure_session_cache(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), True, 10, 10)
     print("openssl")
@@ -45,5 +48,20 @@ def list_active_tricks(version: str) -> list[str]:
 
 @pytest.mark.skipif(not CAN_MOVE, reason="the tricks are off already")
 def test_tricks_are_off_on_an_untested_python() -> None:
-    assert list_active_tricks("tested") == ["allocator", "layouts", "openssl"]
+    assert list_active_tricks("tested") == ["allocator", "layouts", "packing", "openssl"]
     assert list_active_tricks("untested") == []
+
+
+def test_scripts_run_if_lupa_hides_the_functions_of_lua() -> None:
+    probe = """
+from lupa import lua51
+
+lua51.__file__ = "a library without Lua"
+from sentrio.node.lua.sandbox import Sandbox
+
+sandbox = Sandbox()
+sandbox.seal({})
+print(sandbox.is_compiled, sandbox.compile(b"return cjson.encode({1, 2})", b"@probe")())
+"""
+    output = subprocess.check_output([sys.executable, "-P", "-c", probe], text=True)
+    assert output.split() == ["False", "b'[1,2]'"]
