@@ -3,8 +3,8 @@
 local checks = ...
 local floor, select = math.floor, select
 
--- Return the argument as an unsigned integer of 32 bits. Adding and subtracting 2^52 + 2^51
--- rounds to the nearest integer, with ties to even.
+-- Return the argument at position `number` as an unsigned integer of 32 bits. Adding and
+-- subtracting 2^52 + 2^51 rounds to the nearest integer, with ties to even.
 local function check_bits(number, ...)
     local value = checks.number(number, ...)
     value = (value + 6755399441055744 - 6755399441055744) % 2 ^ 32
@@ -15,7 +15,7 @@ local function to_signed(bits)
     return bits < 2 ^ 31 and bits or bits - 2 ^ 32
 end
 
--- The bitwise AND of all pairs of nibbles.
+-- The bitwise AND of each pair of 4-bit numbers, at the index first * 16 + second.
 local COMMON = {}
 for first = 0, 15 do
     for second = 0, 15 do
@@ -50,7 +50,8 @@ local function combining(combine)
     end
 end
 
--- Return a function that shifts its first argument by the low five bits of the second.
+-- Return a function that shifts its first argument. The distance is the low five bits of the second
+-- argument, and `shift` receives it as the factor 2 ^ distance.
 local function shifting(shift)
     return function(...)
         local bits = check_bits(1, ...)

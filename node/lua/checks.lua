@@ -56,7 +56,8 @@ function checks.number(number, ...)
     return value
 end
 
--- Return a numeric argument, truncated to an integer.
+-- Return the argument at position `number`, truncated to an integer. NaN and numbers that do not
+-- fit into 64 bits become -2^63.
 function checks.integer(number, ...)
     local value = checks.number(number, ...)
     if value ~= value or value >= 2 ^ 63 or value < -2 ^ 63 then

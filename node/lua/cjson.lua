@@ -75,8 +75,8 @@ local function measure_array(options, table)
 end
 
 -- Append the encoding of a value to `parts`, which has `count` items, and return the new count.
--- `used` is the number of stack slots that the C version would use here, which also limits the
--- nesting.
+-- `used` is the number of Lua stack slots that cjson.c would use here. It is counted so that this
+-- version also fails if the nesting is too deep for that stack.
 local function encode_value(options, parts, count, value, depth, used)
     local kind = type(value)
     if kind == "string" then
@@ -328,7 +328,8 @@ local function decode_array(options, text, after, depth, used)
     end
 end
 
--- Return the value that begins with a token, and the position after it.
+-- Return the value that begins with a token, and the position after that value. The last four
+-- parameters are the token, as read_token returns it.
 function decode_value(options, text, depth, used, kind, value, after, position)
     if kind == "T_STRING" or kind == "T_NUMBER" or kind == "T_BOOLEAN" or kind == "T_NULL" then
         return value, after

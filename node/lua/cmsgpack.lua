@@ -154,8 +154,9 @@ local function unpack_map(data, position, length, used)
     return map, position
 end
 
--- Return the value at a position, and the position after it. `used` is the number of stack slots
--- that the C version would use here, which also limits the nesting.
+-- Return the value at a position, and the position after it. `used` is the number of Lua stack
+-- slots that cmsgpack.c would use here. It is counted so that this version also fails if the
+-- nesting is too deep for that stack.
 function unpack_value(data, position, used)
     if used + 1 > STACK then
         checks.fail("stack overflow (too many return values at once; " ..
@@ -220,7 +221,8 @@ local function unpack_from(data, limit, offset)
     local all = limit == 0 and offset == 0
     local results, count, position = {}, 0, offset + 1
     while position <= #data and (all or count < limit) do
-        -- unpack() needs a few more stack slots than the C version does.
+        -- The 4 reserves stack slots, because Lua's unpack() below needs a few more of them than
+        -- cmsgpack.c does.
         results[count + 1], position = unpack_value(data, position, count + 4)
         count = count + 1
     end

@@ -2,7 +2,7 @@
 --
 -- The argument comes from machine.c or portable.py. It has the table `api`, which becomes the
 -- global `redis`, and the functions `keep` and `prepare`. This file returns `connect`, which must
--- be called once the globals are sealed, and the table `api`.
+-- be called once the globals are read-only (seal.lua), and the table `api`.
 
 local machine = ...
 local getinfo, ipairs, pairs, tostring, type = debug.getinfo, ipairs, pairs, tostring, type
@@ -33,11 +33,12 @@ local function explain(problem)
     return problem
 end
 
--- Return the functions `compile` and `hide`.
+-- Register the error handler and the scripts' globals with the machine that runs scripts. Return
+-- the functions `compile` and `hide`.
 --
--- `compile` compiles a script, and returns its number, or nil and an error. `hide(true)` hides all
--- globals except `redis`, which keeps only the fields listed in `remaining`. `hide(false)` restores
--- the globals.
+-- `compile` compiles a script, and returns the number by which it is run, or nil and an error.
+-- `hide(true)` hides all globals except `redis`, which keeps only the fields listed in `remaining`.
+-- `hide(false)` restores the globals.
 local function connect(globals, protect, remaining)
     local loadstring, keep = globals.loadstring, machine.keep
     machine.prepare(explain, globals)

@@ -1,5 +1,5 @@
--- The fallback of machine.c, for installations without a C compiler. portable.py converts the
--- values.
+-- The fallback of machine.c, for installations without a C compiler. portable.py converts values
+-- between Lua and Python.
 
 local error, rawget, select, type, xpcall = error, rawget, select, type, xpcall
 local create, getinfo, sethook = coroutine.create, debug.getinfo, debug.sethook
@@ -74,9 +74,9 @@ local function are_too_large(count, arguments)
     return machine.limit > 0 and size > machine.limit
 end
 
--- Expose the Python function `call` to scripts. It gets the number of arguments and a table of
--- them, because lupa accepts fewer arguments than Lua's stack can hold. It returns its reply, and
--- whether the script must be aborted.
+-- Expose the Python function `call` to scripts as redis.<name>. `call` gets the number of arguments
+-- and a table of them, because lupa accepts fewer arguments than Lua's stack can hold. `call`
+-- returns its reply, and whether the script must be aborted.
 function machine.define(name, call, is_raising, is_silent)
     api[name] = function(...)
         local count, arguments = select("#", ...), { ... }
@@ -97,8 +97,9 @@ function machine.define(name, call, is_raising, is_silent)
     end
 end
 
--- Run a script. Return true and its first result, or false and the details of its error: the
--- message, whether the error statistics already include it, the source and the line.
+-- Run a script. If `is_passing`, it gets the keys and arguments as parameters instead of as KEYS
+-- and ARGV. Return true and its first result, or false and the details of its error: the message,
+-- whether INFO errorstats already counts it, the source and the line.
 function machine.run(number, is_passing, keys, arguments)
     local script = scripts[number]
     local function start()

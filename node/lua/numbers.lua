@@ -14,8 +14,9 @@ function numbers.join(high, low)
     return high * 2 ^ 32 + low
 end
 
--- Join two halves into a signed integer of `size` bytes. For more than eight bytes, this matches
--- Redis, which shifts by more than 63 bits. x86-64 takes such a distance modulo 64.
+-- Join two 32-bit halves into a signed integer of `size` bytes. For more than eight bytes, Redis
+-- finds the sign bit with a shift by more than 63 bits. x86-64 takes that distance modulo 64, and
+-- so does this function.
 function numbers.join_signed(high, low, size)
     local sign = 2 ^ ((size * 8 - 1) % 64)
     if sign < 2 ^ 32 then
@@ -33,8 +34,8 @@ function numbers.to_bytes(high, low, size)
     return text:sub(9 - size)
 end
 
--- Return the halves of the big-endian integer in the bytes from `first` to `last`. Only the last
--- eight bytes are used.
+-- Return the high and low 32-bit halves of the big-endian integer in the bytes from `first` to
+-- `last`. Only the last eight bytes are used.
 function numbers.from_bytes(text, first, last)
     local high, low = 0, 0
     for i = first, last do

@@ -21,8 +21,8 @@ local guards = {
     struct = run("struct", checks, numbers),
 }
 
--- The 48-bit state of the random generator, split into two 24-bit halves so that their products are
--- exact.
+-- The 48-bit state of the random generator, split into two 24-bit halves so that multiplying them
+-- stays within the 53 bits of precision of a Lua number.
 local high, low = 0x1234ab, 0xcd330e
 
 function guards.random(...)

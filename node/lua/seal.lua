@@ -45,8 +45,8 @@ local function protect_strictly(real)
     return protect(setmetatable(real, { __index = miss }))
 end
 
--- Rewrite the arguments of loadstring. Precompiled bytecode could corrupt memory, so prefix it with
--- a space. The parser then reads it as source code and rejects it, as Redis does.
+-- Rewrite the arguments of loadstring. Precompiled bytecode (first byte 27) could corrupt memory,
+-- so prefix it with a space. The parser then reads it as source code and rejects it, as Redis does.
 --
 -- Lua's parser keeps only the address of the chunk's name. So always pass the name as an argument,
 -- which stays on the stack during parsing. Truncate the name at "\0", because Lua would otherwise
@@ -133,7 +133,8 @@ local function seal(additions)
     globals.load = guards.compiling(load, loadable_reader, view, "load")
     globals.loadstring = guards.compiling(loadstring, loadable_text, view, "loadstring")
     -- lupa looks for a global `debug` before each call, and an error there would end the process.
-    -- So the runtime's own globals are an empty table rather than the view.
+    -- So the runtime's own globals are an empty table rather than `view`, which raises an error for
+    -- a missing name.
     setfenv(0, {})
     return globals
 end

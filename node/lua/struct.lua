@@ -27,7 +27,7 @@ local function read_count(format, standard)
     return count
 end
 
--- Return the next option and its size, or nil at the end.
+-- Return the next option character of a format and the option's size in bytes, or nil at the end.
 local function read_option(format)
     if format.next > #format.text then
         return nil
@@ -57,7 +57,7 @@ local function intersect(first, second)
     return common
 end
 
--- Return the padding that aligns an option at a position.
+-- Return how many bytes of padding are needed at `position` to align the value of a format option.
 local function get_padding(format, position, option, size)
     if size == 0 or option == "c" then
         return 0
@@ -83,7 +83,7 @@ local function apply_control(format, option)
 end
 
 -- Convert a number to a 64-bit integer as C does on x86-64, even if it is out of range, and return
--- the two halves.
+-- its high and low 32-bit halves.
 local function to_halves(value)
     if value < 0 or value ~= value then
         value = value >= -2 ^ 63 and -floor(-value) or -2 ^ 63

@@ -41,8 +41,8 @@ bits_is_decimal(PyObject *text)
 }
 
 /* add_decimals(a, b): add two decimal strings as long doubles, and return the sum as a string.
-   Return None if either string is not a short decimal, or if the platform or the locale is
-   unsuitable. */
+   Return None if either string is not a short decimal, if long double is not the 80-bit type of
+   x86, or if the locale's decimal point is not ".". */
 static PyObject *
 bits_add_decimals(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t nargs)
 {

@@ -25,7 +25,8 @@ PyInit_containers(void)
     static PyTypeObject *const types[] = {
         &fields_type,  &members_type,  &scores_type, &score_map_type,
         &ranking_type, &elements_type, NULL};
-    /* The key table packs and unpacks small containers through these codecs. */
+    /* The extension `key_table` uses these codecs to convert small containers to and from their
+       compact serialized form (formats/packed.h). */
     static PackedCodec codecs[PACKED_KINDS];
     codecs[PACKED_HASH] = fields_codec;
     codecs[PACKED_SET] = set_codec;

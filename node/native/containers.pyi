@@ -10,7 +10,7 @@ Conventions:
   bucket number -1 selects all buckets.
 - ``fraction`` is a random number in [0, 1). It may select an empty slot, in which case the method
   returns None and the caller draws again.
-- ``unpack`` fills an empty container with elements that the key table has packed.
+- ``unpack`` fills an empty container from its serialized form in the key table (formats/packed.h).
 - ``defragment`` moves a few blocks out of sparse slabs, and returns the cursor for the next call.
   The first cursor is 0, and so is the last. The fallbacks do not have this method.
 - ``drain`` frees about ``budget`` elements, for lazy freeing.

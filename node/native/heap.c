@@ -78,8 +78,8 @@ heap_move_block(void *block, size_t size)
     return other;
 }
 
-/* Move an object out of a sparse slab if the caller has its only reference. Return the object's
-   current address. */
+/* Move an object out of a sparse slab (memory/slabs.h) if the caller has its only reference. Return
+   the object's current address. */
 static PyObject *
 heap_move(PyObject *object)
 {
@@ -130,15 +130,16 @@ heap_move_part(PyObject *Py_UNUSED(module), PyObject *args)
 
 /* Copying values in a forked child. */
 
-/* Return a new reference to an alias: an object that shares the blocks of a container. `aliases`
-   keeps the last reference to it, so that its destructor never runs. */
+/* Return a new reference to an alias: a shallow copy that shares the memory blocks of a container.
+   The alias's destructor would free those blocks, so `aliases` keeps a reference to prevent it from
+   running. */
 static PyObject *
 heap_alias(PyObject *container)
 {
     static PyObject *aliases[HEAP_MAX_ALIASES];
     static size_t last;
     PyObject **alias = &aliases[++last % HEAP_MAX_ALIASES];
-    /* Free the oldest alias. If it is still in use, leak it until the child exits. */
+    /* Free the oldest alias. If it is still in use, leak it until this forked child exits. */
     if (*alias != NULL && Py_REFCNT(*alias) == 1)
         heap_discard(*alias);
     return Py_XNewRef(*alias = heap_duplicate(container));

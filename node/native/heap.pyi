@@ -20,17 +20,18 @@ def install() -> bool:
 def measure() -> tuple[int, int, int, int, int]:
     """Return the size of all slabs, of the free blocks in them, and of the dirty free pages.
 
-    Two counters follow: the blocks that were moved, and those that were visited but not moved.
+    A free page is dirty until it is returned to the system. Two counters follow: the blocks that
+    defragmentation has moved, and those that it has visited but not moved.
     """
 
 def release(only_spares: bool, /) -> int:
-    """Return up to 2 MB of dirty pages to the system, and return their size; 0 if none are left.
+    """Give up to 2 MB of free pages back to the system. Return their size; 0 if none are left.
 
     With ``only_spares``, instead free the empty slab that is kept in reserve for each block size.
     """
 
 def enter_fork_child() -> None:
-    """Make all extensions return copies of stored strings, and of the values in a table's rows.
+    """Make all extensions return copies of stored strings, and of values in `KeyTable.rows`.
 
     Returning a stored object would write to its reference count, and so cause copy-on-write.
     """

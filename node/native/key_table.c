@@ -177,7 +177,7 @@ key_table_prefetch_requests(KeyTable *self, PyObject *const *args, Py_ssize_t na
         return NULL;
     }
     if (self->count == 0)
-        Py_RETURN_NONE; /* A router's table is always empty. */
+        Py_RETURN_NONE; /* This is always the case on a router, which stores no keys. */
     Py_hash_t hashes[TABLE_BATCH_KEYS];
     Entry *entries[TABLE_BATCH_KEYS];
     int found = 0;
@@ -199,8 +199,9 @@ key_table_prefetch_requests(KeyTable *self, PyObject *const *args, Py_ssize_t na
     }
     for (int i = 0; i < found; i++)
         key_table_prefetch_entry(entries[i] = self->slots[table_slot_index(self, hashes[i])]);
-    /* Each round advances one step along every chain, and reads the entries that the previous round
-       prefetched. */
+    /* Each round advances one entry along the hash chain of every key, and so reads only entries
+       that are already being prefetched. At the key's entry, prefetch its deadline and its
+       value. */
     for (int round = 0; round < 3; round++)
         for (int i = 0; i < found; i++) {
             Entry *entry = entries[i];
@@ -330,7 +331,8 @@ key_table_take(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
         value = entry_load_value(entry);
     if (value == NULL)
         return NULL;
-    link = table_find(self, key); /* Unpacking may have run Python code, which invalidates links. */
+    /* Look up the key again, because unpacking may have run Python code that changed the table. */
+    link = table_find(self, key);
     if (*link != entry) {
         Py_DECREF(value);
         Py_RETURN_NONE;

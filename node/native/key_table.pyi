@@ -2,7 +2,7 @@
 
 Times are in Unix milliseconds. ``now`` decides which keys have expired, and is the source of LRU
 clocks. A ``KeyInfo`` is (key, deadline or None, access clock), and a ``Row`` is (key, value,
-deadline or None, access clock).
+deadline or None, access clock). A *slot* is a bucket of the hash table, not a cluster slot.
 """
 
 from random import Random
@@ -16,7 +16,7 @@ Row = tuple[bytes, Value, int | None, int]
 def set_shared(is_shared: bool, /) -> None:
     """Tell all tables whether a forked snapshot child shares their memory.
 
-    While it does, commands do not update access clocks, because that would cause copy-on-write.
+    While it does, lookups do not update access clocks, because that would cause copy-on-write.
     """
 
 def sum_memory(tables: list[KeyTable], /) -> int:
@@ -27,7 +27,7 @@ class Entry:
 
     value            None while the value is packed; use ``KeyTable.view`` to read it
     memory           the entry's size in bytes, excluding a collection or bytearray object
-    index_position   reserved for the key index, which may keep references to entries
+    index_position   reserved for the database's `KeyIndex`, which may keep references to entries
     """
 
     index_position: int
@@ -68,7 +68,7 @@ class KeyTable:
         """
 
     def read(self, key: bytes, now: object, touch: bool, /) -> Value | None:
-        """Like :meth:`find`, but leave a packed value packed, and return an unpacked copy.
+        """Like :meth:`find`, but leave a packed collection packed, and return an unpacked copy.
 
         The caller must neither change nor store the result, nor rely on its ``memory``.
         """
@@ -126,7 +126,10 @@ class KeyTable:
         """Prefetch the slots of the keys ``words[1::2]`` into the CPU cache, as for MSET."""
 
     def prefetch_requests(self, requests: list[list[bytes]], at: int, /) -> None:
-        """Prefetch the slots for up to 32 requests from ``at`` on, taking argv[1] as the key."""
+        """Prefetch the keys of up to 32 requests from ``at`` on into the CPU cache.
+
+        The key is assumed to be argv[1], or argv[3] for EVAL, FCALL and their variants.
+        """
 
     def prefetch_slots(self, slot: int, count: int, /) -> None:
         """Prefetch the first entry of each of ``count`` slots (at most 32), from ``slot`` on.
@@ -138,8 +141,8 @@ class KeyTable:
     def take(self, key: bytes, keep: bool, /) -> Value | None:
         """Remove a key and return its value.
 
-        If ``keep`` is false, a packed value is returned as bytes, and a short string as empty
-        bytes.
+        Make ``keep`` false if the contents are not needed. To save time, a packed collection is
+        then returned as its packed bytes, and a short string as empty bytes.
         """
 
     def drain(self, budget: int, /) -> list[Value]:

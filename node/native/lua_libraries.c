@@ -16,7 +16,8 @@
 #include "lua/seal.h"
 #include "lua/struct.h"
 
-/* Return a table of the libraries and functions. */
+/* The entry point for Lua. Return the table that lua/seal.lua needs: the libraries, the random
+   functions, and the factories for wrappers (lua/seal.h). */
 __attribute__((visibility("default"))) int
 luaopen_libraries(lua_State *L)
 {

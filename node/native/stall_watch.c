@@ -36,7 +36,9 @@ typedef struct {
     pid_t owner; /* the process in which the thread runs, or 0 if there is no thread */
     pthread_t thread;
     int stop_pipe[2];
-    PyObject *command; /* the reporter's command line: a tuple of bytes that `words` points into */
+    /* The command line of the process that reports stalls: a tuple of bytes that `words` points
+       into. */
+    PyObject *command;
     PyObject *greeting;
     char *words[STALL_MAX_WORDS + 1];
     /* Only the watching thread uses the following fields. */
@@ -74,8 +76,8 @@ stall_end_reporter(StallWatch *watch)
     }
 }
 
-/* Write to the reporter process. If it has exited or stopped reading, kill it, so that the next
-   sample of a stall starts a new reporter. */
+/* Write to the process that reports stalls. If it has exited or stopped reading, kill it, so that a
+   new one is started the next time that a stall is detected. */
 static void
 stall_write(StallWatch *watch, const char *data, Py_ssize_t size)
 {
@@ -139,7 +141,8 @@ static PyObject *
 stall_stop(StallWatch *watch, PyObject *Py_UNUSED(nothing))
 {
     if (watch->owner == getpid()) {
-        /* Closing the pipe would not wake the thread while a forked child has it open. */
+        /* Wake the thread by writing to the pipe. Closing the pipe would not work while a forked
+           child has it open. */
         if (write(watch->stop_pipe[1], "!", 1) == 1)
             pthread_join(watch->thread, NULL);
         close(watch->stop_pipe[0]);

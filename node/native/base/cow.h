@@ -11,8 +11,8 @@
 
 #include "base/heap_api.h"
 
-/* The longest string that the child copies. For a longer string, the one page that a new reference
-   dirties is at most 3% of the string's size. */
+/* The longest string that a forked child copies instead of referencing it. For a longer string, a
+   reference is cheaper: it makes the kernel copy one page, at most 3% of the string's size. */
 #define COW_MAX_COPIED_BYTES (1 << 17)
 
 /* Return a new reference to a stored bytes object, or to a copy of it in a forked child. On

@@ -12,15 +12,15 @@
 #define HEAP_MAX_VISITS 64 /* about how many blocks one call of a method `defragment` visits */
 
 typedef struct {
-    /* Reallocate a block if it lies in a sparse slab, and return its current address. The block may
-       be NULL. */
+    /* Reallocate a block if it lies in a sparse slab (memory/slabs.h), and return its current
+       address. The block may be NULL. */
     void *(*move_block)(void *block, size_t size);
     /* Reallocate an object if it lies in a sparse slab, and update the pointer to it, which is
        stored at `address` and may be unaligned. An object with other references is not moved. */
     void (*move_object)(const void *address);
-    /* Return a new reference to a read-only copy of an object, without writing to the original or
-       its parts. For a large object, return the original. On failure, return NULL with an exception
-       set. */
+    /* Return a new reference to a read-only copy of an object. To avoid copy-on-write in a forked
+       child, this writes neither to the original nor to the objects that it refers to. For a large
+       object, return the original. On failure, return NULL with an exception set. */
     PyObject *(*copy)(PyObject *object);
     int is_child; /* whether this process is a forked child (cow.h) */
 } HeapApi;

@@ -20,8 +20,8 @@ large_array_free(void *array, int is_mapped)
 
 #ifdef HUGE_PAGES_SUPPORTED
 
-/* Grow a mapped array by committing pages, or shrink it by releasing pages. Return 0 if out of
-   memory. */
+/* Resize an array that has its own range of addresses, by committing or releasing pages. Return 0
+   if out of memory. */
 static int
 large_array_resize_mapped(char *array, size_t old_size, size_t new_size)
 {

@@ -16,8 +16,9 @@
 
 #define LARGE_ARRAY_MAX_BYTES ((size_t)64 << 30)
 
-/* Resize an array like realloc(), and update `*is_mapped`. Sizes are in bytes. If out of memory,
-   return NULL and leave the array as it is. */
+/* Resize an array like realloc(), and update `*is_mapped`, the flag that says whether the array has
+   its own range of addresses. Sizes are in bytes. If out of memory, return NULL and leave the array
+   as it is. */
 void *large_array_resize(void *array, size_t old_size, size_t new_size, char *is_mapped);
 
 /* Free an array, which may be NULL. */

@@ -95,7 +95,8 @@ number_format_double(unsigned char *to, double value)
     return to + strlen(fraction) - begin;
 }
 
-/* Shellsort. For the few hundred items of an intset, qsort() spends most of its time in calls. */
+/* Shellsort. For the few hundred items of an intset, qsort() is slower, because it spends most of
+   its time calling the comparison function. */
 void
 number_sort(NumberedItem *items, size_t count)
 {

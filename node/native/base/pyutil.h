@@ -17,7 +17,7 @@ extern Py_hash_t _Py_HashBytes(const void *, Py_ssize_t);
 #define py_hash_buffer _Py_HashBytes
 #endif
 
-/* The last int that py_read_cached_int() has converted. Starts out zeroed. */
+/* The last int that py_read_cached_int() has converted. A new cache must be zeroed. */
 typedef struct {
     PyObject *object; /* a strong reference, so that its address is not reused */
     int64_t value;
@@ -68,7 +68,8 @@ py_read_ssize(PyObject *number, Py_ssize_t *value)
     return *value != -1 || !PyErr_Occurred();
 }
 
-/* Like py_read_ssize(), for 64 bits. PyLong_AsLongLong() is slow for numbers above 2**30. */
+/* Like py_read_ssize(), for 64 bits. This avoids PyLong_AsLongLong(), which is slow for numbers
+   above 2**30. */
 static inline int
 py_read_int64(PyObject *number, int64_t *value)
 {

@@ -13,8 +13,9 @@
 /* Compute the lookup tables. Call this before aof_batch_check(). */
 void aof_batch_init(void);
 
-/* If a small batch with a matching checksum begins at `at` and ends by `end`, set `*start` to the
-   offset after its header, and return the offset after the batch. Otherwise return 0. */
+/* If a batch of under 1000 bytes with a matching checksum begins at `at` and ends by `end`, set
+   `*start` to the offset after its header, and return the offset after the batch. Otherwise return
+   0. */
 Py_ssize_t aof_batch_check(const unsigned char *data, Py_ssize_t at, Py_ssize_t end,
                            Py_ssize_t *start);
 

@@ -23,8 +23,9 @@ size_t
 lzf_compress(const unsigned char *from, size_t size, unsigned char *to)
 {
     assert(size <= LZF_MAX_INPUT_BYTES);
-    /* The last position of each three-byte sequence, by hash. Positions keep counting from one
-       call to the next, so the table need not be cleared. */
+    /* The last position of each three-byte sequence, by hash. Positions keep counting from one call
+       to the next, and this call's input starts at `origin`. So stale positions are recognized, and
+       the table need not be cleared for each call. */
     static uint32_t positions[1 << LZF_HASH_BITS], origin = 1;
     if (origin > UINT32_MAX - 2 * LZF_MAX_INPUT_BYTES) {
         memset(positions, 0, sizeof positions);

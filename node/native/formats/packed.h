@@ -10,8 +10,8 @@
    Sizes, the tag and the flags take one byte each. The tag is the top byte of the name's hash, and
    the flags are 0. Members of a sorted set are in order. A score is a little-endian integer of 0 to
    8 bytes, or a double if its size is given as PACKED_SCORE_DOUBLE. The first byte of a set also
-   has the bit PACKED_INTSET if the set's encoding is intset, so its first member is under 128
-   bytes. */
+   has the bit PACKED_INTSET if the set's encoding is intset. To keep that bit free, the first
+   member of any set must be under 128 bytes. */
 
 #ifndef SENTRIO_FORMATS_PACKED_H
 #define SENTRIO_FORMATS_PACKED_H
@@ -66,8 +66,8 @@ typedef struct {
     double score; /* set only for a sorted set */
 } PackedIterator;
 
-/* Return the tag of a name, given its hash. The tag is one byte that rules out most mismatches
-   without comparing names. */
+/* Return the tag of a field's name or of a member, given its hash. The tag is one byte that rules
+   out most mismatches without comparing names. */
 static inline unsigned char
 packed_tag(Py_hash_t hash)
 {
@@ -94,7 +94,8 @@ size_t packed_count(int kind, Slice packed);
 const unsigned char *packed_read_scored(const unsigned char *from, const unsigned char *end,
                                         ScoredMember *member);
 
-/* Write the size of a score and the score, 9 bytes at most. Return the end of the output. */
+/* Write one byte for the size of a score, and then the score, 9 bytes at most in total. Return the
+   end of the output. */
 unsigned char *packed_write_score(unsigned char *to, double score);
 
 /* Compare two ScoredMembers by score, then by bytes. Suitable for qsort(). */

@@ -11,8 +11,8 @@ packed_builder_init(PackedBuilder *builder, int kind)
     memset(builder->filter, 0, sizeof builder->filter);
 }
 
-/* Record the name of the next element, which is already in `bytes`. Return 0 if it is a
-   duplicate. */
+/* Record the field name or the member of the next element. `text` must already lie in
+   `builder->bytes`. Return 0 if it is a duplicate. */
 static FORCE_INLINE int
 packed_builder_add_name(PackedBuilder *builder, const unsigned char *text, size_t size)
 {

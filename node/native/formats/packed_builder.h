@@ -26,8 +26,8 @@ typedef struct {
     Slice names[PACKED_MAX_ELEMENTS]; /* the names so far, to detect duplicates */
     uint64_t filter[4];               /* a Bloom filter of the names */
     ScoredMember last;                /* the last member of a sorted set */
-    /* The packed value. Its last element may exceed the size limit, so the caller checks the final
-       size. */
+    /* The packed value. There is room for one element beyond ALLOC_MAX_SMALL_BYTES, so the caller
+       must check that the final size is within its limit. */
     unsigned char bytes[ALLOC_MAX_SMALL_BYTES + 3 * PACKED_BUILDER_MAX_STRING_BYTES];
 } PackedBuilder;
 
@@ -56,18 +56,21 @@ packed_builder_next_field(PackedBuilder *builder)
     return builder->bytes + builder->size + PACKED_FIELD_HEADER;
 }
 
-/* Commit an element of a list, or a member of a set that is known to be unique. */
+/* Add the `size` bytes written at packed_builder_next_string() to the value, as an element of a
+   list or as a set member that is known to be unique. */
 void packed_builder_commit_string(PackedBuilder *builder, size_t size);
 
-/* Commit a member of a set, unless it is longer than `max_size`. */
+/* Add the `size` bytes written at packed_builder_next_string() to a set. Return 0 if the member is
+   a duplicate or is too long, for example longer than `max_size`. */
 int packed_builder_commit_member(PackedBuilder *builder, size_t size, size_t max_size);
 
-/* Commit a field of a hash, unless its name or its value is longer than `max_size`. */
+/* Add the name and the value written at packed_builder_next_field() to a hash. Return 0 if the name
+   is a duplicate, or if the name or the value is longer than `max_size`. */
 int packed_builder_commit_field(PackedBuilder *builder, size_t name_size, size_t value_size,
                                 size_t max_size);
 
-/* Copy and commit a member of a sorted set, unless it is longer than `max_size`. Members must be
-   added in order. */
+/* Add a copy of a member to a sorted set. Return 0 if the member is a duplicate, is out of order,
+   or is longer than `max_size`. */
 int packed_builder_add_scored(PackedBuilder *builder, const ScoredMember *member, size_t max_size);
 
 /* Finish a set that is not empty: mark it as an intset if all members are integers. Otherwise

@@ -109,7 +109,8 @@ rdb_packed_copy_entry(const unsigned char *at, const unsigned char *end, unsigne
     return at;
 }
 
-/* Read the name and the value of a field. Return the address of the next entry. */
+/* Read the name and the value of a hash field from a listpack into a builder. Return the address of
+   the next entry. */
 static const unsigned char *
 rdb_packed_read_field(PackedBuilder *builder, const unsigned char *at, const unsigned char *end,
                       size_t max_size)
@@ -149,7 +150,8 @@ rdb_packed_parse_score(const ListpackEntry *entry, double *number)
     return stop == text + entry->size && isfinite(*number);
 }
 
-/* Read a member and its score. Return the address of the next entry. */
+/* Read a member and its score from a listpack into a builder. Return the address of the next
+   entry. */
 static const unsigned char *
 rdb_packed_read_scored(PackedBuilder *builder, const unsigned char *at, const unsigned char *end,
                        size_t max_size)
@@ -165,7 +167,7 @@ rdb_packed_read_scored(PackedBuilder *builder, const unsigned char *at, const un
     return at;
 }
 
-/* Read the listpack of a list. */
+/* Read the listpack of a list into a builder. Return 0 if it is damaged or cannot be packed. */
 static int
 rdb_packed_read_list(PackedBuilder *builder, Slice from, const RdbPackedLimits *limits)
 {
@@ -185,7 +187,8 @@ rdb_packed_read_list(PackedBuilder *builder, Slice from, const RdbPackedLimits *
            && (max_count < 0 || builder->count <= (size_t)Py_MAX(max_count, 1));
 }
 
-/* Read the listpack of a hash, a set or a sorted set. */
+/* Read the listpack of a hash, a set or a sorted set into a builder. Return 0 if it is damaged or
+   cannot be packed. */
 static int
 rdb_packed_read_listpack(PackedBuilder *builder, int type, Slice from,
                          const RdbPackedLimits *limits)
@@ -216,7 +219,7 @@ rdb_packed_read_listpack(PackedBuilder *builder, int type, Slice from,
            && listpack_count(from) == builder->count * packed_strings_per_element(builder->kind);
 }
 
-/* Read an intset. */
+/* Read an intset into a builder. Return 0 if it is damaged or cannot be packed. */
 static int
 rdb_packed_read_intset(PackedBuilder *builder, Slice from, const RdbPackedLimits *limits)
 {
@@ -241,7 +244,8 @@ rdb_packed_read_intset(PackedBuilder *builder, Slice from, const RdbPackedLimits
     return 1;
 }
 
-/* Read a set whose members are separate strings. Return its end. */
+/* Read a set whose members are separate RDB strings into a builder. Return the end of the set in
+   the input, or NULL if the set is damaged or cannot be packed. */
 static const unsigned char *
 rdb_packed_read_set(PackedBuilder *builder, const unsigned char *at, const unsigned char *end,
                     const RdbPackedLimits *limits)

@@ -9,8 +9,9 @@
 
 #include "base/platform.h"
 
-/* The padded writers copy this many bytes at once, which takes two instructions. So they may
-   overwrite as many bytes after their output. */
+/* resp_write_short_bulk() and resp_write_padded_bulk() copy this many bytes even for a shorter
+   string, because that takes only two instructions. So they may overwrite up to this many bytes
+   after their output. */
 #define RESP_PADDING_BYTES 16
 
 /* Return the size of a header line with this count or size. */
@@ -45,8 +46,8 @@ resp_write_bulk(unsigned char *to, const void *data, size_t size)
     return to + size + 2;
 }
 
-/* Write a bulk string of at most RESP_PADDING_BYTES, with padding. RESP_PADDING_BYTES bytes must be
-   readable at `data`. */
+/* Write a bulk string of at most RESP_PADDING_BYTES. This always copies RESP_PADDING_BYTES bytes,
+   so that many must be readable at `data`, and writable after the output. */
 static inline unsigned char *
 resp_write_short_bulk(unsigned char *to, const unsigned char *data, size_t size)
 {
@@ -65,8 +66,8 @@ resp_write_short_bulk(unsigned char *to, const unsigned char *data, size_t size)
     return to + size + 2;
 }
 
-/* Write a bulk string of any size, possibly with padding. `readable` is the number of bytes that
-   can safely be read at `data`. */
+/* Write a bulk string of any size. This may overwrite up to RESP_PADDING_BYTES after the output.
+   `readable` is the number of bytes that can safely be read at `data`. */
 static inline unsigned char *
 resp_write_padded_bulk(unsigned char *to, const unsigned char *data, size_t size, size_t readable)
 {

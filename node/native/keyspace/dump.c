@@ -6,7 +6,7 @@
 #include "formats/resp.h"
 #include "keyspace/scan.h"
 
-/* One call returns about this much output. The last key may exceed the limit. */
+/* One call of dump_slots() returns about this much output. The last key may exceed the limit. */
 #define DUMP_CHUNK_BYTES 65536
 #define DUMP_MAX_KEY_OUTPUT_BYTES 4096 /* the output limit for one key, as RDB or as AOF */
 #define DUMP_MAX_COMMAND_ELEMENTS 64   /* per command, as in Redis's AOF rewrite */
@@ -93,7 +93,8 @@ dump_write_commands(const KeyTable *self, Entry *entry, int64_t Py_UNUSED(clock)
     return to;
 }
 
-/* Return whether a key can be serialized in C: its value must be inline, and its name short. */
+/* Return whether a key can be serialized in C: its value must be stored in the entry itself, and
+   its name must be short. */
 static int
 dump_is_simple(const Entry *entry)
 {
@@ -102,7 +103,7 @@ dump_is_simple(const Entry *entry)
 
 /* Serialize keys, starting at the slot `index`, until the output chunk is full or `max_count` keys
    have been skipped for the caller to serialize. Return (next slot, number of keys written, output,
-   rows of the skipped keys). */
+   the skipped keys as scan_describe_row() returns them). */
 static PyObject *
 dump_slots(KeyTable *self, Py_ssize_t index, Py_ssize_t max_count, int64_t clock, int may_compress,
            DumpWriter *write)

@@ -1,6 +1,7 @@
 #include "keyspace/entry.h"
 
-/* Return whether a string of `size` bytes should be stored inline beside a key. */
+/* Return whether a string of `size` bytes should be stored in the entry itself, after a key of
+   `key_size` bytes. */
 static int
 entry_fits_inline(size_t key_size, size_t size)
 {

@@ -75,7 +75,8 @@ entry_value_address(Entry *entry)
     return entry->data + entry->key_size;
 }
 
-/* Return whether the entry holds a pointer rather than a string. This includes ENTRY_OBJECT. */
+/* Return whether the entry holds a pointer to its value rather than the value's bytes. This
+   includes ENTRY_OBJECT. */
 static inline int
 entry_is_external(const Entry *entry)
 {
@@ -89,7 +90,7 @@ entry_is_packed(const Entry *entry)
     return entry->value_size & ENTRY_PACKED;
 }
 
-/* Return a borrowed reference to an external value. */
+/* Return a borrowed reference to a value that the entry holds as a pointer. */
 static inline PyObject *
 entry_object(Entry *entry)
 {
@@ -107,7 +108,7 @@ entry_inline_value(Entry *entry)
     return (Slice){entry_value_address(entry), size};
 }
 
-/* Return the kind of a packed value. */
+/* Return the kind of a packed collection, such as PACKED_HASH. */
 static inline int
 entry_packed_kind(const Entry *entry)
 {
@@ -115,7 +116,7 @@ entry_packed_kind(const Entry *entry)
     return (entry->value_size & (ENTRY_PACKED - 1)) >> ENTRY_KIND_SHIFT;
 }
 
-/* Mark the string that has just been stored as a packed value. */
+/* Mark the string that has just been stored in an entry as a packed collection (packed.h). */
 static inline void
 entry_mark_packed(Entry *entry, int kind)
 {
@@ -124,7 +125,8 @@ entry_mark_packed(Entry *entry, int kind)
     entry->value_size |= ENTRY_PACKED | kind << ENTRY_KIND_SHIFT;
 }
 
-/* Return the size of the largest packed value that fits inline beside a key of this size. */
+/* Return the size of the largest packed collection that fits into an entry with a key of this
+   size. */
 static inline size_t
 entry_max_packed_size(size_t key_size)
 {
@@ -132,7 +134,8 @@ entry_max_packed_size(size_t key_size)
     return header_size < ALLOC_MAX_SMALL_BYTES ? ALLOC_MAX_SMALL_BYTES - header_size : 0;
 }
 
-/* Return whether a value is a string that should be stored inline beside a key. */
+/* Return whether a value is a string that should be stored in the entry itself, after a key of
+   `key_size` bytes. */
 int entry_should_inline(size_t key_size, PyObject *value);
 
 /* Return the key as a new bytes object. On failure, return NULL with an exception set. */

@@ -6,7 +6,7 @@
 #include "formats/rdb_packed.h"
 #include "keyspace/packing.h"
 
-/* A record that has been read, but whose key is not in the table yet. */
+/* An RDB record that has been read, but whose key is not in the table yet. */
 typedef struct {
     Entry *entry;
     Py_hash_t hash;
@@ -14,7 +14,8 @@ typedef struct {
     const unsigned char *end; /* where the record ends in the input */
 } LoadRecord;
 
-/* The input, and the settings that apply to all of its records. */
+/* The end of the RDB data that is being loaded, and the settings that apply to all of its
+   records. */
 typedef struct {
     const unsigned char *end;
     int64_t earliest; /* The caller handles keys that expire before this time. */
@@ -96,7 +97,8 @@ load_insert_batch(KeyTable *self, const LoadRecord *batch, int count, PyObject *
     return done;
 }
 
-/* Read the current limits from the packer. On failure, return 0 with an exception set. */
+/* Read the configured limits of the compact encodings, such as hash-max-listpack-entries. On
+   failure, return 0 with an exception set. */
 static int
 load_read_limits(const KeyTable *self, RdbPackedLimits *limits)
 {

@@ -42,8 +42,8 @@ packing_kind_of(const KeyTable *self, const PyTypeObject *type)
     return kind;
 }
 
-/* Return the memory that the table's owner has accounted for a value, or -1 with an exception
-   set. */
+/* Return a value's attribute `accounted`: the bytes that the keyspace has added to its memory total
+   for this value. On failure, return -1 with an exception set. */
 static Py_ssize_t
 packing_accounted(PyObject *value)
 {
@@ -56,8 +56,9 @@ packing_accounted(PyObject *value)
     return memory;
 }
 
-/* Return a new reference to the container of a value's elements if the container is the value's
-   whole state, or else to None. On failure, return NULL with an exception set. */
+/* Return a new reference to the C container (such as Fields) that holds a collection's elements.
+   Return None instead if the collection has further state, and so cannot be packed. On failure,
+   return NULL with an exception set. */
 static PyObject *
 packing_container_of(PyObject *value)
 {
@@ -74,7 +75,8 @@ packing_bytes_of(Entry *entry)
     return entry_is_external(entry) ? slice_of(entry_object(entry)) : entry_inline_value(entry);
 }
 
-/* Replace the oldest hash in the ring with a key's hash, and return the replaced hash. */
+/* Add a key's hash to the ring of keys whose values are kept unpacked. Return the oldest hash,
+   which it replaces. */
 static uint32_t
 packing_rotate(RecentValues *recent, uint32_t hash_bits)
 {
@@ -85,8 +87,8 @@ packing_rotate(RecentValues *recent, uint32_t hash_bits)
     return oldest;
 }
 
-/* Return the link to an entry with these hash bits whose value is an object of this kind, or
-   NULL. */
+/* Return the link (table.h) to an entry that has these hash bits and an unpacked value of this
+   kind, or NULL. */
 static Entry **
 packing_find_object(KeyTable *self, int kind, uint32_t hash_bits)
 {
@@ -206,8 +208,8 @@ packing_unpack(KeyTable *self, Entry *entry)
     return value;
 }
 
-/* Replace an object with its packed form, reallocating the entry if necessary. The caller inherits
-   the reference to the object. On failure, return 0 with an exception set. */
+/* Replace the object in an entry with its packed form, reallocating the entry if necessary. The
+   caller inherits the reference to the object. On failure, return 0 with an exception set. */
 static int
 packing_store(KeyTable *self, Entry **link, int kind, const unsigned char *packed, size_t size)
 {
@@ -242,8 +244,8 @@ packing_load_into(KeyTable *self, Entry *entry, PyObject *value, PyObject *conta
     return 1;
 }
 
-/* Prefetch the oldest entries of the ring for the next calls of packing_recycle(). They were used
-   so long ago that they are no longer in the CPU cache. */
+/* Prefetch the entries whose values the next calls of packing_recycle() will pack. They are the
+   oldest unpacked values, so they are no longer in the CPU cache. */
 static void
 packing_prefetch(KeyTable *self, const RecentValues *recent)
 {
@@ -257,9 +259,9 @@ packing_prefetch(KeyTable *self, const RecentValues *recent)
     PREFETCH(&self->slots[table_slot_index(self, last)]);
 }
 
-/* Pack the oldest value, and reuse its object for the packed value of `entry`. This is much faster
-   than freeing one object and creating another. Return a new reference to the object, or NULL,
-   usually without an exception, if that is not possible. */
+/* Pack the oldest unpacked value of the same kind as `entry`, and reuse its object to unpack the
+   value of `entry`. This is much faster than freeing one object and creating another. Return a new
+   reference to the object, or NULL, usually without an exception, if that is not possible. */
 static PyObject *
 packing_recycle(KeyTable *self, Entry *entry)
 {

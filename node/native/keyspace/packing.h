@@ -1,13 +1,13 @@
 /* Keeps small collections packed (packed.h) in their entries while no command needs them.
 
    A small hash takes more memory for its Python objects than for its fields. So only the most
-   recently used values of each kind are kept as objects. A ring records the hashes of their keys,
-   and a value is packed when its key drops out of the ring:
+   recently stored or unpacked values of each kind are kept as objects. A ring records the hashes of
+   their keys, and a value is packed when its key drops out of the ring:
 
        ring   | hash | hash | hash | hash | ...
                        ^ oldest: packed next, and replaced by the newest
 
-   Memory: the table's owner accounts for values that are objects, but does not see them being
+   Memory: the keyspace counts the memory of values that are objects, but does not see them being
    packed and unpacked. `KeyTable.memory` compensates: packing a value subtracts its attribute
    `accounted`, and unpacking adds it back.
 
@@ -38,12 +38,12 @@ PyObject *packing_view(KeyTable *self, Entry *entry);
    released it by then. The copy's attributes `memory` and `accounted` are meaningless. */
 PyObject *packing_read(KeyTable *self, Entry *entry);
 
-/* Return a new reference to the value, for a command that may change it. On failure, return NULL
-   with an exception set. */
+/* Return a new reference to the value, for a command that may change it. A packed value is turned
+   back into an object. On failure, return NULL with an exception set. */
 PyObject *packing_use(KeyTable *self, Entry *entry);
 
-/* Turn a packed value back into an object, without recording a use, and return a new reference to
-   it. On failure, return NULL with an exception set. */
+/* Turn a packed value back into an object, without calling packing_record_use(), and return a new
+   reference to the object. On failure, return NULL with an exception set. */
 PyObject *packing_unpack(KeyTable *self, Entry *entry);
 
 /* Record that a value has been stored or unpacked, and pack the oldest unpacked value of the same

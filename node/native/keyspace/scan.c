@@ -57,7 +57,8 @@ scan_random_key(KeyTable *self, PyObject *random)
     if (self->count * TABLE_MAX_SLOTS_PER_KEY < self->size)
         table_shrink(self, self->size);
     for (;;) {
-        /* Treat all chains as equally long, so that all keys are equally likely. */
+        /* Pick a random slot and a random depth in its chain, and retry if no entry is there. This
+           makes all keys equally likely, however long their chains are. */
         double fraction, depth;
         if (!scan_random(random, &fraction) || !scan_random(random, &depth))
             return NULL;
@@ -97,7 +98,7 @@ scan_prefetch(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
 }
 
 /* Implement rows() and keys(), whose arguments are (slot, max_count). Return the next slot, and a
-   list of rows if `as_rows`, or else of keys. */
+   list of the results of scan_describe_row() if `as_rows`, or else of keys. */
 static PyObject *
 scan_slots(KeyTable *self, PyObject *args, int as_rows)
 {
@@ -177,9 +178,10 @@ scan_reverse_bits(int64_t position)
     return __builtin_bswap32(x);
 }
 
-/* Append about `max_count` keys of a chain to a list in scan order, beginning at the position
-   `from`. The slot's interval begins at `start`. Return the position of the next key, -1 if there
-   is none, or -2 with an exception set. */
+/* Append about `max_count` keys of a slot's chain to a list, beginning at the position `from`. A
+   key's position is its bit-reversed hash (scan.h), and `start` is the lowest position that belongs
+   to this slot. Return the position of the next key, -1 if there is none, or -2 with an exception
+   set. */
 static int64_t
 scan_chain(Entry *chain, int64_t start, int64_t from, Py_ssize_t max_count, PyObject *keys)
 {
@@ -266,7 +268,8 @@ scan_from_cursor(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
 
 /* Defragmentation. */
 
-/* Return the address of the key index's reference to an entry, or NULL. */
+/* Return the address at which the database's KeyIndex refers to an entry, or NULL. `lists` has the
+   index's list of entries for each cluster slot. */
 static PyObject **
 scan_find_indexed(Entry *entry, PyObject *lists)
 {

@@ -19,13 +19,15 @@
    failure, return NULL with an exception set. */
 PyObject *scan_describe_row(KeyTable *self, Entry *entry);
 
-/* KeyTable.expiring_key(position): describe the key at an index in the array of expiring keys. */
+/* KeyTable.expiring_key(position): return (key, deadline, clock) for an index in the array of keys
+   that have a deadline. */
 PyObject *scan_expiring(KeyTable *self, PyObject *number);
 
 /* KeyTable.random_key(random): return a random key. */
 PyObject *scan_random_key(KeyTable *self, PyObject *random);
 
-/* KeyTable.rows(slot, max_count): return the next slot, and the rows of about `max_count` keys. */
+/* KeyTable.rows(slot, max_count): return the next slot, and about `max_count` keys as
+   scan_describe_row() returns them. */
 PyObject *scan_rows(KeyTable *self, PyObject *args);
 
 /* KeyTable.keys(slot, max_count): return the next slot, and about `max_count` keys. */

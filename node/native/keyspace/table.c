@@ -153,14 +153,15 @@ table_resize_slots(KeyTable *self, Py_ssize_t capacity)
     return 1;
 }
 
-/* Split the next slot in two, if memory allows. */
+/* Grow the table by one slot, if memory allows, by splitting the next slot in the order of linear
+   hashing. */
 static void
 table_split(KeyTable *self)
 {
     if (self->size == TABLE_MAX_SLOTS
         || (self->size == self->capacity
             && !table_resize_slots(self, self->size + self->size / 8 + 4)))
-        return; /* The chains become longer. */
+        return; /* The table still works, but with longer chains. */
     Py_ssize_t upper = self->size, lower = upper - ((self->mask + 1) >> 1);
     Entry *entry = self->slots[lower], *stays = NULL, *moves = NULL, *next;
     if (lower + TABLE_PREFETCH_DISTANCE < self->size) /* Entries are scattered in memory. */
@@ -237,8 +238,8 @@ table_add(KeyTable *self, Entry *entry, Py_hash_t hash)
     entry->next = *slot;
     *slot = entry;
     self->count++;
-    /* Split later while a forked child shares the memory: a split writes to old entries, which
-       triggers copy-on-write. */
+    /* Allow more keys per slot while a forked child shares the memory. Splitting a slot writes to
+       existing entries, and so triggers copy-on-write. */
     Py_ssize_t max_load = table_is_shared ? TABLE_MAX_SHARED_LOAD : TABLE_MAX_LOAD;
     for (int splits = TABLE_MAX_SPLITS; splits && self->count > self->size * max_load; splits--)
         table_split(self);
@@ -254,7 +255,7 @@ table_replace_value(KeyTable *self, Entry **link, PyObject *value)
         entry_should_inline(entry->key_size, value)
             ? size > entry->capacity || size + ENTRY_ALWAYS_INLINE_BYTES < entry->capacity / 2
             : entry->capacity > ENTRY_ALWAYS_INLINE_BYTES;
-    /* The entry cannot be reallocated while the key index refers to it. */
+    /* The entry cannot be reallocated while anything else, such as a KeyIndex, refers to it. */
     if (needs_resize && Py_REFCNT(entry) == 1) {
         Entry *other = entry_new((Slice){entry->data, entry->key_size}, value, &self->memory);
         if (other == NULL)

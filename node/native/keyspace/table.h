@@ -4,8 +4,9 @@
                   [1] NULL                       deadlines   | deadline | deadline | ...
                   [2] --> entry
 
-   The table uses Python's keyed hash, and grows and shrinks by linear hashing (structures/table.py
-   explains it). One slot is split or merged at a time, so no insertion waits for a rehash.
+   A *slot* is a bucket of this table, not a cluster slot. The table uses Python's keyed hash, and
+   grows and shrinks by linear hashing (structures/table.py explains it). One slot is split or
+   merged at a time, so no insertion waits for a rehash.
 
    An entry with a deadline is also in `expiring`, at its `deadline_index`. That array is dense and
    unordered, so active expiry and eviction can scan or sample it without visiting other keys.
@@ -53,7 +54,8 @@ typedef struct {
 } KeyTable;
 
 /* Whether a forked child that writes a snapshot shares this process's memory. Tables then avoid
-   writes that would copy pages: they update no clocks, merge no slots, and split slots later. */
+   writes that would copy pages: lookups update no access clocks, slots are not merged, and they are
+   split only at a higher load. */
 extern int table_is_shared;
 
 /* Initialize a zeroed table. On failure, return 0 with an exception set. */
@@ -92,13 +94,15 @@ table_entry_matches(const Entry *entry, Py_hash_t hash, const void *key, size_t 
            && !memcmp(entry->data, key, size);
 }
 
-/* Return the link to the entry of a key. It points to NULL if the key does not exist. */
+/* Return the link to the entry of a key: the address of the pointer to that entry. The pointer is
+   NULL if the key does not exist. */
 Entry **table_find_hashed(KeyTable *self, Py_hash_t hash, const void *key, size_t size);
 
 /* Like table_find_hashed(), for a key that is a bytes object. */
 Entry **table_find(KeyTable *self, PyObject *key);
 
-/* Record an access at a time in Unix milliseconds. */
+/* Set an entry's access clock from a time in Unix milliseconds, unless a forked child shares the
+   memory. */
 static inline void
 table_touch(Entry *entry, int64_t now)
 {

@@ -15,7 +15,7 @@ typedef struct {
     int decode_depth;
     int encode_invalid; /* NaN and infinity: 0 refuses them, 1 writes them, 2 writes null. */
     int decode_invalid; /* Accept NaN, infinity, hexadecimal numbers and leading zeros. */
-    int keep_buffer;    /* Has no effect. */
+    int keep_buffer;    /* Scripts can set this, as in lua-cjson, but it has no effect. */
     int precision;      /* Significant digits of encoded numbers. */
 } CjsonOptions;
 
@@ -93,8 +93,8 @@ cjson_encode_number(Strbuf *buffer, const CjsonOptions *options, double number)
         strbuf_add(buffer, word, strlen(word));
         return;
     }
-    /* Fast path: "%.14g" prints an integer of up to 14 digits unchanged, but is many times
-       slower. */
+    /* Fast path for integers of up to 14 digits. snprintf() with "%.14g" gives the same result, but
+       is many times slower. */
     if (options->precision == 14 && fabs(number) < 1e14 && number == (double)(int64_t)number
         && !(number == 0 && signbit(number))) {
         unsigned char digits[NUMBER_MAX_INT_BYTES];

@@ -114,13 +114,15 @@ intern_reserve(InternIndex *index)
     return 1;
 }
 
-/* Add the strings of a chain that are not indexed yet. Return 0 if there is no memory. */
+/* Index the strings in a chain of Lua's string table, up to the first that is already indexed.
+   Return 0 if there is no memory. */
 static int
 intern_add_chain(InternIndex *index, InternString *string)
 {
     for (; string != NULL; string = string->next) {
         if (!intern_reserve(index)) {
-            intern_clear(index); /* Otherwise the rest of this chain would count as indexed. */
+            /* A later call would stop at the strings just added, and miss the rest of the chain. */
+            intern_clear(index);
             return 0;
         }
         size_t hash = intern_hash_all(intern_text(string), string->length);
@@ -190,8 +192,8 @@ intern_push(InternIndex *index, lua_State *L, const char *text, size_t length)
     if (globals != NULL) {
         unsigned int sample = intern_hash_sample(text, length);
         if (globals->total_bytes >= globals->threshold) {
-            /* A collector step is due. Trigger it now, because the collector must not see a
-               redirected bucket. */
+            /* A step of the garbage collector is due. Trigger it now by pushing a string, because
+               the collector must not run while the bucket is overwritten below. */
             lua_pushlstring(L, "", 0);
             lua_pop(L, 1);
         }
@@ -205,7 +207,7 @@ intern_push(InternIndex *index, lua_State *L, const char *text, size_t length)
         }
     }
     /* For a new string, Lua calls the allocator after its search, and before it links the string or
-       raises an error. That call restores the bucket. */
+       raises an error. The allocator then restores the bucket, through intern_note_allocation(). */
     lua_pushlstring(L, text, length);
     intern_restore(index);
 }
@@ -223,8 +225,8 @@ intern_note_allocation(InternIndex *index, void *block, size_t old, size_t new)
 }
 
 /* Return whether the string on top of the stack is laid out, hashed and linked as expected, and the
-   collector's fields are where they should be. Each check makes the memory of the next check safe
-   to read. */
+   collector's fields are where they should be. The order matters: each check establishes that the
+   next one reads valid memory. */
 static int
 intern_check_layout(lua_State *L)
 {

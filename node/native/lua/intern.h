@@ -39,8 +39,9 @@ typedef struct {
     InternSlot *slots;
     size_t capacity; /* 0, or a power of two that is at least twice `count` */
     size_t count;
-    /* The Lua bucket that is currently redirected, or NULL. `first` and `threshold` save its first
-       string and the collector's threshold for intern_restore(). */
+    /* The bucket of Lua's string table that intern_push() has temporarily overwritten, or NULL.
+       `first` and `threshold` save the bucket's first string and the garbage collector's threshold
+       for intern_restore(). */
     InternString **bucket;
     InternString *first;
     size_t threshold;

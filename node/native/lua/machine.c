@@ -10,8 +10,9 @@
 #define MACHINE_MAX_REPLY_DEPTH 200
 
 /* The bytes that each value and each table in a script's result count towards the memory limit, in
-   addition to the contents of strings. Lua itself uses at least as much, so only a result that
-   repeats the same values many times can exceed the limit. portable.py has the same constants. */
+   addition to the contents of strings. Lua itself uses at least as much per value, and is subject
+   to the same limit. So only a result that repeats the same values many times can exceed the limit.
+   portable.py has the same constants. */
 #define MACHINE_VALUE_BYTES 16
 #define MACHINE_TABLE_BYTES 56
 
@@ -34,8 +35,8 @@
 
 /* Keys in Lua's registry. */
 #define MACHINE_API_KEY "sentrio.api"
-/* An integer key is faster than a name. It cannot collide with references, because luaL_ref() uses
-   no negative numbers. */
+/* The key of the closure of machine_run_protected(). An integer key is faster than a name. It
+   cannot collide with the keys that luaL_ref() creates, because those are never negative. */
 #define MACHINE_RUNNER_KEY (-7)
 
 typedef struct {
@@ -74,8 +75,8 @@ typedef struct {
     PyObject *stop;
     char source[sizeof(((lua_Debug *)0)->short_source)];
     int line;
-    /* Whether allocations fail on purpose, to raise an error that no error handler can
-       intercept. */
+    /* Whether allocations fail on purpose. machine_abort() uses this to raise a memory error, for
+       which Lua runs no error handler. */
     char fail_allocations;
     /* Whether allocations ignore the memory limit. This is set where a memory error would leak
        Python objects, or leave Lua's registry half updated and so lose functions. */
@@ -197,9 +198,9 @@ machine_to_dict(lua_State *L, int table, int depth)
     return fields;
 }
 
-/* Convert an argument for a Python function: a string to bytes, a number to a float. If `kind` has
-   MACHINE_REGISTERING, also convert a Lua function to its reference in the registry, and a table to
-   a dict. */
+/* Convert an argument for a Python function: a string to bytes, a number to a float, a boolean to a
+   bool. If `kind` has MACHINE_REGISTERING, also convert a Lua function to its reference in the
+   registry, and a table to a dict, up to `depth` levels deep. Anything else becomes None. */
 static PyObject *
 machine_to_argument(lua_State *L, int index, int kind, int depth)
 {
@@ -239,7 +240,8 @@ machine_abort(lua_State *L, LuaMachine *self)
     lua_newuserdata(L, 1);
 }
 
-/* Return whether it is time to call `pause`. Also return true if reading the clock fails. */
+/* Return whether the clock has reached `pause_at`, the time to call the callback `pause`. Also
+   return true if reading the clock fails. */
 static int
 machine_is_pause_due(LuaMachine *self)
 {
@@ -283,8 +285,8 @@ machine_hook(lua_State *L, lua_Debug *event)
     machine_abort(L, self);
 }
 
-/* Run the hook from within a function that the script has called, so that the script is aborted at
-   the line of the call if `pause` returns an error. */
+/* Call machine_hook() from within a function that the script has called, so that the script is
+   aborted at the line of the call if `pause` returns an error. */
 static void
 machine_abort_caller(lua_State *L)
 {
@@ -334,8 +336,8 @@ machine_call_python(lua_State *L)
     if (arguments != NULL) {
         reply = PyObject_CallOneArg(function, arguments);
         Py_DECREF(arguments);
-        machine_current =
-            self; /* the function may have paused, and another LuaMachine may have run */
+        /* The function may have switched to another greenlet that ran a different LuaMachine. */
+        machine_current = self;
     }
     if (reply == NULL) {
         PyErr_WriteUnraisable(function);
@@ -424,7 +426,8 @@ machine_make_reply(LuaMachine *self, const char *kind, PyObject *content)
     return reply;
 }
 
-/* Pop the string on top of the stack, and the table below it. */
+/* Pop the string on top of the stack and the table below it, and return the string as bytes. Return
+   NULL without an exception if the script's result has exceeded the memory limit. */
 static PyObject *
 machine_pop_string(LuaMachine *self, lua_State *L)
 {
@@ -529,8 +532,8 @@ machine_pop_reply(LuaMachine *self, lua_State *L, int depth)
     return result;
 }
 
-/* Pop an error that interpreter.lua has annotated. Return its message, whether the error statistics
-   already include it, and its source and line if they are known.
+/* Pop an error to which interpreter.lua has added its position. Return its message, whether INFO
+   errorstats already counts it, and its source and line if they are known.
 
    The error may be a table with metamethods that the script has created. The metamethods are
    bypassed, because an error in one of them could terminate the process. */
@@ -538,7 +541,7 @@ static PyObject *
 machine_pop_failure(lua_State *L)
 {
     size_t length = 0;
-    if (lua_type(L, -1) != LUA_TTABLE) { /* There was no memory to annotate the error. */
+    if (lua_type(L, -1) != LUA_TTABLE) { /* There was no memory to add the error's position. */
         const char *text = lua_tolstring(L, -1, &length);
         PyObject *failure = Py_BuildValue("(NOOi)", PyBytes_FromFormat("ERR %s", text ? text : "?"),
                                           Py_False, Py_None, 0);
@@ -625,8 +628,8 @@ machine_run(LuaMachine *self, PyObject *const *args, Py_ssize_t nargs)
     }
     lua_settop(L, top);
     lua_sethook(L, NULL, 0, 0); /* lupa runs Lua without the GIL, which the hook needs. */
-    /* Restart the collector only if necessary: a restart makes it take a step, which costs as much
-       as a short script. */
+    /* Restart the garbage collector only if the script may have stopped it. A restart triggers a
+       collection step, which costs as much as a short script. */
     if (self->may_have_stopped)
         lua_gc(L, LUA_GCRESTART, 0);
     self->may_have_stopped = 0;

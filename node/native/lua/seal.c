@@ -2,7 +2,8 @@
 
 #include "lua/machine.h"
 
-/* If the first argument is a read-only view, push the real table behind it and return 1. */
+/* If the first argument is a read-only view (seal.h), push the real table behind it and return 1.
+   The second upvalue maps each view to its real table. */
 static int
 seal_push_real(lua_State *L)
 {
@@ -66,15 +67,16 @@ seal_match(lua_State *L)
         for (const char *at = lua_tolstring(L, 2, NULL); *at != '\0'; at++)
             levels += (*at >= '(' && *at <= '+') || *at == '-' || *at == '?';
     }
-    if (!machine_has_c_stack(0)) /* gsub has a large frame, and calls the script */
+    /* gsub has a large stack frame, and can recurse through the script's replacement function. */
+    if (!machine_has_c_stack(0))
         return luaL_error(L, "C stack overflow");
     if (!machine_has_c_stack(levels * SEAL_MATCH_FRAME_BYTES))
         return luaL_error(L, "pattern too complex");
     return lua_tocfunction(L, lua_upvalueindex(1))(L);
 }
 
-/* Replace pairs(). Return the wrapped `next` for a read-only view, and Lua's own `next` for any
-   other table. */
+/* Replace pairs(). For a read-only view, return a version of `next` that iterates over the real
+   table. For any other table, return Lua's own `next`. */
 static int
 seal_pairs(lua_State *L)
 {
@@ -92,7 +94,8 @@ static int
 seal_pcall(lua_State *L)
 {
     int count = lua_gettop(L);
-    /* Push the first result. If pcall has no arguments, this value is called, as in Redis. */
+    /* Push true, the first result of a successful call. If pcall has no arguments, this value
+       itself is called, and the call fails, as in Redis. */
     lua_pushboolean(L, 1);
     if (count > 0)
         lua_insert(L, 1);

@@ -9,7 +9,7 @@
 #define STRUCT_MAX_INTEGER_BYTES 32
 #define STRUCT_DEFAULT_ALIGNMENT 8
 
-/* A format that is being read. */
+/* The state of parsing a format string. */
 typedef struct {
     lua_State *L;
     const char *next;
@@ -68,7 +68,8 @@ struct_read_size(StructFormat *format, char option)
     }
 }
 
-/* Return the padding that aligns an option at a position. */
+/* Return how many bytes of padding are needed at `position` to align the value of a format
+   option. */
 static size_t
 struct_get_padding(const StructFormat *format, size_t position, char option, size_t size)
 {
@@ -132,7 +133,7 @@ struct_pack(lua_State *L)
     int argument = 2;
     Strbuf buffer;
     strbuf_open(&buffer, L);
-    lua_pushnil(L); /* With this, errors report a missing argument as nil. */
+    lua_pushnil(L); /* This makes errors report a missing argument as nil, not "no value". */
     while (*format.next) {
         char option = *format.next++;
         size_t size = struct_read_size(&format, option);
@@ -215,8 +216,8 @@ struct_unpack(lua_State *L)
         case 'l':
         case 'i': {
             uint64_t bits = number_read_uint(bytes, size, format.big_endian);
-            /* For sizes above 8 bytes, Redis shifts by more than 63 bits, and x86-64 takes the
-               distance modulo 64. */
+            /* Extend the sign. For sizes above 8 bytes, Redis shifts by more than 63 bits here, and
+               x86-64 takes the distance modulo 64. `& 63` gives the same result. */
             uint64_t signs = ~(uint64_t)0 << ((size * 8 - 1) & 63);
             if (bits & signs)
                 bits |= signs;

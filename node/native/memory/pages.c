@@ -5,10 +5,11 @@
 #define PAGES_PER_CHUNK (HUGE_PAGE_BYTES / PAGES_UNIT_BYTES)
 /* The first chunks of the range never use huge pages, so that a small server stays small. */
 #define PAGES_SMALL_CHUNKS 16
-/* The limit for chunks that are split into small pages. Each such chunk may add two memory
-   mappings, and Linux allows 65,530. */
+/* The limit for the number of 2 MB chunks that use small pages instead of a huge page. Each such
+   chunk may add two memory mappings, and Linux allows a process 65,530 mappings. */
 #define PAGES_MAX_SPLIT_CHUNKS 16384
-/* A split chunk becomes a huge page again when it has at most this many free pages. */
+/* A chunk that was split into small pages becomes a huge page again when it has at most this many
+   free pages. */
 #define PAGES_MAX_FREE_IN_HUGE 16
 #define PAGES_MAPPING (MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE)
 #ifdef HUGE_PAGES_SUPPORTED
@@ -65,7 +66,8 @@ pages_init(void)
     return 1;
 }
 
-/* Update the tree after a word of the bitmap has changed. */
+/* Update the lengths of the free runs in `pages_tree` after a word of `pages_free_bits` has
+   changed. */
 static void
 pages_summarize(size_t word)
 {
@@ -102,7 +104,7 @@ pages_mark(size_t page, size_t count, int is_free, int is_dirty)
     }
 }
 
-/* Return how many pages of a chunk have their bit set. */
+/* Return how many pages of a 2 MB chunk have their bit set in the bitmap `bits`. */
 static size_t
 pages_count_in(const uint64_t *bits, size_t chunk)
 {

@@ -33,11 +33,11 @@ int pages_init(void);
 /* Return the address of `count` consecutive pages, or NULL if out of memory. */
 char *pages_alloc(size_t count);
 
-/* Free a run. Its pages become dirty. */
+/* Free `count` consecutive pages. They become dirty: free, but not yet released to the system. */
 void pages_free(char *run, size_t count);
 
-/* Find the last chunk that has dirty pages, and release its free pages to the system. Return how
-   many of them were dirty. */
+/* Find the last 2 MB chunk that has dirty pages (free, but not yet released), and release its free
+   pages to the system. Return how many of them were dirty. */
 size_t pages_release_chunk(void);
 
 #endif

@@ -27,8 +27,8 @@ typedef struct Slab {
 } Slab;
 
 typedef struct {
-    /* The head of the ring of slabs with free blocks, and the template for the header of a new
-       slab. */
+    /* The head of the circular list of this size class's slabs that have free blocks. It is also
+       the template for the header of a new slab. */
     Slab ring;
     Slab *spare; /* the last slab that became empty, or NULL */
 } SlabsClass;
@@ -105,8 +105,8 @@ slabs_refill(Slab *ring)
         slabs_link(slab, ring);
         slabs_unused_bytes += slab->capacity * slab->block_size;
     }
-    /* Add only about one page of blocks to the free list, so that the other pages stay
-       untouched. */
+    /* Add only about one page of blocks to the free list, so that the other pages stay untouched
+       and need no physical memory yet. */
     if (slab->free == NULL) {
         size_t count =
             Py_MIN(PAGES_UNIT_BYTES / slab->block_size + 1, slab->capacity - slab->listed);
@@ -151,8 +151,8 @@ slabs_malloc(void *context, size_t size)
     return block;
 }
 
-/* Make `slab`, which may be NULL, the spare slab of a size class. Free the former spare if it is
-   still empty. */
+/* Make `slab`, which may be NULL, the spare of a size class: the one empty slab that is kept for
+   reuse. Free the former spare if it is still empty. */
 static void
 slabs_replace_spare(SlabsClass *class, Slab *slab)
 {
@@ -176,7 +176,8 @@ slabs_update(Slab *slab)
     }
     SlabsClass *class = slabs_class_of(slab->block_size);
     if (slab->next == NULL)
-        /* Put the slab at the front of the ring, because the freed block is in the CPU cache. */
+        /* Allocate from this slab next, because the block that was just freed is in the CPU
+           cache. */
         slabs_link(slab, &class->ring);
     if (!slab->used)
         slabs_replace_spare(class, slab);
@@ -269,7 +270,8 @@ slabs_checked_calloc(void *context, size_t count, size_t size)
     return block == NULL ? NULL : memset(block, 0, count * size);
 }
 
-/* The block always moves, so that any use of its old address is reported. */
+/* Reallocate a block. A block in a slab always moves, so that any use of its old address is
+   reported. */
 static void *
 slabs_checked_realloc(void *context, void *block, size_t size)
 {

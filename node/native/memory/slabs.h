@@ -1,8 +1,9 @@
 /* The allocator for Python's objects and our containers. Unlike the allocators of Python and the C
    library, it can tell which blocks keep pages from being returned to the system.
 
-       slab:   | header | block | free block | block | never used ... |      a run of pages
-   (pages.h)
+   A slab is a run of pages (pages.h):
+
+       | header | block | free block | block | never used ... |
 
    The blocks of a slab have one of 128 sizes: the multiples of 16 up to 512 bytes, and then 16
    sizes for each doubling. A block of more than 32 kB is a slab of its own. Blocks of more than 4

@@ -109,8 +109,8 @@ argument_take(Argument *self, PyObject *Py_UNUSED(ignored))
     return bytes;
 }
 
-/* Export the missing part as a writable buffer. The buffer is only used for the duration of one
-   call, so take() cannot invalidate it. */
+/* Export the part that has not been received yet as a writable buffer. The buffer is only used for
+   the duration of one call, so take() cannot invalidate it. */
 static int
 argument_buffer(Argument *self, Py_buffer *view, int flags)
 {

@@ -10,7 +10,8 @@
 static PyObject *request_names[REQUEST_CACHED_NAMES];
 
 /* Parse the digits before a CRLF, and return the offset after the CRLF. Return -1 if the number is
-   incomplete, not canonical, or longer than `max_digits`. Inlining halves the time. */
+   incomplete, not canonical, or longer than `max_digits`. Inlining this function halves its
+   time. */
 static FORCE_INLINE Py_ssize_t
 request_parse_number(const unsigned char *data, Py_ssize_t at, Py_ssize_t end, int max_digits,
                      Py_ssize_t *number)
@@ -38,7 +39,8 @@ request_name_slot(const unsigned char *name, Py_ssize_t size)
     return (name[0] * 31 + name[size - 1] * 7 + name[size / 2] + size) % REQUEST_CACHED_NAMES;
 }
 
-/* Return a new reference to a command name. On failure, return NULL with an exception set. */
+/* Return a new reference to a command name as a bytes object, from the cache if possible. On
+   failure, return NULL with an exception set. */
 static PyObject *
 request_intern_name(const unsigned char *name, Py_ssize_t size)
 {
@@ -84,8 +86,8 @@ request_parse(const unsigned char *data, Py_ssize_t *at, Py_ssize_t end, Py_ssiz
         PyList_SET_ITEM(argv, i, argument);
         next = start + size + 2;
     }
-    /* A list of bytes cannot form a cycle. Hide it from the garbage collector, because a router
-       holds many requests. */
+    /* A list of bytes cannot form a cycle. Hide it from the garbage collector, which would
+       otherwise traverse each of the many requests that a router holds. */
     PyObject_GC_UnTrack(argv);
     *at = next;
     return argv;

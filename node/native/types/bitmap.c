@@ -52,8 +52,8 @@ bitmap_count(PyObject *Py_UNUSED(module), PyObject *args)
 }
 
 /* Combine a source of `size` bytes into a result of `length` bytes. The source is padded with
-   zeros, which matters only for AND. For ONE, `twice` collects the bits that were set more than
-   once. */
+   zeros, which matters only for AND. For BITOP ONE, `twice` collects the bits that were set more
+   than once. */
 static void
 bitmap_apply(int operation, unsigned char *restrict result, unsigned char *restrict twice,
              const unsigned char *restrict source, Py_ssize_t size, Py_ssize_t length)

@@ -8,7 +8,8 @@
 #define BUCKETS_MIN_CAPACITY 8 /* the initial capacity of the array of buckets */
 
 /* Buckets are reallocated as they grow and split, which fragments the heap: with 0.5 to 3 million
-   entries, the process grows by 6 to 20% more than the blocks take. The accounting adds 10%. */
+   entries, the process grows by 6 to 20% more than the blocks take. So the memory accounting adds
+   10% to the size of the blocks. */
 #define BUCKETS_BYTES_PER_WASTED_BYTE 10
 
 #ifndef NDEBUG
@@ -236,7 +237,8 @@ buckets_truncate(Buckets *self, Py_ssize_t index, size_t size)
         buckets_free_bucket(self, index);
 }
 
-/* Split the next bucket in two. Return 0 if out of memory. */
+/* Grow the table by one bucket, by splitting the next bucket in the order of linear hashing. Return
+   0 if out of memory. */
 static FORCE_INLINE int
 buckets_split(Buckets *self, const BucketLayout *layout)
 {

@@ -125,7 +125,8 @@ unsigned char *buckets_splice(Buckets *self, Py_ssize_t index, size_t offset, si
    and then call buckets_commit(). On failure, return NULL with an exception set. */
 unsigned char *buckets_append(Buckets *self, Py_ssize_t index, size_t size);
 
-/* Count the entry that was appended to a bucket, and split buckets if the load requires it. */
+/* Count the entry that was written after buckets_append(), and split buckets if there are now too
+   many entries per bucket. */
 void buckets_commit(Buckets *self, const BucketLayout *layout, Py_ssize_t index);
 
 /* Remove an entry from a bucket, and release the objects that it refers to. */
@@ -139,10 +140,10 @@ void buckets_retain(Buckets *self, PyObject *object);
 void buckets_release(Buckets *self, PyObject *object);
 
 /* Prepare an empty table for `count` entries, if memory allows. Call buckets_shrink() after adding
-   them, since some may have been duplicates. */
+   them, because duplicates may have left the table too large. */
 void buckets_reserve(Buckets *self, Py_ssize_t count);
 
-/* Merge buckets until the load is no longer too low. */
+/* Merge buckets while there are too few entries per bucket. */
 void buckets_shrink(Buckets *self);
 
 /* Replace the contents of a single-bucket container with `count` entries. Neither the old nor the

@@ -12,7 +12,8 @@
 
 #include "base/platform.h"
 
-/* A buffer whose contents fit into this size never gets a larger capacity. */
+/* When a buffer is allocated for contents of up to this size, its capacity is limited to this
+   size. */
 #define BUFFER_TARGET_BYTES 4096
 
 typedef struct {

@@ -9,14 +9,15 @@
 
 #define ELEMENTS_MAX_LISTPACK_BYTES 8192 /* the size limit if `fill` is a number of elements */
 
-/* Return the maximum size of a listpack in bytes. */
+/* Return the maximum size of a listpack in bytes. `fill` is list-max-listpack-size. */
 static int64_t
 elements_listpack_limit(int64_t fill)
 {
     return fill >= 0 ? ELEMENTS_MAX_LISTPACK_BYTES : 2048 << (fill < -5 ? 5 : -fill);
 }
 
-/* Update the encoding before adding `count` elements of `size` bytes in total. */
+/* Switch the encoding that OBJECT ENCODING reports to quicklist, if adding `count` elements of
+   `size` bytes in total would exceed `fill` (list-max-listpack-size). */
 static void
 elements_convert_if_large(Quicklist *self, int64_t size, Py_ssize_t count, int64_t fill)
 {
@@ -25,7 +26,8 @@ elements_convert_if_large(Quicklist *self, int64_t size, Py_ssize_t count, int64
         self->compact = 0;
 }
 
-/* Update the encoding after removing elements. */
+/* Switch the encoding that OBJECT ENCODING reports back to listpack, if the list has shrunk to half
+   of the limit `fill` (list-max-listpack-size). */
 static void
 elements_convert_if_small(Quicklist *self, int64_t fill)
 {
@@ -36,7 +38,7 @@ elements_convert_if_small(Quicklist *self, int64_t fill)
 
 /* Reading arguments. */
 
-/* Read `fill`. On failure, return 0 with an exception set. */
+/* Read `fill`, the value of list-max-listpack-size. On failure, return 0 with an exception set. */
 static int
 elements_read_fill(PyObject *number, int64_t *fill)
 {
@@ -60,9 +62,9 @@ elements_read_range(const Quicklist *self, PyObject *const *args, Py_ssize_t *st
 
 /* Pushing and popping. */
 
-/* Return the allocated size if it has changed since it was last reported, or else None. This must
-   not fail, because the list has already been modified. If out of memory, return None and let a
-   later call report the size. */
+/* Return the allocated size if it has changed since it was last returned to Python, or else None.
+   This must not fail, because the list has already been modified. If out of memory, return None and
+   let a later call report the size. */
 static PyObject *
 elements_report_allocated(Quicklist *self)
 {
@@ -289,7 +291,8 @@ elements_node_values(Quicklist *self, PyObject *number)
     return elements_to_list(iterator, iterator.node->count);
 }
 
-/* Write the next `count` elements as bulk strings, with padding. Return the end of the output. */
+/* Write the next `count` elements as bulk strings. This may overwrite up to RESP_PADDING_BYTES
+   after the output. Return the end of the output. */
 static unsigned char *
 elements_write_bulks(unsigned char *to, QuicklistIterator iterator, Py_ssize_t count)
 {
@@ -320,7 +323,8 @@ elements_encode(Quicklist *self, PyObject *const *args, Py_ssize_t nargs)
         return PyBytes_FromString("*0\r\n");
     QuicklistPosition position = quicklist_find(self, start);
     QuicklistIterator iterator = quicklist_iterate_from(self, position), ahead = iterator;
-    /* An entry has two bytes of overhead, a bulk string up to eight. */
+    /* Compute an upper bound on the reply's size. A stored element has two bytes of overhead and a
+       bulk string up to eight, so add six bytes per element. */
     size_t capacity = 24 + 6 * (stop - start) + RESP_PADDING_BYTES + (iterator.end - iterator.at);
     const QuicklistNode *node = iterator.node;
     for (Py_ssize_t left = stop - start - position.remaining; left > 0; left -= node->count)
@@ -329,7 +333,8 @@ elements_encode(Quicklist *self, PyObject *const *args, Py_ssize_t nargs)
         Item item = item_from_entry(quicklist_next(&ahead, 0));
         capacity += item.size < ITEM_EXTERNAL ? 0 : item.size + 24;
     }
-    /* Copying a small reply is faster than shrinking an object that was too large. */
+    /* Build a small reply on the stack. Copying it is faster than allocating a bytes object for the
+       upper bound and then shrinking that object. */
     unsigned char small[8192], *begin = small;
     PyObject *reply = NULL;
     if (capacity > sizeof small) {
@@ -370,7 +375,7 @@ elements_insert(Quicklist *self, PyObject *const *args, Py_ssize_t nargs)
         || !py_check_bytes("an element", args[1]) || !elements_read_fill(args[3], &fill))
         return NULL;
     Item pivot = item_from_bytes(args[0]), item = item_from_bytes(args[1]);
-    /* Redis may convert the list before it looks for the pivot. */
+    /* As in Redis, the encoding may change even if the pivot is not found. */
     elements_convert_if_large(self, item.size, 1, fill);
     for (size_t at = 0; at < quicklist_node_count(self); at++) {
         QuicklistIterator iterator = quicklist_iterate_node(quicklist_nodes(self) + at, 0);

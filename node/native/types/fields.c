@@ -100,7 +100,8 @@ fields_stored_size(PyObject *string)
                                                               : PyBytes_GET_SIZE(string);
 }
 
-/* Write a name or a value into an entry. Return whether it is stored externally. */
+/* Write a name or a value into an entry. Return whether it is so long that only a pointer to it was
+   stored. */
 static int
 fields_store(Buckets *self, unsigned char *to, PyObject *string)
 {
@@ -139,8 +140,9 @@ fields_find(Buckets *self, PyObject *name, FieldsPosition *position)
     return 1;
 }
 
-/* Set a field. Store in `*deadline` the deadline that this removed from the field, 0 if it removed
-   none, or -1 if the field is new. On failure, return 0 with an exception set. */
+/* Set a field. Unless `keep_deadline`, this removes the field's deadline. Set `*deadline` to the
+   removed deadline, to 0 if none was removed, or to -1 if the field is new. On failure, return 0
+   with an exception set. */
 static int
 fields_set(Buckets *self, PyObject *name, PyObject *value, int keep_deadline, int64_t *deadline)
 {
@@ -194,8 +196,8 @@ fields_set(Buckets *self, PyObject *name, PyObject *value, int keep_deadline, in
     return 1;
 }
 
-/* Packing. The packed form of a hash is a copy of its single bucket, provided that no entry has
-   flags. */
+/* Packing. The packed form of a hash is a copy of its single bucket, provided that no field has a
+   deadline, or a name or value that is stored as a pointer. */
 
 static size_t
 fields_save(PyObject *fields, unsigned char *to, size_t capacity)

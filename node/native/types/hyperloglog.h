@@ -14,7 +14,8 @@
 
 #include "base/platform.h"
 
-/* locate(element): return the element's register, shifted left by 6, plus its rank. */
+/* locate(element): return the index of the element's register, shifted left by 6, plus the value
+   that the register must at least have. */
 PyObject *hll_locate(PyObject *module, PyObject *element);
 
 /* add_dense(value, element): add an element, and return whether a register has changed. */
@@ -25,7 +26,7 @@ PyObject *hll_add_dense(PyObject *module, PyObject *const *args, Py_ssize_t narg
 PyObject *hll_merge_registers(PyObject *module, PyObject *const *args, Py_ssize_t nargs);
 
 /* count_registers(value, is_raw): return a histogram of the registers' values, or None if the
-   HyperLogLog is corrupt. */
+   HyperLogLog is corrupt. If `is_raw`, `value` has no header, and one byte per register. */
 PyObject *hll_count_registers(PyObject *module, PyObject *const *args, Py_ssize_t nargs);
 
 /* read_estimate(value): return the cached estimate, -1 if it is stale, or -2 if the value is not a

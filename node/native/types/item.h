@@ -13,8 +13,8 @@
 #include "base/cow.h"
 #include "base/slice.h"
 
-/* The size byte that marks an external item, and also the smallest size that is stored
-   externally. */
+/* The size byte that marks an external item, which is stored as a pointer to a bytes object. Items
+   of at least this many bytes are external. */
 #define ITEM_EXTERNAL 255
 
 /* A string that is being looked up or added. It owns nothing. */
@@ -25,7 +25,7 @@ typedef struct {
     Py_hash_t hash;   /* -1 until item_hash() has computed it */
 } Item;
 
-/* Return the size of an entry. */
+/* Return the size of an entry, the stored form of an item. */
 static inline size_t
 item_entry_size(const unsigned char *entry)
 {
@@ -65,8 +65,8 @@ Py_hash_t item_hash(Item *item);
 /* Return whether an entry holds this item. */
 int item_matches(const unsigned char *entry, const Item *item);
 
-/* Write an entry, and return its end. An external item's object gains a reference, and its size is
-   added to `*allocated`. */
+/* Write an entry, and return its end. If the item is stored as a pointer, take a reference to its
+   object, and add the object's size to `*allocated`. */
 unsigned char *item_write(unsigned char *to, const Item *item, Py_ssize_t *allocated);
 
 #endif

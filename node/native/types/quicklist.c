@@ -4,7 +4,8 @@
 #include "formats/listpack.h"
 
 #ifndef NDEBUG
-/* Return whether the invariants hold. This takes time in proportion to the number of nodes. */
+/* Return whether the invariants in quicklist.h hold. This takes time in proportion to the number of
+   nodes. */
 static int
 quicklist_is_consistent(const Quicklist *self)
 {
@@ -239,8 +240,8 @@ quicklist_release(Quicklist *self, const unsigned char *entry)
     }
 }
 
-/* Remove `count` entries, which take `size` bytes at an offset in a node. Their external objects
-   must already have been released. */
+/* Remove `count` entries, which take `size` bytes at an offset in a node. Any objects that the
+   entries point to must already have been released. */
 static void
 quicklist_cut(Quicklist *self, size_t at, size_t offset, size_t size, Py_ssize_t count)
 {
@@ -446,8 +447,8 @@ quicklist_copy(Quicklist *self, PyObject *Py_UNUSED(ignored))
     return (PyObject *)other;
 }
 
-/* Packing. The packed form of a list is the entries of its single node, without their trailing
-   sizes. */
+/* Packing. The packed form of a list is the entries of its single node, without the copy of the
+   size byte that ends each entry. */
 
 static size_t
 quicklist_save(PyObject *elements, unsigned char *to, size_t capacity)

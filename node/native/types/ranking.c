@@ -62,7 +62,8 @@ ranking_move(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
     Py_RETURN_NONE;
 }
 
-/* Set the score of a member in both the ranking and its ScoreMap, with one lookup. */
+/* Set the score of a member in both the ranking and the sorted set's ScoreMap, with one lookup in
+   the map. zset_args.h lists the results. */
 static PyObject *
 ranking_put(SortedList *self, PyObject *const *args, Py_ssize_t nargs)
 {
@@ -129,7 +130,8 @@ ranking_defragment(SortedList *self, PyObject *args)
         unsigned char *entry = NULL;
         if (map != NULL && Py_REFCNT(old) == 2 && PyBytes_CheckExact(old))
             score_map_find(map, old, &bucket, &entry);
-        /* If the map has the only other reference, move the member and update both references. */
+        /* If only this node and the ScoreMap refer to the member, move it and update both
+           references. */
         if (entry != NULL && score_map_entry_member(entry) == old) {
             each->member = heap_api->move_block(old, ALLOC_BYTES_OVERHEAD + Py_SIZE(old));
             memcpy(entry + SCORE_MAP_MEMBER_OFFSET, &each->member, sizeof old);

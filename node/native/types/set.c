@@ -41,9 +41,9 @@ set_search(unsigned char *entry, const unsigned char *end, const Item *item)
             (entry[at - size] == prefix) & (entry[at - 1] == last[0]) & (entry[at] == last[1]);
     if (!may_match)
         return NULL;
-    /* Most entries are as long as the previous one. With `step` updated in a branch, the processor
-       predicts that and scans several entries at once. The asm keeps the compiler from turning the
-       branch into a data dependency. */
+    /* Most entries are as long as the previous one. Because `step` changes only inside a branch,
+       the processor predicts that it stays the same, and scans several entries at once. The asm
+       keeps the compiler from turning the branch into a data dependency. */
     for (size_t step = 0; entry < end; entry += step) {
         if (*entry != size) {
             size_t needed = item_entry_size(entry);
@@ -167,7 +167,7 @@ set_fill_from_entries(Buckets *self, const unsigned char *const *entries, Py_ssi
 }
 
 /* Packing. The packed form of a set is a copy of its single bucket, provided that no member is
-   external. */
+   stored as a pointer (ITEM_EXTERNAL). */
 
 static size_t
 set_save(PyObject *members, unsigned char *to, size_t capacity)

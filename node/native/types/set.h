@@ -40,8 +40,8 @@ int set_append(Buckets *self, const Item *item, Py_ssize_t index);
    return 0 with an exception set. */
 int set_fill_small(Buckets *self, const Item *items, Py_ssize_t count);
 
-/* Add the distinct entries of other sets to an empty set. On failure, return 0 with an exception
-   set. */
+/* Fill an empty set with copies of entries of other sets. The entries must be distinct. On failure,
+   return 0 with an exception set. */
 int set_fill_from_entries(Buckets *self, const unsigned char *const *entries, Py_ssize_t count);
 
 /* Allocate an empty index for up to `count` entries. On failure, return 0 with an exception set. */

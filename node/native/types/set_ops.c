@@ -58,8 +58,9 @@ set_ops_index_all(SetIndex *index, const SetOpsOperand *sets, Py_ssize_t count, 
     return 1;
 }
 
-/* Build an index for each single-bucket operand, if the expected number of lookups makes that
-   worthwhile. On failure, return 0 with an exception set. */
+/* Build a hash index for each operand that has a single bucket and would be searched linearly, if
+   its size and the expected number of lookups make that worthwhile. On failure, return 0 with an
+   exception set. */
 static int
 set_ops_index_small(SetOpsOperand *operands, Py_ssize_t count, Py_ssize_t lookups)
 {

@@ -25,9 +25,9 @@ typedef struct {
     Py_ssize_t max_count;
 } SetOpsResult;
 
-/* Combine a set with the sets in the list `others`, in that order. A result that comes from intsets
-   is sorted. Raise TypeError if the list contains anything but sets. On failure, return 0 with an
-   exception set. */
+/* Combine a set with the sets in the list `others`, in that order. The result is sorted by value if
+   `self` is an intset and, for a union, all other sets are too. Raise TypeError if the list
+   contains anything but sets. On failure, return 0 with an exception set. */
 int set_ops_compute(Buckets *self, long operation, PyObject *others, SetOpsResult *result);
 
 /* Collect the members of an intset in ascending order. On failure, return 0 with an exception

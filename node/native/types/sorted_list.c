@@ -8,7 +8,8 @@
 #define SORTED_LIST_NODES_PER_ENTRY 32
 
 #ifndef NDEBUG
-/* Return whether the counts and `last` are right. This visits every node. */
+/* Return whether the entry counts and the array `last` agree with the nodes. This visits every
+   node. */
 static int
 sorted_list_is_consistent(const SortedList *self)
 {
@@ -86,7 +87,8 @@ sorted_list_require(const SortedList *self, SortedListPosition position, double 
 
 /* Ranks. */
 
-/* Recompute the groups that are out of date. */
+/* Recompute the outdated items of `groups`. Each item is the number of entries in a group of
+   SORTED_LIST_GROUP_NODES nodes. */
 static void
 sorted_list_update_groups(SortedList *self)
 {
@@ -225,7 +227,8 @@ sorted_list_update_last(SortedList *self, Py_ssize_t at)
     self->last[at] = self->nodes[at].entries[self->nodes[at].count - 1];
 }
 
-/* Move the upper half of a node into a new one. If out of memory, the node just stays large. */
+/* Move the upper half of a node into a new one. If there are too many nodes already, double the
+   size limit of nodes instead. If out of memory, the node just stays large. */
 static void
 sorted_list_split_node(SortedList *self, Py_ssize_t at)
 {

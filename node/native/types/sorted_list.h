@@ -9,8 +9,9 @@
        groups   | entries in nodes 0 to 63 | entries in nodes 64 to 127 | ...
 
    A change moves entries within one node, and occasionally splits or merges nodes. Nodes get larger
-   as their number grows, so that both steps stay fast. `groups` converts between ranks and
-   positions, and is recomputed lazily after the nodes have shifted.
+   as their number grows, so that neither a node nor the array of nodes becomes slow to shift.
+   `groups` converts between ranks and positions, and is recomputed lazily after the nodes have
+   shifted.
 
    Invariants: no node is empty, and each entry in a node owns a reference to its member. Any change
    invalidates all positions. ranking.h is the Python type. */

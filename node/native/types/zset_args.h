@@ -6,8 +6,8 @@
 
 #include "base/platform.h"
 
-/* Results of put(). For a new member it returns the allocated size, which is larger than these
-   codes. */
+/* The results of Scores.put() and Ranking.put(). After adding a member, they instead return the
+   allocated size in bytes, which is larger than these codes. */
 enum { ZSET_PUT_FULL = -1, ZSET_PUT_UNCHANGED, ZSET_PUT_UPDATED };
 
 /* Read `score_count` scores, none of them NaN. If `has_member`, check that one more argument
