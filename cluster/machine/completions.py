@@ -36,7 +36,8 @@ TAKEOVER: Final = b"TAKEOVER\n"
 
 # The first element of a reply to FETCH.
 FOUND: Final = b"found"
-UNKNOWN: Final = b"unknown"  # the shard no longer has the stream's records
+# The shard no longer has the recorded replies of the stream (a router's connection).
+UNKNOWN: Final = b"unknown"
 ELSEWHERE: Final = b"elsewhere"  # the stream belongs to another shard
 LATER: Final = b"later"  # the node cannot answer for its shard right now
 
@@ -83,7 +84,7 @@ class StreamRecords:
         self.size = STREAM_OVERHEAD_BYTES
 
     def add(self, floor: int, last: int, records: bytes) -> None:
-        """Add a chunk, then drop old chunks that are below ``floor`` or over the size limit."""
+        """Add a chunk of replies, then drop old chunks below ``floor`` or over the size limit."""
         chunks = self.chunks
         if records:
             chunks.append((last, records))
@@ -132,7 +133,7 @@ class CompletionTable:
 
     def __init__(self) -> None:
         self.epoch = b""
-        self.serial = 0  # the highest serial of any stream
+        self.serial = 0  # the highest serial number of any stream (router connection)
         self.horizon = 0  # the highest serial of any removed stream
         self.open: dict[bytes, StreamRecords] = {}
         self.closed: dict[bytes, StreamRecords] = {}
@@ -149,9 +150,10 @@ class CompletionTable:
     def find(self, epoch: bytes, name: bytes) -> tuple[int, dict[int, bytes]] | None:
         """Return a stream's floor and its replies by index, or None if its records may be lost.
 
-        The floor is the request index below which replies may have been dropped.
+        A stream is the sequence of requests on one router connection. Its floor is the request
+        index below which replies may have been dropped.
 
-        Raises ValueError if the name or the records are malformed.
+        Raises ValueError if the name or the recorded replies are malformed.
         """
         if not epoch or epoch != self.epoch:
             return None
@@ -206,8 +208,9 @@ class CompletionTable:
             return
         stream = self.open.get(name) or self.closed.get(name)
         if stream is None:
-            # If the stream was evicted, its earlier records are gone. Starting its floor at `last`
-            # marks the requests before that index as possibly dropped.
+            # If the stream (a router's connection) was evicted from the table, its earlier recorded
+            # replies are gone. Starting its floor at `last` marks the requests before that index as
+            # possibly dropped.
             stream = self._insert(name, max(last, 0) if read_serial(name) <= self.horizon else 0)
         self.size -= stream.size
         if CHECKS_INVARIANTS:
@@ -284,5 +287,5 @@ def _add_checked(stream: StreamRecords, floor: int, last: int, records: bytes) -
 
 
 def read_serial(name: bytes) -> int:
-    """Return the serial in a stream's name. Raises ValueError."""
+    """Return the serial number in the name of a stream (router connection). Raises ValueError."""
     return int(name.partition(b"-")[0])

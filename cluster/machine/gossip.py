@@ -66,13 +66,14 @@ TLS_CONNECT_TIMEOUT_MS: Final = 10_000
 MIN_REDIAL_INTERVAL_MS: Final = 1_000
 FULLY_LINKED_REDIAL_INTERVAL_MS: Final = 250
 # How many silent nodes of other shards are pinged per second while the node falls back from the
-# catalog to gossip. The sentinels may be silent due to overload, and pinging all nodes at once
-# would make the overload worse.
+# sentinels' catalog of nodes and slots to gossip. The sentinels may be silent due to overload, and
+# pinging all nodes at once would make the overload worse.
 MAX_FALLBACK_PINGS: Final = 5
 # How many connections to other shards' nodes one scan starts. In a larger burst, the handshakes
 # would delay each other.
 MAX_DIALS: Final = 12
-# The interval between pings to a random node while the catalog replaces gossip.
+# The interval between pings to a random node while the sentinels' catalog of nodes and slots
+# replaces gossip.
 QUIET_PING_INTERVAL_MS: Final = 15_000
 # How many nodes are sampled for a random ping. The node with the oldest pong is pinged.
 PING_SAMPLE_SIZE: Final = 5
@@ -91,7 +92,8 @@ class GossipProtocol:
         self._state = machine.state
         self._settings = machine.settings
         self.is_reached = False  # whether another node has pinged this node since it started
-        self._sampled_at = 0  # when the last random ping was sent while the catalog was in force
+        # When the last random ping was sent while the sentinels' catalog replaced gossip.
+        self._sampled_at = 0
         self._fallback_second = 0  # the second for which `_fallback_pings` counts pings
         self._fallback_pings = 0
 
@@ -571,9 +573,9 @@ class GossipProtocol:
         """Learn this node's address from an inbound link.
 
         A known address changes only on a MEET, or if another node now has it. (Redis keeps the old
-        address in the latter case, and so redirects its own clients to the other node.) The catalog
-        records the address that a node reports for itself, so with synchronous replication the
-        first inbound ping after a start also updates the address.
+        address in the latter case, and so redirects its own clients to the other node.) The
+        sentinels' catalog of nodes records the address that a node reports for itself, so with
+        synchronous replication the first inbound ping after a start also updates the address.
         """
         myself = self._machine.myself
         is_first = not self.is_reached and link.inbound and self._machine.catalog.is_enabled

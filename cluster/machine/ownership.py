@@ -84,7 +84,7 @@ class Ownership:
         return True
 
     def hand_over(self, slots: int, owner: ClusterNode) -> None:
-        """Give slots, as bits, to their new owner in the catalog, and drop their keys."""
+        """Give slots, as bits, to their owner in the sentinels' catalog, and drop their keys."""
         myself = self._state.myself
         self._state.stale_slots |= slots
         self._reassign(slots, owner)
@@ -103,7 +103,7 @@ class Ownership:
         machine.recheck_state()
 
     def take_slots(self, slots: int, source: ClusterNode | None) -> None:
-        """Claim slots, as bits, in a new epoch, after their owner has granted the migration."""
+        """Claim slots, as bits, in a new epoch, after their owner has sent FAILOVER-GRANTED."""
         machine = self._machine
         myself = self._state.myself
         if source is not None:
@@ -217,7 +217,7 @@ class Ownership:
         self._machine.log("notice", f"New configEpoch set to {state.current_epoch}")
         self._machine.save()
 
-    # Claims of other nodes.
+    # Other nodes' claims to slots.
 
     def process_claim(self, sender: ClusterNode, packet: Packet) -> None:
         """Compare the slots in a PING, PONG or MEET with this node's view, and resolve conflicts.
@@ -241,7 +241,7 @@ class Ownership:
             if head.slots != packet.slots:
                 self._machine.catalog.view.invalidate()
             if self._machine.catalog.view.lists_shard(state.myself):
-                return  # the catalog also prevents collisions of config epochs
+                return  # the sentinels' catalog also prevents collisions of config epochs
             head = None
         # Whether the sender again claims slots that it had stopped claiming, and that this node
         # still assigns to it.
@@ -407,7 +407,10 @@ class Ownership:
             machine.save()  # nodes.conf omits unclaimed slots
 
     def _find_gains(self, claims: int, epoch: int) -> int:
-        """Return the subset of the slots in ``claims`` that a claim with ``epoch`` wins."""
+        """Return the subset of the slots in ``claims`` that a claim with ``epoch`` wins.
+
+        A claim is a master's statement on the cluster bus that it owns these slots.
+        """
         state = self._state
         gained = 0
         rest = claims

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 class Membership(Enum):
     """A node's role according to the record that the sentinels store for its shard."""
 
-    NONE = auto()  # sync-replication is off, or the shard has no record yet
+    NONE = auto()  # sync-replication is off, or the sentinels have no record of the shard yet
     OUTSIDE = auto()  # this node is not in the in-sync set
     MEMBER = auto()  # this node is in the in-sync set, or was before an unclean restart
     MASTER = auto()  # this node was promoted since it started, and knows of no successor
@@ -75,7 +75,10 @@ class ShardDriver:
     """
 
     def membership(self) -> Membership:
-        """Return this node's role in the record that the sentinels store for its shard."""
+        """Return this node's role in the record that the sentinels store for its shard.
+
+        The record names the shard's master and its in-sync replicas.
+        """
         return Membership.NONE
 
     def shard_id(self) -> str:
@@ -166,8 +169,9 @@ class ShardSlots:
         self.is_registered = False
         self.is_decided = False
         self.assignments: list[PendingAssignment] = []
-        # The current values of `SlotTable.sent` and `SlotTable.fences`, which `State` does not
-        # hold. They are used only while `is_serving` is set.
+        # The current values of `SlotTable.sent` (the keys that MIGRATE may have copied) and
+        # `SlotTable.fences` (the fencing tokens of incoming MIGRATEs), which `State` does not hold.
+        # They are used only while `is_serving` is set.
         self.sent: dict[str, str] = {}
         self.fences: dict[str, str] = {}
         self._machine = machine
@@ -218,7 +222,7 @@ class ShardSlots:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether this master awaits the catalog, to answer a client or to learn its own slots."""
+        """Whether this master awaits the sentinels' catalog, for a reply or to learn its slots."""
         if not self.is_serving:
             return False
         moves = self._machine.slot_moves
@@ -250,7 +254,7 @@ class ShardSlots:
 
     @property
     def entry(self) -> ShardEntry | None:
-        """The shard's entry in the catalog, or None if it does not record this node's promotion."""
+        """The shard's entry in the sentinels' catalog, if it has this node's promotion, or None."""
         entry = self._machine.catalog.view.topology.shards.get(self.driver.shard_id())
         promotion = (self._state.myself.name, self.driver.master_epoch())
         return entry if entry and (entry.master, entry.master_epoch) == promotion else None
@@ -398,13 +402,13 @@ class ShardSlots:
             self._state.add(node)
         return node
 
-    # Following the catalog.
+    # Following the sentinels' catalog, which decides which shard owns each slot.
 
     def assign(self, slots: int, node: ClusterNode | None) -> PendingAssignment:
         """Ask the catalog to give slots, as bits, to a node's shard, or to unassign them.
 
-        The catalog must already list this node's promotion (``is_registered``). This master may
-        take any slots, but give away only its own.
+        The catalog, which the sentinels store, must already list this node's promotion
+        (``is_registered``). This master may take any slots, but give away only its own.
         """
         assert self.is_registered
         for earlier in self.assignments:
@@ -418,7 +422,7 @@ class ShardSlots:
         return assignment
 
     def follow_catalog(self) -> None:
-        """Align this master's slots with its entry in the catalog. Called after each event."""
+        """Align this master's slots with the sentinels' catalog. Called after each event."""
         machine = self._machine
         if not self.is_serving or self._state.myself.is_replica or machine.driver.is_busy():
             return
@@ -439,7 +443,7 @@ class ShardSlots:
             machine.slot_moves.apply_pauses()
 
     def leave_catalog(self) -> None:
-        """Note that no catalog decides on the slots any more."""
+        """Note that the sentinels' catalog no longer decides which slots this shard owns."""
         self.is_registered = False
         self.assignments.clear()
         self._machine.slot_moves.continue_without_catalog()
@@ -519,7 +523,7 @@ class ShardSlots:
             machine.save()
             machine.driver.delete_keys(state.stale_slots)
 
-    # Claims of other nodes.
+    # Other nodes' claims to slots.
 
     def withhold(self, claimant: ClusterNode, slots: int) -> int:
         """Return the subset of ``slots`` that a claim on the bus must not take from their owner."""
@@ -576,7 +580,8 @@ class ShardSlots:
         rival = self._find_newest_sibling()
         if rival is not None and rival.config_epoch >= machine.myself.config_epoch:
             # The shard has two masters, so one of them has been deposed. A deposed master cannot
-            # commit, so if this node is stalled and the rival is reachable, follow the rival.
+            # commit, so if this node has been unable to commit for several seconds and the rival is
+            # reachable, follow the rival.
             if self.driver.is_stalled() and not rival.flags & (PFAIL | FAIL):
                 machine.replicate(rival, machine.now)
                 return

@@ -57,10 +57,10 @@ def check_state(machine: Machine, inherited_offer: int) -> None:
 
 
 def check_adoption(machine: Machine, entry: ShardEntry) -> None:
-    """Assert that the catalog entry is from this master's term, and that it was applied."""
+    """Assert that the shard's catalog entry has this master's promotion, and was applied."""
     shard = machine.shard
-    # Catches the NO_FENCE bug of `tests/models/catalog.pml`. Recording a promotion fences off
-    # earlier masters.
+    # Catches the NO_FENCE bug of `tests/models/catalog.pml`. Recording a promotion in the catalog
+    # keeps earlier masters from changing the shard's slots.
     assert entry.master == machine.myself.name, "a master follows its predecessor's entry"
     assert entry.master_epoch == shard.driver.master_epoch(), "a master follows an earlier term"
     foreign = machine.catalog.view.topology.slots & ~entry.slots
@@ -68,7 +68,7 @@ def check_adoption(machine: Machine, entry: ShardEntry) -> None:
 
 
 def check_grant(machine: Machine, move: SlotMove) -> None:
-    """Raise AssertionError if the source must not send FAILOVER-GRANTED yet."""
+    """Raise AssertionError if a slot migration's source must not send FAILOVER-GRANTED yet."""
     shard = machine.shard
     assert move.is_export, "a target grants slots"
     assert move.is_requested, "slots are granted before the target has their keys"
@@ -81,7 +81,7 @@ def check_grant(machine: Machine, move: SlotMove) -> None:
 
 
 def check_outcome(machine: Machine, move: SlotMove, has_moved: bool) -> None:
-    """Raise AssertionError if a granted move ends before its outcome has been decided."""
+    """Raise AssertionError if a slot migration in the GRANTED state ends before it is decided."""
     shard = machine.shard
     mine = move.slots & slot_bits(machine.myself.slots)
     if move.is_export and has_moved:

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
     from sentrio.node.replication.sync.catalog.topology import CatalogTopology, ShardEntry
 
-# States of an export, in order.
+# States of an export (the source's side of a slot migration), in order.
 CONNECTING: Final = "connecting"
 WAITING_TO_SNAPSHOT: Final = "waiting-to-snapshot"
 SNAPSHOTTING: Final = "snapshotting"
@@ -50,7 +50,8 @@ REPLICATING: Final = "replicating"
 WAITING_TO_PAUSE: Final = "waiting-to-pause"
 PAUSED: Final = "failover-paused"
 GRANTED: Final = "failover-granted"
-# States of an import, in order. REQUESTED is followed by GRANTED, as for an export.
+# States of an import (the target's side of a slot migration), in order. REQUESTED is followed by
+# GRANTED, as for an export (the source's side).
 WAITING_FOR_ACK: Final = "waiting-for-ack"
 RECEIVING: Final = "receiving-snapshot"
 WAITING_FOR_PAUSED: Final = "waiting-for-paused"
@@ -124,11 +125,11 @@ class SlotMove:
         # The remaining fields are used only with synchronous replication.
         self.peer_shard = ""  # the other side's shard; "" if the catalog does not decide the move
         self.peer_catalog = ""
-        self.grant_epoch = 0  # the catalog epoch at the source when it granted the slots
+        self.grant_epoch = 0  # the source's catalog epoch when it sent FAILOVER-GRANTED
         self.grant_offset = 0  # this node's replication offset when the move became GRANTED
         self.is_prepared = False  # the target has committed all keys
         self.is_requested = False  # the target has sent REQUEST-FAILOVER
-        self.is_lost = False  # the connection has closed after the grant
+        self.is_lost = False  # the connection has closed after FAILOVER-GRANTED
 
     @property
     def has_ended(self) -> bool:
@@ -158,8 +159,8 @@ class SlotMove:
 def is_grant_valid(move: SlotMove, topology: CatalogTopology) -> bool:
     """Return whether the catalog lets the target take the slots that the source has granted.
 
-    The source's shard must still own the slots, and must not have revoked the grant by setting its
-    ``fence`` to a later epoch.
+    The catalog is the sentinels' table of slot owners. In it, the source's shard must still own the
+    slots, and must not have revoked the grant by setting its ``fence`` to a later epoch.
     """
     source = topology.shards.get(move.peer_shard)
     return (
@@ -319,7 +320,7 @@ class SlotMoves:
         ]
 
     def list_prepared(self) -> list[SlotMove]:
-        """Return the imports that only wait for the catalog to transfer their slots."""
+        """Return the imports that only wait for the sentinels' catalog to transfer their slots."""
         return [move for move in self.all if move.state == GRANTED and move.is_prepared]
 
     @property
@@ -618,7 +619,10 @@ class SlotMoves:
             self._claim(move)
 
     def settle_grants(self, entry: ShardEntry) -> None:
-        """End the granted moves that the catalog has decided. ``entry`` is this shard's entry."""
+        """End the migrations in the GRANTED state whose outcome the sentinels' catalog has decided.
+
+        ``entry`` is this shard's entry in the catalog.
+        """
         catalog = self._machine.catalog
         topology = catalog.view.topology
         for move in [move for move in self.all if move.state == GRANTED and move.peer_shard]:
@@ -656,7 +660,9 @@ class SlotMoves:
         if move.has_ended or move.state == CLEANING:
             return
         if move.state == GRANTED and (not move.is_export or move.peer_shard):
-            return  # once granted, the catalog or the target's commit decides
+            # After FAILOVER-GRANTED, the sentinels' catalog or the target's commit decides the
+            # outcome.
+            return
         self._end(move, message, final_state)
 
     def _end(self, move: SlotMove, message: str, final_state: str = FAILED) -> None:
@@ -822,7 +828,7 @@ class SlotMoves:
                 self.fail(move, FAILING_OVER.format("source"))
 
     def continue_without_catalog(self) -> None:
-        """Let Redis's rules decide the active moves, because no catalog applies any more."""
+        """Let Redis's rules decide the active migrations, in place of the sentinels' catalog."""
         for move in self.active():
             move.peer_shard = ""
             if move.state == GRANTED and not move.is_export:
@@ -831,8 +837,8 @@ class SlotMoves:
     def abandon_grants(self) -> None:
         """End the exports that were left in the GRANTED state when this node was last a master.
 
-        The slots stay listed as ``offered`` in the slot table, so the catalog still decides who
-        owns them.
+        The slots stay listed as ``offered`` in the slot table, so the sentinels' catalog still
+        decides who owns them.
         """
         for move in self.active():
             if move.is_export and move.state == GRANTED:
@@ -856,7 +862,9 @@ class SlotMoves:
                 continue
             if move.state == GRANTED and (not move.is_export or move.peer_shard):
                 if myself.is_master or not move.is_export:
-                    continue  # once granted, the catalog or the target's commit decides
+                    # After FAILOVER-GRANTED, the sentinels' catalog or the target's commit decides
+                    # the outcome.
+                    continue
                 self._end(move, FAILING_OVER.format("source"))
                 continue
             if move.state == PAUSED and move.is_requested and myself.is_master:

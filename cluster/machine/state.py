@@ -148,7 +148,8 @@ class ClusterNode:
         self.failed_at = 0  # when FAIL was last set
         self.voted_at = 0  # when the local node last voted for a replica of this master
         self.orphaned_at = 0  # when this master was found to be orphaned; 0: it is not
-        self.gained_at = 0  # when a claim or CLUSTER SETSLOT last assigned slots to the node
+        # When a claim on the bus or CLUSTER SETSLOT last assigned slots to the node.
+        self.gained_at = 0
         self.demoted_at = 0  # when the node last turned from a master into a replica
         self.offset = 0  # the node's last reported replication offset, in bytes
         # Masters that report the node as PFAIL or FAIL, and when each last did. Expired reports

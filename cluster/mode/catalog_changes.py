@@ -67,7 +67,7 @@ class CatalogChanges(Component):
     def prepare(
         self, session: Session, *, gains_slots: bool = False, source: ClusterNode | None = None
     ) -> bool:
-        """Return whether a change may begin. If not, the caller postpones its command.
+        """Return whether a change of the cluster may begin. If not, the caller postpones it.
 
         With ``gains_slots``, an empty master first waits until the sentinels have a record of its
         shard, and gives its replicas time to join the in-sync set. ``source`` is the slots' current

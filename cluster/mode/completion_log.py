@@ -46,7 +46,8 @@ if TYPE_CHECKING:
     from sentrio.node.protocol.resp import Reply
 
 COMPLETIONS: Final = b"sentrio-completions"
-RETENTION_NS: Final = 600_000_000_000  # how long the records of a closed stream are kept
+# How long the recorded replies of a closed router connection are kept.
+RETENTION_NS: Final = 600_000_000_000
 MAX_DROPS_PER_TICK: Final = 1000
 
 
@@ -66,17 +67,19 @@ class CompletionLog(Component):
         self._is_enabled = sync.is_enabled
         self._streams: dict[Session, RecordedStream] = {}
         self._closed_sessions: list[Session] = []  # their streams are released in the next tick
-        self._by_name: dict[bytes, RecordedStream] = {}  # the streams that have a name
-        # When this master saw each stream close, by stream name, oldest first.
+        # The streams (router connections) that have a name.
+        self._by_name: dict[bytes, RecordedStream] = {}
+        # When this master saw each stream (router connection) close, by stream name, oldest first.
         self._closed_ns: dict[bytes, int] = {}
-        # Table entries that cannot be logged yet, because of a pause or a script. The table does
-        # not depend on their order.
+        # Changes of the table of recorded replies that cannot be logged yet, because of a pause or
+        # a script. The table does not depend on their order.
         self._unlogged: list[bytes] = []
         # The streams (router connections) whose latest acknowledgement of replies is not logged
         # yet.
         self._acknowledged: dict[RecordedStream, None] = {}
         self._serial = 0
-        # Streams with serial numbers up to this one were opened at earlier masters.
+        # Streams (router connections) with serial numbers up to this one were opened at earlier
+        # masters.
         self._inherited_serial = 0
         self._secrets = 0
         # The key from which the secret parts of stream IDs are made. It is derived from the state
@@ -89,7 +92,7 @@ class CompletionLog(Component):
         sync.on_take_over.append(self._begin)
         sync.on_event.append(self._check_role)
 
-    # Saving, loading and logging the table.
+    # Saving, loading and logging the table of recorded replies.
 
     def dump(self) -> bytes:
         return self.table.encode()
@@ -162,7 +165,7 @@ class CompletionLog(Component):
             session.stream = stream
             session.set_gate(GATE_STREAM, True)
 
-    # Streams.
+    # Streams: the router connections whose replies are recorded.
 
     def open(self, session: Session) -> None:
         """Make a router's connection a *stream*, whose replies are recorded, and send its ID.
@@ -201,7 +204,8 @@ class CompletionLog(Component):
     def _note_denial(self, session: Session, denial: Denial, context: bytes) -> None:
         """Make a router's connection read-only if its user was denied CLUSTER COMPLETIONS.
 
-        Otherwise the router could write without completion records once the user gains rights.
+        Otherwise the router could write without its replies being recorded once the user gains
+        rights.
         """
         is_router = denial.subject == COMMAND_NAME and session.is_proxy
         if is_router and not session.user.may_write and not self.is_open(session):
@@ -214,7 +218,7 @@ class CompletionLog(Component):
         return session in self._streams
 
     def acknowledge(self, stream: RecordedStream, count: int) -> None:
-        """Forget the first ``count`` recorded replies of a stream. The router has received them."""
+        """Forget the first ``count`` recorded replies of a connection. The router has them."""
         stream.acknowledge(count)
         records = self.table.open.get(stream.name)
         if records is not None and records.chunks and not stream.is_ended:
@@ -228,8 +232,8 @@ class CompletionLog(Component):
             return
         del self._by_name[stream.name]
         if self._is_serving and not stream.is_ended:
-            # The remaining records are for requests that logged nothing. Only this master needs
-            # them, so they are added to the table without being logged.
+            # The remaining recorded replies are for requests that logged nothing. Only this master
+            # needs them, so they are added to the table without being logged.
             self.table.add(stream.name, stream.floor, stream.last_index, stream.encode_records())
             self._unlogged.append(encode_close(stream.name))
             self._closed_ns[stream.name] = self.engine.ended_ns
@@ -265,8 +269,9 @@ class CompletionLog(Component):
         session.marks.next |= ACCESS_WRITE if is_safe and not is_inherited else ACCESS_READ
         floor, replies = found
         for runaway in sync.stalls.runaways.values():
-            # A request that hung its master has no record, since it had no effect. Report an error
-            # for the request. Otherwise the router would resend it, and hang this master too.
+            # A request that hung its master has no recorded reply, since it had no effect. Report
+            # an error for the request. Otherwise the router would resend it, and hang this master
+            # too.
             if runaway.stream == tag_stream(name) and runaway.index >= floor:
                 replies = {runaway.index: encode_error(RUNAWAY_REQUEST)} | replies
         items: list[Reply] = [FOUND, floor]

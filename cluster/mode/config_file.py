@@ -296,7 +296,7 @@ class ClusterConfigFile:
         self.copy_path = f"{self.path}.copy"
         self.has_copy = False  # whether this process has written the copy
         self._journal_fd = -1  # -1: there is no journal
-        self._journaled = 0  # version of the last journal record
+        self._journaled = 0  # version of the last record in the journal file
         self._journal_content = b""  # content of the last journal record
         self._sequence = 0  # counts journal records, including those of earlier runs
 
@@ -406,10 +406,10 @@ class ClusterConfigFile:
             if self._warn is not None:
                 self._warn(f"Can't write {self.copy_path}: {explain(error)}")
 
-    # The journal.
+    # The journal: an unsynced file that holds changes until the file itself is rewritten.
 
     def _try_journal(self, content: bytes, number: int) -> bool:
-        """Write a journal record. Return False on failure, such as a full or read-only disk."""
+        """Write a record to the journal file. Return False on failure, such as a full disk."""
         with self._lock:
             try:
                 if self._journal_fd < 0:

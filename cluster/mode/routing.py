@@ -307,7 +307,7 @@ class Redirector:
         return True
 
     def refuse(self, session: Session, command: Command, refusal: Error) -> Reply:
-        """Return a guard's reply for an error after which clients resend the request.
+        """Return the reply that refuses a command with an error after which clients resend it.
 
         For EXEC, this also discards the transaction.
         """

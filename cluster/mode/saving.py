@@ -60,7 +60,8 @@ class Saver:
         self._version = file.latest_version
         self._wanted = trio.Event()  # set when the thread has to write the file
         self._may_debounce = False  # the state is journaled, so the thread may batch changes
-        # Whether the file is only a cache of the catalog, so that no packet waits for the write.
+        # Whether the file is only a cache of the sentinels' catalog of nodes and slots, so that no
+        # packet waits for the write.
         self._is_cache = False
         self._must_save = False  # whether to save before the current batch's replies are sent
         self._must_flush = False  # whether that save must sync the file, not only journal
@@ -148,7 +149,8 @@ class Saver:
             self._wanted = trio.Event()
             number = self._version
             content = format_state(self._machine.state)
-            # Run ahead of clients, because other nodes may be waiting for the held packets.
+            # Run ahead of clients, because other nodes may be waiting for the bus packets that are
+            # held back until the state is saved.
             self._urgent.add(self)
             try:
                 await self._file.save_in_thread(content, number)
@@ -161,7 +163,7 @@ class Saver:
                 self._bus.barrier.open(number)
 
     def _retry_after_error(self, error: OSError) -> None:
-        """Log a failed write, and try again. Packets that depend on the state stay held."""
+        """Log a failed write, and try again. Bus packets that need the saved state keep waiting."""
         self._log.warning(f"Could not save the cluster's state: {explain(error)}. Trying again.")
         self._machine.save()
         self._settle()

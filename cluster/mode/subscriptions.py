@@ -38,8 +38,8 @@ class AnnouncedSubscriptions(Component):
         # receivers already has the same subscription itself.
         self._repeated: dict[Topic, set[Session]] = {}
         self._links = cluster.machine.catalog.links
-        # Callbacks that release held replies to SUBSCRIBE. They wait until the other nodes have
-        # opened cluster bus links to this one.
+        # Callbacks that send the replies to SUBSCRIBE that were held back. The replies wait until
+        # the other nodes have opened cluster bus links to this one.
         self._unlinked: list[Callable[[], None]] = []
         self._changed = trio.Event()
         pubsub.on_change.append(self._note)

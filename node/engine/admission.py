@@ -101,7 +101,7 @@ def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
                 break
             if refusal is NO_REPLY:
                 if session.blocked is not None:
-                    # A postponed request will pass these guards again, so restore its ASKING flag.
+                    # A postponed request will pass these checks again, so restore its ASKING flag.
                     session.asking = asking
                 return refusal
             return refuse(session, command, refusal)

@@ -269,7 +269,7 @@ class Blocking:
                 self.engine.execute(session, wait.argv)
 
     def end(self, wait: Wait, reply: Reply) -> None:
-        """End the wait with ``reply``, and let the client's next requests run."""
+        """Unblock a client with ``reply``, and let its next requests run."""
         self.cancel(wait)
         engine = self.engine
         size = engine.reply(wait.session, reply)
@@ -280,7 +280,7 @@ class Blocking:
             wait.session.wake()
 
     def finish(self, wait: Wait, reply: Reply) -> None:
-        """End the wait with ``reply`` without running the command again, and count the call."""
+        """Unblock a client with ``reply`` without running the command again, and count the call."""
         self.engine.count_failure(wait.command, reply)
         self.finish_counted(wait, reply)
 
@@ -290,7 +290,7 @@ class Blocking:
         self.end(wait, reply)
 
     def cancel(self, wait: Wait) -> None:
-        """End the wait without a reply, because the client has disconnected, for example."""
+        """Unblock a client without a reply, because it has disconnected, for example."""
         if wait.session.blocked is wait:
             wait.session.blocked = None
         if wait in self.postponed:
@@ -309,7 +309,8 @@ class Blocking:
             elif wait.wakes_on_replace:
                 wait.db.blocking_keys[key] -= 1
         wait.on_alarm = None
-        # Clear the callback to break a reference cycle: its owner usually refers to the wait.
+        # Clear the callback to break a reference cycle: its owner usually refers to the
+        # :class:`Wait`.
         on_end, wait.on_end = wait.on_end, None
         if on_end is not None:
             on_end(wait)

@@ -120,9 +120,10 @@ class CommandLog:
     def describe_held(self) -> bytes:
         """Describe how the commands in ``held`` are grouped into the requests that logged them.
 
-        The result is a line of numbers: the number of commands, and then the start and the end of
-        each group. A command outside all groups is a request of its own. Published messages are not
-        counted. Return b"" if all held commands may be treated as one group.
+        ``held`` has the commands whose logging is being held back. The result is a line of numbers:
+        the number of commands, and then the start and the end of each group. A command outside all
+        groups is a request of its own. Published messages are not counted. Return b"" if all held
+        commands may be treated as one group.
         """
         held, groups = self.held, self._groups
         if len(held) < 2 or (len(groups) == 2 and groups[1] - groups[0] == len(held)):

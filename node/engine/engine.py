@@ -167,7 +167,7 @@ class Engine:
         self.sessions: dict[int, Session] = {}  # all connected clients, by ID
         self.client_stats = ClientStatistics(self.sessions)
         self._next_session = 1  # 0 is the ID of all sessions that are not in `sessions`
-        self.gated: Session | None = None  # the running session, if its `gate` is not 0
+        self.gated: Session | None = None  # the running session, if it has any GATE_... bit set
 
         # Time, in monotonic nanoseconds.
         self.started_ns = clock.monotonic_ns()  # when the server started
@@ -216,7 +216,7 @@ class Engine:
         self._next_session = first
 
     def close_session(self, session: Session) -> None:
-        """Cancel a disconnected client's wait, notify all components, and unregister it."""
+        """Unblock a disconnected client, notify all components, and unregister the client."""
         if session.blocked is not None:
             self.blocking.cancel(session.blocked)
         for component in self.components:
@@ -305,7 +305,8 @@ class Engine:
                 refusal = admit(session, command, argv)
                 if refusal is not None:
                     if self.keyspace.pending and not self.suspension.is_active:
-                        # A guard has deleted an expired key, and the deletion must be logged.
+                        # A pre-command check (guard) has deleted an expired key, and the deletion
+                        # must be logged.
                         self.propagation.settle_background()
                     self.reply(session, refusal)
                     return
@@ -500,7 +501,7 @@ class Engine:
         if session.gate or self.guards.is_active:
             refusal = admit(session, wait.command, wait.argv)
             if refusal is NO_REPLY:
-                # A guard has postponed the request, which will start over.
+                # A pre-command check (guard) has postponed the request, which will start over.
                 self.blocking.cancel(wait)
                 return
             if refusal is not None:
@@ -568,7 +569,7 @@ class Engine:
     def _apply_reply_mode(self, session: Session, reply: Reply) -> int:
         if session.gate & GATE_REPLY and session.reply_mode:
             if reply is NO_REPLY and session.blocked is not None:
-                return 0  # CLIENT REPLY SKIP applies to the reply that ends the wait
+                return 0  # CLIENT REPLY SKIP applies to the reply that unblocks the client
             if session.reply_mode == REPLY_ERRORS_OBSERVED:
                 if type(reply) is Error:
                     for observer in self.observers.import_errors:

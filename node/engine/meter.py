@@ -68,9 +68,10 @@ class SizeMeter:
     def __init__(self, engine_observers: EngineObservers) -> None:
         self._engine_observers = engine_observers
         self._observers: list[MeterObserver] = []
-        # Called after each EXEC, or other SKIP_SLOWLOG command, while there are observers.
+        # Called after each EXEC, or other SKIP_SLOWLOG command, while any callback is registered
+        # with `observe`.
         self.on_exec: list[Callable[[Session], None]] = []
-        self.spent_ns = 0  # total time spent in the observers
+        self.spent_ns = 0  # total time spent in the callbacks registered with `observe`
         # The sizes in bytes above which a request or a reply is large.
         self.large_request = NO_LIMIT
         self.large_reply = NO_LIMIT
@@ -114,7 +115,7 @@ class SizeMeter:
         now = engine.clock.monotonic_ns()
         if session.blocked is None:
             self.spent_ns += now - engine.ended_ns
-        engine.ended_ns = now  # exclude the observers' time from the next command's duration
+        engine.ended_ns = now  # exclude the callbacks' time from the next command's duration
 
     # Measuring only large requests and replies.
 
@@ -132,7 +133,7 @@ class SizeMeter:
     def report(
         self, session: Session, command: Command, argv: list[bytes], request: int, reply: int
     ) -> None:
-        """Notify the observers if ``request`` or ``reply`` (bytes) exceeds its threshold."""
+        """Notify the listeners if ``request`` or ``reply`` (bytes) exceeds its threshold."""
         if session.blocked is None:
             if request > self.large_request:
                 _notify(self.on_large_request, session, command, argv, request)
@@ -142,7 +143,7 @@ class SizeMeter:
     def report_transaction(
         self, session: Session, queue: list[QueuedCommand], replies: list[Reply]
     ) -> None:
-        """Notify the observers of large replies for the commands of a transaction."""
+        """Report the large replies of a transaction's commands to ``on_large_reply``."""
         size = array_head_size(len(queue))
         for queued, reply in zip(queue, replies, strict=True):
             size += reply_size(reply, session.protocol)
@@ -152,7 +153,7 @@ class SizeMeter:
     def report_nested(
         self, session: Session, command: Command, argv: list[bytes], reply: Reply
     ) -> None:
-        """Notify the observers if a command called by a script has a large reply."""
+        """Notify ``on_large_reply`` if a command called by a script has a large reply."""
         size = reply_size(reply, session.protocol)
         if size > self.large_reply:
             _notify(self.on_large_reply, session, command, argv, size)

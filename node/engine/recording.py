@@ -204,7 +204,8 @@ class Recorder:
         self.mark: Callable[[int, int], None] = _mark_nothing
         self._log = log
         self._depth = 0
-        # The router connections that may have written since the held commands were last logged.
+        # The router connections that may have written since the commands in `CommandLog.held` were
+        # last logged.
         self._writers: list[RecordedStream] = []
         self._is_due = False  # replies must be logged even if the data have not changed
         self._joins: dict[Command, bool] = {}  # cache of _may_join()

@@ -60,7 +60,8 @@ REPLY_OFF: Final = 1
 REPLY_SKIP: Final = 2  # suppress the next reply
 REPLY_SKIP_NEXT: Final = 3  # suppress the next two: CLIENT REPLY SKIP itself has no reply either
 REPLY_NEVER: Final = 4  # for replicas, which would mistake a reply for stream data
-REPLY_ERRORS_OBSERVED: Final = 5  # replies are not sent, but observers get the errors
+# Replies are not sent, but errors go to `EngineObservers.import_errors`.
+REPLY_ERRORS_OBSERVED: Final = 5
 
 # Up to this size, in bytes, replies do not count towards the output limits
 # (PROTO_REPLY_CHUNK_BYTES).
@@ -169,7 +170,7 @@ class Session:
         self.running: Command | None = None  # the command whose handler is running
         self.last_command: Command | None = None  # the most recently requested valid command
         self.blocked: Wait | None = None  # what the client is blocked on
-        self.resumed = False  # the running command is being run again, after a wait
+        self.resumed = False  # the running command is being run again, after it was blocked
         # What is logged instead of the running command (see :meth:`propagate`). None: the command
         # itself, if it changes data. An empty list: nothing.
         self.effects: list[list[bytes]] | None = None
@@ -191,7 +192,8 @@ class Session:
         # The connection. The `Hub`, which does all client I/O, sets these fields when a client
         # connects. The link to a master sets only `close` and `socket`.
         self.socket = ClientSocket()
-        # Tells the `Hub` to serve this client, after a message was queued or a wait has ended.
+        # Tells the `Hub` (the event loop) to serve this client, after a message was queued or the
+        # client was unblocked.
         self.wake: Callable[[], None] | None = None
         self.close: Callable[[], None] | None = None  # disconnects the client at once
         # Executes a postponed request once no command is running, ahead of the client's later

@@ -91,7 +91,7 @@ class Suspension:
         # The functions to call when the handler has ended, with their arguments, in order.
         self._deferred: dict[tuple[Callable[..., object], tuple[object, ...]], None] = {}
         self._inside = False  # the greenlet is running
-        self._wait: Wait | None = None  # the wait of the suspended client
+        self._wait: Wait | None = None  # the record that blocks the suspended client
         self._running: Command | None = None  # the command that the suspended session was running
         # Messages that the suspended handler has caused for its own client. They are kept here
         # until the handler continues, because they must not precede its reply.

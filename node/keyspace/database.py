@@ -648,12 +648,15 @@ class Database:
     # Observers of single keys.
 
     def update_observers(self) -> None:
-        """Recompute `has_observers`, after watches, observers or the eviction policy changed."""
+        """Recompute `has_observers` after a change of WATCHes, key observers or eviction policy."""
         keyspace = self.keyspace
         self.has_observers = keyspace.lrm or len(keyspace.key_observers) + len(self.watches) > 0
 
     def _report_change(self, key: bytes) -> None:
-        """Update a changed key's modification clock (LRM), fail its watches, notify observers."""
+        """Update a changed key's modification clock (LRM), fail its watches, notify observers.
+
+        The watches are those of WATCH, and each observer is a :class:`KeyspaceObserver`.
+        """
         if self.keyspace.lrm:
             self._update_lrm_clock(key)
         if key in self.watches:

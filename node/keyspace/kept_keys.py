@@ -47,7 +47,7 @@ class KeptKey:
         self.value: Value | None = value
 
     def measure(self) -> int:
-        """Return the memory that only this record keeps in use, in bytes."""
+        """Return the memory that only this undo record keeps in use, in bytes."""
         size = RECORD_BYTES + len(self.key)
         value, journal = self.value, self.journal
         if value is None:
@@ -166,7 +166,7 @@ class KeptKeys:
             kept.restore()
 
     def clear(self) -> None:
-        """Drop all records."""
+        """Drop all undo records."""
         if self.keys:
             self.keys = []
             self._by_name = {}

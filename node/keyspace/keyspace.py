@@ -283,7 +283,10 @@ class Keyspace:
             db.update_observers()
 
     def emit(self, db: Database, key: bytes, event_class: int, event: bytes) -> None:
-        """Send a keyspace event to the observers. Callers check `notify_flags` first, for speed."""
+        """Send a keyspace event to each :class:`KeyspaceObserver`.
+
+        Callers check `notify_flags` first, for speed.
+        """
         if key.startswith(STAGED_PREFIX):
             return
         if self.undo_log is not None:
@@ -294,7 +297,10 @@ class Keyspace:
                 observer.event_emitted(db, key, event)
 
     def report_deletion(self, db: Database, request: list[bytes]) -> None:
-        """Tell the observers about an automatic deletion. ``request`` is the equivalent command."""
+        """Tell each :class:`KeyspaceObserver` about an automatic deletion.
+
+        ``request`` is the equivalent command.
+        """
         for observer in self.observers:
             observer.deleted_automatically(db, request)
 
@@ -345,7 +351,7 @@ class Keyspace:
         self.report_swap(one, other)
 
     def report_swap(self, one: Database, other: Database) -> None:
-        """Tell the observers that two databases have exchanged their data."""
+        """Tell each :class:`KeyspaceObserver` that two databases have exchanged their data."""
         for observer in self.observers:
             observer.swapped(one, other)
 

@@ -58,7 +58,7 @@ class Trash:
             self.notify_added()
 
     def notify_added(self) -> None:
-        """Wake the component that drains the trash."""
+        """Wake the component that frees the deleted values in the background."""
         for notify in self.on_added:
             notify()
 

@@ -36,7 +36,10 @@ class ReplacementRecord:
         """Free what the operation has dropped."""
 
     def roll_back(self) -> None:
-        """Reverse the operation, and tell the observers. All later changes are already undone."""
+        """Reverse the operation, and tell the keyspace's observers.
+
+        All later changes are already undone.
+        """
         raise NotImplementedError
 
 
@@ -96,7 +99,7 @@ class UndoLog:
         self._events.append(HeldEvent(db, key, event_class, event))
 
     def take_events(self) -> list[HeldEvent]:
-        """Remove and return the events held so far, for a caller that emits them itself."""
+        """Remove and return the keyspace events held back, for a caller that emits them itself."""
         events, self._events = self._events, []
         return events
 

@@ -163,7 +163,7 @@ class AppendOnlyFile(Component):
         self._reader: Reader = self.writer.buffer.append
         self._flush_sleep_seconds = 0.0  # seconds to sleep before each write, for tests
         self._wants_group_commit = False
-        self._guarding = False  # whether `guard` is installed in the engine
+        self._guarding = False  # whether the pre-command check `guard` is installed in the engine
         self._config.on_change(("appendfsync", "no-appendfsync-on-rewrite"), self.configure)
         self._config.on_change(TIMESTAMP_DIRECTIVES, self.configure)
         self._config.on_change("appendonly", self._apply_appendonly)

@@ -279,7 +279,7 @@ class Loading(Component):
         keyspace: Keyspace | None = None,
         on_skip: Callable[[int, bytes], None] | None = None,
     ) -> tuple[RdbReader, RecordInserter]:
-        """Return a parser for an RDB file, and an inserter for its records.
+        """Return a parser for an RDB file, and an inserter for its keys (records).
 
         Records are inserted into ``keyspace``, by default the server's own. A replica keeps expired
         keys, since its master sends their deletion.
@@ -308,7 +308,7 @@ class Loading(Component):
         data: bytes,
         on_header: Sequence[Callable[[dict[bytes, bytes]], None]] = (),
     ) -> list[RdbRecord]:
-        """Parse the next bytes of a file. Return the records that the caller must insert.
+        """Parse the next bytes of an RDB file. Return the keys that the caller must insert.
 
         Once the header has been read, its auxiliary fields are logged and passed to ``on_header``.
         """
@@ -420,7 +420,7 @@ class Loading(Component):
         return OK
 
     def _read_all(self, path: str, reader: RdbReader) -> list[RdbRecord]:
-        """Return all records of the file. Raises RdbError and OSError."""
+        """Return all keys (records) of an RDB file. Raises RdbError and OSError."""
         records: list[RdbRecord] = []
         descriptor = self._files.open(path)
         try:

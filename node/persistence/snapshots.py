@@ -87,7 +87,7 @@ class Snapshots(Component):
         self._forked_dirty = 0
         self._save_points: list[tuple[int, int]] = []  # pairs of (seconds, changes)
         self._stop_writes_on_error = True  # stop-writes-on-bgsave-error
-        self._guarding = False  # whether `guard` is installed in the engine
+        self._guarding = False  # whether the pre-command check `guard` is installed in the engine
         self.engine.keyspace.observe(_ErasureObserver(self))
         server.config.on_change(("save", "stop-writes-on-bgsave-error"), self.configure)
         self.configure()

@@ -82,7 +82,7 @@ class Acknowledgements(Component):
         self._getack_offset = -1
         self._min_replicas = 0  # min-replicas-to-write
         self._max_lag_ms = 0  # min-replicas-max-lag, in milliseconds
-        self.guarding = False  # whether `guard` is installed in the engine
+        self.guarding = False  # whether the pre-command check `guard` is installed in the engine
         self._config.on_change(("min-replicas-to-write", "min-replicas-max-lag"), self.configure)
         self.configure()
 

@@ -78,8 +78,8 @@ class LossBound(Component):
             return  # a long script is in progress; the next tick repeats the review
         self._drop_durable()
         now = self.engine.clock.monotonic_ns()
-        # Install the guard two ticks before the oldest unsynced write reaches MAX_AGE_NS, because
-        # that may happen between ticks.
+        # Install `guard`, the check that runs before each command, two ticks before the oldest
+        # unsynced write reaches MAX_AGE_NS, because that may happen between ticks.
         is_near = self._measure_margin(now) <= self._measure_notice()
         if is_near and not self._is_guarding:
             self.engine.guards.add(STAGE_LOSS_BOUND, self.guard)

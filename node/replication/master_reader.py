@@ -89,8 +89,8 @@ class MasterReader:
         self.ack_requested = False
         # True if every chunk is acknowledged, because the master's replies wait for this replica.
         self.acknowledges_all = False
-        # Why the hub stopped reading: OSError, EOFError, StreamError, Halted, or any other
-        # exception if there is a bug. None: no failure.
+        # Why the event loop (hub) stopped reading: OSError, EOFError, StreamError, Halted, or any
+        # other exception if there is a bug. None: no failure.
         self.failure: Exception | None = None
         self._hub = hub
         self._engine = hub.engine
@@ -103,14 +103,15 @@ class MasterReader:
         self._on_halt = on_halt
         self._on_getack = on_getack
         self._on_frame = on_frame
-        self._listening = False  # the hub reads the socket
+        self._listening = False  # the event loop reads the socket
         self._ended = False  # nothing may be executed any more
-        self._delaying = False  # the hub was told to delay the next read
+        self._delaying = False  # the event loop was told to delay the next read
         # Monotonic times of the last chunk, and of the master's last request for an
         # acknowledgement.
         self._read_ns = 0
         self._getack_ns = -GETACK_WINDOW_NS
-        # The hub's count of reads from clients, and the monotonic time at which it last changed.
+        # The event loop's count of reads from clients, and the monotonic time at which it last
+        # changed.
         self._client_reads = -1
         self._client_read_ns = 0
 
@@ -147,7 +148,7 @@ class MasterReader:
             self._hub.read_handlers.remove(self._sock.fileno())
 
     def on_readable(self) -> bool:
-        """Read and execute a chunk, and return whether the hub should delay the next read."""
+        """Read and execute a chunk. Return whether the event loop should delay the next read."""
         self._delaying = self._read() and not self._has_active_clients()
         return self._delaying
 

@@ -121,7 +121,8 @@ class MasterSide(Component):
         self.is_archived = False
         self._archived_ns: int | None = None
         # All clients that have sent REPLCONF, PSYNC or SYNC, by session ID. The clients whose PSYNC
-        # or SYNC was accepted are also in the feed.
+        # or SYNC was accepted are also in the :class:`Feed`, which sends them the replication
+        # stream.
         self._known: dict[int, Replica] = {}
         self._second_ns = 0  # monotonic time at which the once-a-second work last ran
         # The soft output limit in bytes (0: none), and how long a replica may exceed it.
@@ -528,7 +529,7 @@ class MasterSide(Component):
     def _check_lag(self, replica: Replica) -> None:
         """Disconnect a replica whose unsent backlog exceeds the output buffer limits.
 
-        The hub enforces these limits only on data already queued for the connection.
+        The event loop (hub) enforces these limits only on data already queued for the connection.
         """
         if not replica.needs_backlog:
             return

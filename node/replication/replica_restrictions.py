@@ -60,7 +60,7 @@ class ReplicaRestrictions(Component):
         self._failover = failover
         self._read_only = True  # replica-read-only
         self._serves_stale = True  # replica-serve-stale-data
-        self._guarding = False  # whether `guard` is installed in the engine
+        self._guarding = False  # whether the pre-command check `guard` is installed in the engine
         self._observing = False  # whether `observe` is installed; only on a writable replica
         # Volatile keys that clients of a writable replica have changed: (database, key), in the
         # order in which they are checked for expiry.

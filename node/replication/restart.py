@@ -60,7 +60,8 @@ class Restart(Component):
         control: ReplicationControl,
     ) -> None:
         super().__init__(server.engine)
-        self.is_withholding = False  # true if and only if `guard` is installed in the engine
+        # True if and only if the pre-command check `guard` is installed in the engine.
+        self.is_withholding = False
         self.on_change: list[Callable[[], None]] = []  # called when `is_withholding` changes
         self._server = server
         self._role = role
@@ -74,7 +75,8 @@ class Restart(Component):
         self._loaded_dirty = 0
         self._waits = False  # true shortly after startup, while replicas get time to reconnect
         self._awaits_resync = False  # demoted for lack of data, and not yet resynced
-        # The replicas that have newer data, by name, with the monotonic time of their last claim.
+        # The replicas that have newer data, by name, with the monotonic time at which they last
+        # reported that.
         self._claims: dict[str, int] = {}
         server.loaded_hooks.append(self._begin)
         role.on_change.append(self._end)
@@ -141,7 +143,7 @@ class Restart(Component):
         if self.is_withholding:
             raise ReplyError(WITHHELD.text)
 
-    # Withholding the data.
+    # Refusing requests for the data, which may be outdated after the restart.
 
     def _update(self) -> None:
         wanted = self._waits or self._awaits_resync or bool(self._claims)

@@ -81,7 +81,7 @@ class Connection:
         self.input_ended_ms = 0  # when the end of the input was noticed, by the wall clock
         self.output_lost = False  # the connection is broken: discard all replies
         self.watched = 0  # the events that the poller reports; 0: the socket is not registered
-        self.closed = False  # the hub has dropped the connection
+        self.closed = False  # the event loop (hub) has dropped the connection
         # Sends TLS close_notify before the socket is closed. None: the connection is not encrypted.
         self.shutdown_tls: Callable[[], None] | None = None
 
@@ -135,7 +135,7 @@ class Connection:
             self.sock.shutdown(socket.SHUT_WR)
 
     def wake(self) -> None:
-        """Schedule the connection in the hub, after a message was queued or a wait has ended."""
+        """Have the event loop serve this client, after a message was queued or it was unblocked."""
         if not self.is_pending and not self.closed:
             self.is_pending = True
             self.session.active = self.hub.engine.keyspace.now

@@ -74,7 +74,7 @@ class TlsHandshakes:
         sock.close()
 
     def finish(self, handshake: TlsHandshake) -> None:
-        """Hand a client whose handshake is complete over to the hub."""
+        """Hand a client whose handshake is complete over to the event loop (:class:`Hub`)."""
         self._remove(handshake)
         hub = self._hub
         wire = handshake.wire

@@ -72,9 +72,11 @@ MAX_DISCARD_READS: Final = 64
 # kernel's tick, which is up to 4 ms, costs each request about 3 µs.
 POLL_TIMEOUT_MS: Final = 4
 SHORT_POLL_TIMEOUT_MS: Final = 1
-# After this long without a command, the hub returns to trio without waiting for another request.
+# After this long without a command, the hub (the clients' event loop) returns to trio without
+# waiting for another request.
 IDLE_GAP_NS: Final = 10_000_000
-# If the hub's pause between turns takes longer than this, the other tasks had work.
+# If the pause between two turns (periods of serving clients) takes longer than this, the other
+# tasks had work.
 BUSY_PAUSE_NS: Final = 200_000
 # The length of a turn, for which the hub serves clients before other tasks may run, and the minimum
 # time that a client gets even at the end of a turn.
@@ -142,7 +144,7 @@ class Hub:
         # that the poller reports.
         self.event_handlers: dict[int, Callable[[int], None]] = {}
 
-        # Work of the current turn.
+        # Work of the current turn (a period of serving clients before other tasks may run).
         self._serving = False  # a batch is running, and will flush `pending`
         self._turn_end = 0  # when the current turn ends, in monotonic nanoseconds
         # (descriptor, events) that the poller has reported, and that have not been handled yet.
@@ -154,8 +156,8 @@ class Hub:
 
         # What runs once per batch, before its replies are sent.
         self.barriers = Barriers()
-        # After the barriers, the confirmer decides whether replies that depend on the data may be
-        # sent.
+        # After the barriers (the work that precedes a batch's replies, such as an fsync), the
+        # confirmer decides whether replies that depend on the data may be sent.
         self.confirmer = Confirmer()
         # Set while each batch waits for an fsync. The hub then waits briefly for more requests, so
         # that one fsync covers a larger batch.
@@ -393,7 +395,8 @@ class Hub:
             if self.group_commit and self.pending:
                 self._fill_batch()
             if was_lingering and not self.pending:
-                self.barriers.run()  # without replies to send, `flush` would skip the barriers
+                # Without replies to send, `flush` would skip this per-batch work.
+                self.barriers.run()
             self.flush()
             self._serving = False
             if engine.ended_ns > self._turn_end:
@@ -796,7 +799,11 @@ class Hub:
     # Sending replies, and executing backlogs.
 
     def flush(self) -> None:
-        """Send pending replies and execute backlogs, until nothing is left or the turn ends."""
+        """Send pending replies and execute backlogs, until nothing is left or the turn ends.
+
+        A backlog holds the requests that a client could not run in its share of a turn. A turn is
+        the period for which clients are served before other tasks may run.
+        """
         for _ in range(16):
             if self.pending:
                 self._send_pending()
@@ -859,7 +866,7 @@ class Hub:
             session.promises.settle()
 
     def _execute_runnable(self) -> None:
-        """Execute the backlogs of clients, one client after the other, until the turn ends."""
+        """Execute the clients' leftover requests, client by client, until other tasks must run."""
         runnable = self.runnable
         for _ in range(len(runnable)):
             connection = runnable.popleft()

@@ -37,7 +37,7 @@ class NetworkStatistics:
     )
 
     def __init__(self) -> None:
-        self.cycles = 0  # the number of batches that the hub has run
+        self.cycles = 0  # the number of batches that the event loop (hub) has run
         self.accepted = 0  # connections, including some that were refused afterwards
         self.refused = 0
         self.input = 0  # bytes received

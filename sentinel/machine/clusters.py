@@ -206,7 +206,7 @@ class ClusterMonitor:
         ip = self._machine.resolve(hello.master_host) or hello.master_host
         return cluster.topology.at(ip, hello.master_port)
 
-    # Catalogs.
+    # Catalogs: the lists of clusters' nodes and slots that the sentinels store.
 
     def process_catalog_request(
         self, request: CatalogRequest, has_changed: bool
@@ -329,7 +329,7 @@ class ClusterMonitor:
         self.advance_takeovers(cluster)
 
     def _prune(self, cluster: MonitoredCluster) -> None:
-        """Discard records of nodes that have left the cluster."""
+        """Discard what is known about nodes that have left the cluster."""
         known = cluster.topology.nodes
         for node_id in cluster.shard_ids.keys() - known.keys():
             del cluster.shard_ids[node_id]

@@ -53,7 +53,7 @@ class InstanceDiscovery:
     # Sentinels.
 
     def meet(self, master: Master, run_id: str, host: str, port: int) -> Peer | None:
-        """Return the record of a sentinel that has announced itself for a master.
+        """Return the :class:`Peer` for a sentinel that has announced itself for a master.
 
         Add or move it if necessary. Return None if its host name is unusable.
         """
@@ -95,7 +95,7 @@ class InstanceDiscovery:
                 return
 
     def _move_others(self, peer: Peer) -> None:
-        """Copy the address and link of ``peer`` to that sentinel's records for other masters."""
+        """Copy the address and link of ``peer`` to that sentinel's entries for other masters."""
         machine = self._machine
         moved = 0
         for master in self._state.masters.values():
@@ -112,6 +112,6 @@ class InstanceDiscovery:
             machine.emit_event("notice", "+sentinel-address-update", peer, text)
 
     def forget_peer(self, peer: Peer) -> None:
-        """Remove another sentinel's record from the master that the record belongs to."""
+        """Remove another sentinel from the peers of the master for which it is listed."""
         self._machine.links.release(peer)
         peer.master.peers.pop(peer.run_id, None)

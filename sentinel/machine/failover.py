@@ -337,8 +337,8 @@ class FailoverLeader:
     def finish(self, master: Master) -> None:
         """Switch to monitoring the new master, if the failover has reached its last state.
 
-        This replaces the master's replica records, so it must not be called while iterating over
-        them. (``sentinelFailoverSwitchToPromotedSlave``.)
+        This replaces the master's entries for its replicas, so it must not be called while
+        iterating over them. (``sentinelFailoverSwitchToPromotedSlave``.)
         """
         if master.failover_state == UPDATE_CONFIG:
             promoted = master.promoted

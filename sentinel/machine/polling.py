@@ -391,8 +391,8 @@ class ViewPoller:
         probe.options.auth_user = cluster.options.auth_user
         probe.options.auth_pass = cluster.options.auth_pass
         probe.options.renamed_commands = cluster.options.renamed_commands
-        # A probe is only for polling the topology. These two values keep hellos and periodic INFO
-        # from being sent to its node.
+        # A probe stands for a node that is not monitored, but only polled for the topology. These
+        # two values keep hellos and periodic INFO from being sent to its node.
         probe.last_hello_sent = NEVER
         probe.info_pending = True
         return probe

@@ -356,8 +356,9 @@ class Master(Instance):
         # The state for synchronous replication (:mod:`.records`). A shard's record names its master
         # and its in-sync set. Except for ``promotion_recorded_at``, these fields are kept when the
         # master's address changes.
-        self.sync_shard = ""  # the name of the shard's record; "" if it is unknown
-        self.record: Record | None = None  # this sentinel's copy of the shard's record
+        self.sync_shard = ""  # the shard's name in synchronous replication; "" if it is unknown
+        # This sentinel's copy of the shard's record, which names its master and in-sync set.
+        self.record: Record | None = None
         # Whether any node has acted as the shard's recorded master since this sentinel started.
         self.has_served = False
         # When ``record`` changed to a new master that INFO has not confirmed yet; otherwise 0.

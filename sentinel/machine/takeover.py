@@ -91,7 +91,7 @@ class ClusterPromotion(Promotion):
         super().__init__(machine)
         self._takeovers: dict[Master, Takeover] = {}
 
-    # Before the takeover.
+    # Before the replica is sent CLUSTER FAILOVER.
 
     def begin(self, replica: ReplicaInstance) -> None:
         """Begin a promotion by sending CLUSTER NODES to the replica.
@@ -242,7 +242,7 @@ class ClusterPromotion(Promotion):
             text = reply.text.decode("utf-8", "replace")
             self._machine.log("warning", f"CLUSTER FAILOVER failed at {replica.address}: {text}")
 
-    # After the takeover.
+    # After the replica was sent CLUSTER FAILOVER.
 
     def is_done(self, replica: ReplicaInstance) -> bool:
         """Return whether the replica's own CLUSTER NODES reply shows it as a master with slots.

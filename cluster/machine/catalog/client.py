@@ -25,14 +25,16 @@ if TYPE_CHECKING:
 
 # The intervals for polling all sentinels. IDLE is the normal one. ALERT applies while a node of
 # this node's shard seems to be down, and FAST while a command or a change of this shard's slots
-# waits for the catalog, or while the catalog lists this node as failed.
+# waits for the catalog (the sentinels' table of nodes and slots), or while the catalog lists this
+# node as failed.
 IDLE_POLL_MS: Final = 10_000
 ALERT_POLL_MS: Final = 1_000
 FAST_POLL_MS: Final = 200
 # While a node of another shard seems to be down, the nodes space their polls so that the whole
 # cluster polls about once per this interval.
 CLUSTER_POLL_MS: Final = 250
-# For this long after a change of the catalog, further changes are considered likely.
+# For this long after a change of the sentinels' catalog of nodes and slots, further changes are
+# considered likely.
 SETTLING_MS: Final = 5_000
 # If the sentinels do not answer within this time, the node resumes its regular pings on the bus.
 ANSWER_TIMEOUT_MS: Final = 1_000
@@ -233,8 +235,8 @@ class CatalogClient:
     def admit_broadcast(self) -> bool:
         """Record the state that a PONG broadcast would announce, and return whether to send it.
 
-        The broadcast is redundant if that state is the same as last time and the catalog replaces
-        gossip.
+        The broadcast is redundant if that state is the same as last time and the sentinels' catalog
+        of nodes and slots replaces gossip.
         """
         myself = self._machine.myself
         self._published = self._describe_myself()

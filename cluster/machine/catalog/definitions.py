@@ -17,7 +17,8 @@ from sentrio.node.replication.sync.catalog.contents import Changes
 DIRECTIVE: Final = "directive"  # the content is the value of CONFIG GET
 USER: Final = "user"  # the content is the line of ACL LIST, or empty for a deleted user
 LIBRARY: Final = "library"  # the content is the code, or empty for a deleted library
-# A single entry without a name. Its content is the revision of the modules' metadata.
+# A single entry without a name. Its content is the current revision (snapshot) of the modules'
+# metadata.
 MODULES: Final = "modules"
 KINDS: Final = (DIRECTIVE, USER, LIBRARY, MODULES)
 
@@ -90,12 +91,19 @@ class Definitions:
         return {key: entry for key, entry in self.entries.items() if key[0] in kinds}
 
     def propose(self, proposals: Iterable[Proposal]) -> None:
-        """Add proposals. Each stays pending until the catalog accepts it or it becomes obsolete."""
+        """Add proposals. Each stays pending until the catalog accepts it or it becomes obsolete.
+
+        A proposal is a change of a directive, a user, a function library or the modules' metadata.
+        """
         self.proposals = list(filter(self._is_open, [*self.proposals, *proposals]))
         self.version += 1
 
     def apply(self, changes: Changes) -> None:
-        """Apply catalog changes to the definitions. A malformed value counts as a deletion."""
+        """Apply catalog changes to the definitions. A malformed value counts as a deletion.
+
+        The definitions are the directives, users, function libraries and module metadata that the
+        sentinels store in the cluster's catalog.
+        """
         has_changed = False
         for text, value in changes.items():
             key = _parse_key(text)
@@ -111,7 +119,7 @@ class Definitions:
             self.propose(())
 
     def clear(self, *, is_moving: bool) -> None:
-        """Forget all entries. With ``is_moving``, propose them to the next catalog."""
+        """Forget all entries. With ``is_moving``, propose them to the cluster's next catalog."""
         known = [Proposal(key, *entry, entry.stamp) for key, entry in self.entries.items()]
         self.proposals = known + self.proposals if is_moving else []
         self.entries, self.size = {}, 0

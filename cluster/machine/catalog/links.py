@@ -27,8 +27,9 @@ if TYPE_CHECKING:
 FULLY_LINKED_TIMEOUT_MS: Final = 60_000
 # How long a node that has just linked to all others waits for them to link back.
 LINK_TIMEOUT_MS: Final = 2_000
-# How long the sentinels may be silent before a node with an outdated catalog links to all nodes.
-# The time is long because the silence may be due to overload, and opening links adds more load.
+# How long the sentinels may be silent before a node with an outdated copy of their catalog (the
+# table of nodes and slots) links to all nodes. The time is long because the silence may be due to
+# overload, and opening links adds more load.
 MAX_SILENCE_MS: Final = 10_000
 
 
@@ -62,8 +63,8 @@ class LinkPolicy:
         machine = self._machine
         state = self._state
         view = machine.catalog.view
-        # A node that the catalog does not list yet is still joining. It does not know the size of
-        # the cluster, so it assumes that the cluster is large.
+        # A node that the sentinels' catalog does not list yet is still joining. It does not know
+        # the size of the cluster, so it assumes that the cluster is large.
         self.is_sparse = (
             (self.is_large or not view.lists(machine.myself))
             and machine.catalog.is_binding
@@ -83,7 +84,10 @@ class LinkPolicy:
         self._shards = {node.shard for node in peers if node is not None}
 
     def _depends_on_gossip(self) -> bool:
-        """Return whether the local catalog is stale, and the sentinels have long been silent."""
+        """Return whether this node's catalog is stale, and the sentinels have long been silent.
+
+        The catalog is the sentinels' table of nodes and slots, of which each node has a copy.
+        """
         catalog = self._machine.catalog
         since = 0 if catalog.follower is None else catalog.follower.unanswered_since
         return catalog.view.is_outdated and 0 < since < self._machine.now - MAX_SILENCE_MS

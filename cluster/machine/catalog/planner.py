@@ -170,7 +170,7 @@ class CatalogPlanner:
         entry = parse_node(report.entry)
         known = self._view.topology.nodes.get(report.node)
         if entry is None or known != parse_node(report.known):
-            return  # the report is outdated
+            return  # the node's report of its own entry is outdated
         if report.node in draft.removed and not report.is_invited:
             return
         old = draft.shards.get(entry.shard)
@@ -191,8 +191,8 @@ class CatalogPlanner:
     def _find_contested(self) -> int:
         """Return the slots, as bits, claimed by masters of shards that are not in the catalog.
 
-        A master counts only if the sentinels have recorded it, it has not failed, and its config
-        epoch exceeds this node's, so that its claim wins by Redis's rules.
+        A master counts only if the sentinels have recorded its promotion, it has not failed, and
+        its config epoch exceeds this node's, so that its claim wins by Redis's rules.
         """
         myself = self._state.myself
         slots = 0

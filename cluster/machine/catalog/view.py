@@ -125,11 +125,15 @@ class CatalogView:
         self._promotions.clear()
 
     def forget(self, node: ClusterNode) -> None:
-        """Forget the last announcement of a node."""
+        """Forget what a node's last ping said about its catalog and its promotion."""
         self.announcements.pop(node.name, None)
 
     def announce(self, node: ClusterNode, announcement: Announcement) -> None:
-        """Record a node's announcement. A promotion applies even before the catalog lists it."""
+        """Record a node's announcement. A promotion applies even before the catalog lists it.
+
+        The announcement is what the node's ping says about its catalog and its promotion
+        (:class:`Publication`).
+        """
         old = self.announcements.get(node.name)
         self.announcements[node.name] = announcement
         self._is_stale |= old is not None and old[1:] != announcement[1:]

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from sentrio.cluster.machine.machine import Machine
     from sentrio.cluster.machine.state import ClusterLink, ClusterNode
 
-# A publisher uses only 90% of a lease, to allow for clocks that run at different rates.
+# A lease lets a publisher skip the messages that another node has not subscribed to. The publisher
+# uses only 90% of the lease's duration, to allow for clocks that run at different rates.
 USABLE_LEASE_MS: Final = LEASE_MS * 9 // 10
 RENEWAL_INTERVAL_MS: Final = LEASE_MS * 6 // 10
 MAX_KEPT_BYTES: Final = 256 * 1024  # the limit for buffered messages, per link
@@ -57,7 +58,7 @@ class _Subscriber:
         self.topics: set[Topic] = set()
         self.size = 0  # the bytes of `topics`, as `measure` counts them
         self.leased_until = 0
-        self.asked_at = 0  # when a lease was last requested
+        self.asked_at = 0  # when a lease (permission to skip unwanted messages) was last requested
         # Whether a lease request has gone unanswered for the duration of a lease.
         self.is_late = False
         # The channel and text of each message that waits for a lease. Empty while a lease is held.
@@ -77,8 +78,9 @@ class Forwarder:
         # By topic, the number of subscribed clients at each node that has announced the topic.
         self._counts: dict[Topic, dict[_Subscriber, int]] = {}
         self._patterns: dict[Topic, Callable[[bytes], bool]] = {}
-        # Until this time, every link has a lease that needs no renewal. Caching the time keeps the
-        # cost of a message independent of the number of nodes.
+        # Until this time, every link has a lease (permission to skip the messages that its node has
+        # not subscribed to) that needs no renewal. Caching the time keeps the cost of a message
+        # independent of the number of nodes.
         self._all_leased_until = 0
 
     # Links.

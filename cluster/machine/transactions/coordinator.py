@@ -180,7 +180,7 @@ class _Shard:
         self.slot = slot  # a locked slot, by which other participants find this shard
         self.locks: Locks = {}
         self.missing: Locks = {}  # the locks that have not been requested yet
-        self.steps: list[Step] = []  # the steps to send in the next request
+        self.steps: list[Step] = []  # the operations (steps) to send in the next request
         self.sent: list[Step] = []  # the steps whose replies the last request returns
         self.deferred: list[Step] = []  # the steps whose replies come with the commit
         self.writes = 0  # how many steps may change the shard, not counting refused steps
@@ -227,7 +227,8 @@ class Coordinator(Execution):
         self._driver = driver
         self._known = known
         self._tokens = tokens
-        # Each slot's shard is cached, so that a change of the slot map does not affect the attempt.
+        # Each slot's shard is cached, so that a change of the slot map does not affect this attempt
+        # at the transaction.
         self._by_slot: dict[int, _Shard] = {}
         self._may_be_committed = False
 
@@ -318,7 +319,7 @@ class Coordinator(Execution):
             yield from self.send_collected()
 
     def send_collected(self) -> Rounds:
-        """Send the queued steps to their shards, and take the locks that are still missing."""
+        """Send the queued operations (steps) to their shards, and take the missing locks."""
         if self.before_first_round is not None:
             self.before_first_round()
             self.before_first_round = None
@@ -331,7 +332,7 @@ class Coordinator(Execution):
             yield from self._exchange(shards, messages)
 
     def _try_to_fix_time(self) -> None:
-        """Choose the transaction's timestamp, which steps need before they can read data.
+        """Choose the transaction's timestamp, which operations need before they can read data.
 
         With several shards, it cannot be chosen until the first locks have been granted.
         """
@@ -343,7 +344,7 @@ class Coordinator(Execution):
                 self._time = 0  # the shard uses its own clock, and replies with the time
 
     def _advance_deferred(self, steps: list[Step]) -> None:
-        """Queue the deferred steps that must run before ``steps``, so that they are sent next."""
+        """Queue the deferred operations that must run before ``steps``, to be sent next."""
         slots = {slot for step in steps for slot in step.slots}
         is_global = any(step.is_global for step in [*steps, *self.deferred])
         early: list[Step] = []
@@ -509,7 +510,8 @@ class Coordinator(Execution):
             try:
                 self._check(shard, message)
             except (StepRefused, AttemptFailed) as error:
-                # A script may continue after a refused step, so other failures take priority.
+                # A script may continue after a node has refused one of its operations (steps), so
+                # other failures take priority.
                 if failure is None or (
                     isinstance(failure, StepRefused) and not isinstance(error, StepRefused)
                 ):
@@ -548,7 +550,7 @@ class Coordinator(Execution):
             raise AttemptFailed(False)
 
     def _check(self, shard: _Shard, message: Message) -> None:
-        """Give the steps their replies, or raise the exception for a request that has failed."""
+        """Give the sent operations their replies, or raise the exception for a failed request."""
         wire = message.reply
         if wire[0] == ERROR:
             if wire.startswith(retries.DENIALS):
@@ -623,7 +625,7 @@ class Coordinator(Execution):
 
 
 def _needs_time(steps: list[Step]) -> bool:
-    """Return whether any step reads data before the commit, and so needs the transaction's time."""
+    """Return whether any operation reads data before the commit, and so needs a timestamp."""
     return any(step.kind not in (DEFER, CHECK, ADMIT, PERMIT) for step in steps)
 
 

@@ -22,7 +22,9 @@ EPOCH_SHIFT: Final = 36  # an LSN's upper bits are the epoch of the master that 
 SEEN_RECORD: Final = b"seen"  # a prepared part's LSN; in a snapshot, each shard's highest LSN
 COMMIT_RECORD: Final = b"commit"  # the transaction's ID, time and LSNs (the decision's first)
 GAP_RECORD: Final = b"gap"  # see `Gap.encode`
-LOSS_RECORD: Final = b"loss"  # the sentinels' description of the loss that opened the last gap
+# The sentinels' description of the loss that opened the last gap (range of lost log sequence
+# numbers).
+LOSS_RECORD: Final = b"loss"
 CLOSE_RECORD: Final = b"close"  # the LSN number up to which gaps are closed, and a report
 
 
@@ -70,7 +72,10 @@ class Gap:
         return shard == self.shard and self.low < number < self.high
 
     def may_precede(self, shard: bytes, number: int) -> bool:
-        """Return whether a log that has reached ``shard:number`` may depend on a lost record."""
+        """Return whether a log that has reached ``shard:number`` may depend on a lost record.
+
+        ``shard:number`` is a log sequence number. The lost records are those that this gap covers.
+        """
         return shard == self.shard and (
             number > self.low or (len(self.prepared) > 0 and number >= self.oldest)
         )
@@ -127,7 +132,7 @@ class Dependencies:
         return self.latest
 
     def apply(self, record: list[bytes]) -> None:
-        """Apply a record. Raises ValueError."""
+        """Apply a log record, whose first word is its type. Raises ValueError."""
         kind = record[0]
         if kind == COMMIT_RECORD and len(record) == 4:
             self.commits += 1

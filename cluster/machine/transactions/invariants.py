@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def check_state(participant: Participant) -> None:
-    """Raise AssertionError if the participant's state between two events is impossible."""
+    """Raise AssertionError if a node's transaction state between two events is impossible."""
     parts, locks = participant.parts, participant.locks
     assert participant.is_active or not parts, "a replica has a part"
     for part in parts.values():

@@ -29,7 +29,8 @@ TRY: Final = b"TRY"  # the transaction's first request to a shard; fails if a lo
 WAIT: Final = b"WAIT"  # like TRY, but queues for the locks; resend it after the GRANTED push
 MORE: Final = b"MORE"  # a later request; fails if an additional lock is not free
 
-# A request's ending, which says what happens to the transaction after the steps.
+# A request's ending, which says what happens to the transaction after the request's operations
+# (steps).
 KEEP: Final = b"KEEP"
 RELEASE: Final = b"RELEASE"  # discard the changes, and release the locks
 PREPARE: Final = b"PREPARE"  # log the changes; the argument is a slot of the deciding shard
@@ -37,7 +38,7 @@ PREPARE: Final = b"PREPARE"  # log the changes; the argument is a slot of the de
 # each prepared shard.
 COMMIT: Final = b"COMMIT"
 
-# Steps that have no reply.
+# Steps (the operations in a request) that have no reply.
 TIME: Final = b"AT"  # the transaction's time in Unix ms; the default is the node's clock
 LSNS: Final = b"AFTER"  # with COMMIT: the LSNs of the prepared parts, or of the decision
 # Sets the database and RESP version of the following steps. If ACLs apply to these steps, the user,
@@ -88,13 +89,14 @@ RECEIVE: Final = b"RECEIVE"
 STAGE: Final = b"STAGE"
 DEFER: Final = b"DEFER"  # a command that is executed at the commit
 # Wraps the kind and the words of a read-only step. If the step is slow, a child process executes
-# it, and the reply is a ticket, or an error if all children are busy (`node/engine/proxies.py`).
+# it, and the reply is a ticket with which the result is fetched later, or an error if all children
+# are busy (`node/engine/proxies.py`).
 OFFLOAD: Final = b"OFFLOAD"
 QUICK: Final = b"QUICK"  # like OFFLOAD, but a slow step gets the busy error instead of a child
 STEP_TICKET: Final = b"-DEFERRED "
 STEP_CROWDED: Final = retries.TRY_AGAIN
 
-# The statuses with which a participant's reply begins.
+# The statuses with which a shard's reply to CLUSTER TRANSACTION begins.
 DONE: Final = b"+DONE\r\n"
 QUEUED: Final = b"+QUEUED\r\n"
 LOCKED: Final = b"+LOCKED\r\n"  # a lock is not free
@@ -102,7 +104,7 @@ UNAVAILABLE: Final = b"+UNAVAILABLE\r\n"  # the node does not serve a slot, or n
 LOST: Final = b"+LOST\r\n"  # the node does not know the transaction, or has aborted it
 REFUSED: Final = b"+REFUSED\r\n"  # a step was refused; its error follows the earlier replies
 
-# Answers to CLUSTER TRANSACTION_STATUS, with which participants ask each other about a transaction.
+# Answers to CLUSTER TRANSACTION_STATUS, with which shards ask each other about a transaction.
 IS_PREPARED: Final = "prepared"
 IS_COMMITTED: Final = "committed"  # followed by a space and the transaction's time
 IS_ABSENT: Final = "absent"  # the transaction has ended, or will never commit here
@@ -112,8 +114,9 @@ IS_ELSEWHERE: Final = "elsewhere"  # the node cannot answer for that slot
 # The push message that grants queued locks. The transaction's ID and CRLF follow.
 GRANTED: Final = b">2\r\n+granted\r\n+"
 
-# How a step encodes a value. It is empty if the key does not exist. A small value is its expiry
-# time, a colon and its DUMP payload. Any other value is, or begins with, one of these markers.
+# How a transaction's step (operation) encodes a value. The encoding is empty if the key does not
+# exist. A small value is its expiry time, a colon and its DUMP payload. Any other value is, or
+# begins with, one of these markers.
 EXISTING: Final = b"?"  # the key exists, but the command only overwrites or moves its value
 KEY_SOURCE: Final = b"k"  # a source for SEND: the value of the key that follows
 RESULT_SOURCE: Final = b"r"  # a source for SEND: the EXPORT result whose number follows
@@ -180,7 +183,7 @@ class TransactionRequest:
 
     @property
     def may_log(self) -> bool:
-        """Whether the participant may have to write to its log for this request."""
+        """Whether the receiving shard may have to write to its log for this request."""
         return self.ending in (PREPARE, COMMIT) or any(kind == STAGE for kind, _ in self.steps)
 
     @property
@@ -203,9 +206,9 @@ def is_overwritten(name: bytes, flags: Sequence[str]) -> bool:
 def make_request(
     txid: bytes, mode: bytes, locks: Locks, ending: bytes, slots: list[int], is_logged: bool
 ) -> list[bytes]:
-    """Return a request without steps.
+    """Return a CLUSTER TRANSACTION request without steps (operations).
 
-    ``is_logged`` must be True if the participant may have to write to its log for the request.
+    ``is_logged`` must be True if the receiving shard may have to write to its log for the request.
     """
     name = b"TRANSACTION" if is_logged else b"TRANSACTION_RO"
     shared, exclusive = format_locks(locks)
@@ -213,7 +216,7 @@ def make_request(
 
 
 def add_step(request: list[bytes], kind: bytes, words: list[bytes]) -> None:
-    """Append a step to a request."""
+    """Append a step (one operation for the shard) to a CLUSTER TRANSACTION request."""
     request.append(kind)
     request.append(b"%d" % len(words))
     request.extend(words)
@@ -222,7 +225,7 @@ def add_step(request: list[bytes], kind: bytes, words: list[bytes]) -> None:
 def encode_response(
     status: bytes, token: int, time: int, lsn: bytes, replies: list[bytes]
 ) -> bytes:
-    """Return a participant's reply. ``replies`` are encoded."""
+    """Return a shard's reply to CLUSTER TRANSACTION. ``replies`` are encoded."""
     count = len(replies) + FIRST_REPLY
     return b"*%d\r\n%b:%d\r\n:%d\r\n+%b\r\n%b" % (
         count,

@@ -74,7 +74,8 @@ from sentrio.cluster.machine.transactions.messages import (
 from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, encode_request, take_requests
 from sentrio.node.protocol.retries import MIXED_RELEASES
 
-# How long a coordinator may be silent, or leave a prepared part or a decision unresolved.
+# How long a transaction's coordinator may be silent, or leave a shard's prepared changes or its
+# commit decision unresolved.
 COORDINATOR_TIMEOUT_MS: Final = 1_000
 # A transaction that is not prepared is aborted after this long without a request. The timeout frees
 # the locks of a recovery transaction (:mod:`.rollback`) whose coordinator has died, and any locks
@@ -186,7 +187,7 @@ class ParticipantDriver(Protocol):
     def execute(
         self, part: TransactionPart, steps: list[tuple[bytes, list[bytes]]], replies: list[bytes]
     ) -> bool:
-        """Execute steps, and append their replies. Raises StepRefused.
+        """Execute a transaction's operations (steps), and append their replies. Raises StepRefused.
 
         Return False if the coordinator's slot map is out of date, or another attempt is needed.
         """
@@ -227,11 +228,13 @@ class Participant:
 
     def __init__(self, driver: ParticipantDriver, token: int) -> None:
         self.is_active = False
-        self.token = token  # the fencing token, which must differ between processes
+        # The fencing token, which must differ between processes. It changes when another shard may
+        # have been told that a transaction will never commit.
+        self.token = token
         self.locks = SlotLocks()
         self.dependencies = Dependencies()
         self.parts: dict[bytes, TransactionPart] = {}  # by transaction ID; empty on a replica
-        self.prepared: dict[bytes, list[bytes]] = {}  # the log record of each prepared part
+        self.prepared: dict[bytes, list[bytes]] = {}  # the log record of each prepared transaction
         self.outcomes: dict[bytes, CommitOutcome] = {}  # oldest first
         self.retained = 0  # the total size of `outcomes` in bytes
         self.committed = self.aborted = self.resolved = 0  # counters of parts
@@ -267,7 +270,7 @@ class Participant:
         self._driver.append(self._apply([CLOSE_RECORD, b"%d" % high, report]))
 
     def _apply(self, record: list[bytes]) -> bytes:
-        """Apply a record to ``dependencies``, and return it encoded for the log."""
+        """Apply a log record to ``dependencies``, and return it encoded for the log."""
         self.dependencies.apply(record)
         return encode_request(record)
 
@@ -290,7 +293,10 @@ class Participant:
     def receive(
         self, request: TransactionRequest, link: int, now: int, replies: list[bytes]
     ) -> bytes:
-        """Process a request, append the replies of its steps, and return the status."""
+        """Process a coordinator's request, append its steps' replies, and return the status.
+
+        A step is one operation that this shard executes for the transaction.
+        """
         if not CHECKS_INVARIANTS:
             return self._receive(request, link, now, replies)
         was_prepared = request.txid in self.prepared
@@ -401,7 +407,8 @@ class Participant:
     ) -> bytes:
         if any(slot not in self.locks.held[part.txid] for slot in request.locks):
             return LOST
-        if request.ending == COMMIT and not request.slots:  # only the decider's COMMIT has slots
+        # Only the deciding shard's COMMIT has slots.
+        if request.ending == COMMIT and not request.slots:
             part.time = request.time or part.time
             part.lsns = request.lsns
             replies += self._commit(part, [], False, part.since)

@@ -127,7 +127,7 @@ class Trace:
         return any(gap.has(*lsn) for lsn in parse_lsns(lsns) for gap in self._gaps)
 
     def add(self, unit: LogUnit) -> None:
-        """Check whether the log's next unit must be undone. Raises CannotRollBack."""
+        """Check whether the log's next request or MULTI must be undone. Raises CannotRollBack."""
         if unit.summary:
             for shard, number in parse_lsns(unit.summary):
                 if shard != self._shard and any(g.may_precede(shard, number) for g in self._gaps):
@@ -183,8 +183,8 @@ class Trace:
         if commit is not None:
             self._missing.discard(commit.txid)
             known = self._void.get(commit.txid)
-            # Also report a known transaction if this record has more log sequence numbers, because
-            # only the deciding shard's record lists those of all shards.
+            # Also report a known transaction if this commit record has more log sequence numbers,
+            # because only the deciding shard's record lists those of all shards.
             if known is None or len(commit.lsns) > len(known.lsns):
                 self.found.append(commit)
 

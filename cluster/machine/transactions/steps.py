@@ -40,7 +40,7 @@ PINNED: Final = 0  # to `Message.node`, without retries; if that fails, the repl
 COMMITTING: Final = 1  # to the owner of its slot, exactly once
 DIRECT: Final = 2  # as an ordinary request of the client, to the owner of its slot
 WATCH_CHECK: Final = 4  # as an empty transaction on the client's watching connection
-YIELD: Final = 5  # nothing is sent; the plan resumes after `delay_ns`, letting other work run
+YIELD: Final = 5  # nothing is sent; the generator resumes after `delay_ns`, letting other work run
 # Fetches the reply of a slow read that a node computes in a child process, on a separate
 # connection. The message's only word is the ticket that the node returned for the read. The reply
 # is meant for the client, and if it is long, the plan sees only a part of it.
@@ -214,7 +214,7 @@ class Execution(ABC):
     """
 
     def __init__(self, context: StepContext) -> None:
-        self.context = context  # the context for new steps
+        self.context = context  # the database, RESP version and user for new steps
         self.home_slot = 0
         self.read_keys: list[bytes] | None = None
         self.used_keys: list[bytes] | None = None
@@ -236,26 +236,29 @@ class Execution(ABC):
         self._afterwards: list[Step] = []
 
     def make(self, kind: bytes, argv: list[bytes], slot: int, is_checked: bool = True) -> Step:
-        """Create a step in the current context, without executing it."""
+        """Create a :class:`Step` (one operation for a shard), without executing it.
+
+        The step gets the current database, RESP version and user (``context``).
+        """
         step = Step(kind, argv, slot, self.context)
         step.is_checked = is_checked
         return step
 
     def group(self, slot: int) -> object:
-        """Return a grouping key that is equal for slots that one step can read together."""
+        """Return a grouping key that is equal for slots that one operation can read together."""
         return slot
 
     def find_any_slot(self) -> int:
-        """Return a slot for a step that any shard can execute."""
+        """Return a slot for an operation (:class:`Step`) that any shard can execute."""
         return self.home_slot
 
     @abstractmethod
     def lock(self, slot: int, is_exclusive: bool) -> None:
-        """Lock a slot before the next step runs."""
+        """Lock a slot before the transaction's next operation (:class:`Step`) runs."""
 
     @abstractmethod
     def lock_shard(self, slot: int, is_exclusive: bool) -> None:
-        """Lock all slots of the shard that owns ``slot``, before the next step runs."""
+        """Lock all slots of the shard that owns ``slot``, before the next :class:`Step` runs."""
 
     @abstractmethod
     def run(self, steps: list[Step]) -> Rounds:
@@ -295,15 +298,15 @@ class Execution(ABC):
 
     @abstractmethod
     def run_deferred(self) -> Rounds:
-        """Execute the deferred steps, and wait for those that an interleaved request has sent."""
+        """Execute the deferred operations, and await those that an interleaved request has sent."""
 
     def run_awaited(self) -> Rounds:
-        """Execute the deferred steps, if the reply to any of them is awaited."""
+        """Execute the operations queued by :meth:`defer`, if any of their replies is awaited."""
         if any(step.is_awaited for step in self.deferred):
             yield from self.run_deferred()
 
     def stop_awaiting(self) -> None:
-        """Note that a script continues without waiting for the replies to its deferred steps."""
+        """Note that a script continues without awaiting the replies to its deferred operations."""
         for step in reversed(self.deferred):
             if not step.is_awaited:
                 return
@@ -315,14 +318,14 @@ class Execution(ABC):
 
     @abstractmethod
     def commit(self) -> Rounds:
-        """Execute the deferred steps, and make all changes take effect."""
+        """Execute the operations queued by :meth:`defer`, and make all changes take effect."""
 
     def abort(self) -> Round:
         """Return the messages that end a failed attempt. Their replies do not matter."""
         return []
 
     def send_directly(self, steps: list[Step]) -> Rounds:
-        """Send steps as ordinary requests."""
+        """Send operations (:class:`Step`) as ordinary requests, outside any transaction."""
         messages: Round = []
         for step in steps:
             message = Message(DIRECT, None, step.slots[0], step.argv)

@@ -37,7 +37,7 @@ class Turns:
     __slots__ = ("current", "_readers", "_writers")
 
     def __init__(self) -> None:
-        self.current = 0  # the turn of the plan that is running
+        self.current = 0  # the running request's position in the required order
         self._readers: dict[int, int] = {}
         self._writers: dict[int, int] = {}
 

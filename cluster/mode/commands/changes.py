@@ -282,7 +282,7 @@ class ClusterCommands(ClusterFamily):
             mine = bits & slot_bits(state.myself.slots)
             if not add:
                 # Other nodes' slots are unassigned only in this node's view. The next update from
-                # the catalog assigns them again.
+                # the sentinels' catalog assigns them again.
                 state.release(bits & ~mine)
             if add or mine:
                 return self._assign_in_catalog(
@@ -302,7 +302,7 @@ class ClusterCommands(ClusterFamily):
     def _assign_in_catalog(
         self, ctx: Session, argv: list[bytes], slots: int, owner: ClusterNode | None
     ) -> Reply:
-        """Have the catalog assign slots to the shard of ``owner``, and reply once that is done.
+        """Have the sentinels' catalog assign slots to the shard of ``owner``, and then reply.
 
         ``slots`` is a bit mask. If ``owner`` is None, the slots are unassigned.
         """
@@ -391,7 +391,7 @@ class ClusterCommands(ClusterFamily):
         return self._slots_changed(ctx, flush=is_new or state.myself.is_replica)
 
     def _needs_catalog(self, slot: int, owner: ClusterNode) -> bool:
-        """Return whether assigning the slot to ``owner`` must go through the catalog.
+        """Return whether assigning the slot to ``owner`` must go through the sentinels' catalog.
 
         That can be the case only if this master's shard gains or loses the slot.
         """
@@ -672,7 +672,10 @@ class ClusterCommands(ClusterFamily):
         doc_flags=("syscmd",),
     )
     def announce_epoch(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return OK. If this node's catalog is older than the epoch, it polls its sentinels."""
+        """Return OK, and poll the sentinels if this node's copy of their catalog is older.
+
+        The arguments are the catalog's ID and its latest epoch (version).
+        """
         cluster = self._mode
         cluster.machine.now = cluster.now()
         cluster.machine.catalog.note_epoch(argv[2].decode("latin-1"), integer(argv[3]))

@@ -28,7 +28,7 @@ class ClusterFamily(Component):
 
     @property
     def _mode(self) -> ClusterMode:
-        """The cluster component. Raises ReplyError without cluster mode."""
+        """The server's :class:`ClusterMode`. Raises ReplyError without cluster mode."""
         if self._cluster is None:
             raise ReplyError(DISABLED)
         return self._cluster

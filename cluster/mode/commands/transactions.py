@@ -31,9 +31,9 @@ SYNTAX: Final = (
     "id:string mode=<TRY | WAIT | MORE> shared:string exclusive:string "
     "ending=<KEEP | RELEASE | PREPARE | COMMIT> slots:string [step:string [step:string ...]]"
 )
-# A coordinator needs all rights, because it acts for other users and chooses which of its steps get
-# ACL checks. A request that only takes shared locks, as a backup does, needs only permission for
-# the command.
+# The coordinator of a transaction across shards needs all rights, because it acts for other users
+# and chooses which of its operations get ACL checks. A request that only takes shared locks, as a
+# backup does, needs only permission for the command.
 NEEDS_ALL_RIGHTS: Final = b"NOPERM Only a user with all rights may coordinate transactions"
 
 
@@ -77,7 +77,11 @@ class TransactionCommands(ClusterFamily):
         doc_flags=("syscmd",),
     )
     def transaction(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return a status, the fencing token, and the replies of the steps."""
+        """Run a coordinator's request. Return a status, the fencing token, and the steps' replies.
+
+        A step is one operation of the transaction. The token changes when another shard may have
+        been told that a transaction will never commit.
+        """
         transactions = self._mode.transactions
         assert ctx.running is not None
         try:

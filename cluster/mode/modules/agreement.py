@@ -50,7 +50,8 @@ class Agreement:
     async def reconcile(self, nodes: Sequence[ClusterNode]) -> Revision:
         """Give these masters the newest revision of the modules' metadata, and return it.
 
-        The newest revision is chosen from those of the masters and the one in the catalog.
+        The newest revision is chosen from those of the masters and the one in the sentinels'
+        catalog.
 
         Raises ShardUnavailable.
         """
@@ -113,7 +114,7 @@ class Agreement:
                 await retries.wait(failure)
 
     async def _await_quorum(self, execution: AsyncExecution) -> None:
-        """Wait until the catalog can be changed.
+        """Wait until enough sentinels answer for the cluster's catalog to be changed.
 
         If the command has already written, the error says that it was interrupted, not that it had
         no effect.

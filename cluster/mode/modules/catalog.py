@@ -49,7 +49,10 @@ class CatalogedMetadata:
 
     @property
     def revision(self) -> Revision:
-        """The revision in this node's copy of the catalog, or the initial one."""
+        """The revision in this node's copy of the catalog, or the initial one.
+
+        A revision is a snapshot of the modules' metadata. The sentinels store the catalog.
+        """
         entry = self._sharing.definitions.entries.get(KEY)
         if entry is None or not self._sharing.is_trusted:
             return INITIAL
@@ -67,7 +70,7 @@ class CatalogedMetadata:
             return False
         if own.version > decided.version and not myself.slot_count:
             # A master without slots proposes nothing, since it may have been replaced before its
-            # revision was committed.
+            # revision of the modules' metadata was committed.
             return False
         if self._sharing.may_log and own.version < decided.version:
             self._metadata.adopt(decided)
@@ -94,14 +97,14 @@ class CatalogedMetadata:
             await trio.sleep(POLL_SECONDS)
 
     def check_room(self, revision: Revision) -> None:
-        """Raise ReplyError if a revision is too large for the catalog."""
+        """Raise ReplyError if the modules' metadata is too large for the sentinels' catalog."""
         if self.is_in_use:
             self._sharing.check_room(len(revision.encode()) - len(self.revision.encode()))
 
     async def propose(self, revision: Revision) -> None:
         """Propose a revision, and wait until the catalog has accepted it or a competing revision.
 
-        Raises ShardUnavailable.
+        A revision is a snapshot of the modules' metadata. Raises ShardUnavailable.
         """
         proposal = Proposal(KEY, revision.version, revision.encode(), revision.lineage[1])
         definitions = self._sharing.definitions

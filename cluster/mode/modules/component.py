@@ -123,7 +123,7 @@ class ClusterShards(TaskComponent):
         if self._metadata.revision.version <= max_version:
             self._metadata.store(link, revision)
 
-    # Background reconciliation, for a cluster that has metadata but no catalog.
+    # Background reconciliation, for a cluster that has metadata but no catalog on the sentinels.
 
     async def run(self) -> None:
         try:

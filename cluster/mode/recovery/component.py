@@ -55,7 +55,7 @@ class CutRecovery(TaskComponent):
         self._loading_at = 0  # when another master was last seen loading, in Unix milliseconds
         self._retry_at = 0.0  # the earliest time of the next attempt
         self._obstacle = ""  # why the last attempt failed
-        self._has_gaps = False  # whether the log had gaps at the last tick
+        self._has_gaps = False  # whether the log had gaps (lost records) at the last tick
         self._durable_commits = 0  # how many logged commits are known to be durable on all shards
         cluster.sync.on_take_over.append(self._take_over)
         node.aof.delay_base = self._delay_base
@@ -98,7 +98,7 @@ class CutRecovery(TaskComponent):
             for peer in peers:
                 await peer.aclose()
 
-    # Recovery attempts, which close the gaps in the log.
+    # Attempts to roll back the transactions that gaps (lost records) in the log left incomplete.
 
     async def _recover(self) -> None:
         delay = RETRY_SECONDS

@@ -134,7 +134,10 @@ class RecoveryAttempt:
                 self._void[commit.txid] = commit
 
     async def _work(self, step: bytes, *words: bytes) -> list[bytes]:
-        """Run a step on all shards, and return their results. Raises CannotRollBack."""
+        """Send the recovery request ``step``, such as TRACE, to all shards, and return the results.
+
+        Raises CannotRollBack.
+        """
 
         async def work(peer: RecoveryLink) -> Reply:
             await peer.call(step, self._txid, *words)

@@ -37,7 +37,7 @@ PREPARE: Final = b"PREPARE"
 
 
 def encode_gaps(gaps: Iterable[Gap]) -> bytes:
-    """Encode a list of gaps as a single argument."""
+    """Encode a list of gaps (lost ranges of a log) as a single argument."""
     return b"".join(encode_request(gap.encode()) for gap in gaps)
 
 

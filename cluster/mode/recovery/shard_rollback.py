@@ -53,7 +53,7 @@ class ShardRollback:
         self._log: LogFiles | None = None
         self._trace: Trace | None = None
         # The places in the log at which a later pass can begin. Each has the time of the latest
-        # transaction before that place, and the unit that starts there.
+        # transaction before that place, and the unit (request or MULTI) that starts there.
         self._bookmarks: list[tuple[int, LogUnit]] = []
 
     async def trace(self, gaps: list[Gap], void: dict[bytes, Commit], window_ms: int) -> Trace:
@@ -172,7 +172,7 @@ def _add_sources(keys: Iterable[bytes], sources: dict[bytes, set[bytes]]) -> set
 
 
 async def _replay(log: LogFiles, trace: Trace, scratch: ScratchEngine, keys: set[bytes]) -> None:
-    """Replay the log for ``keys`` in the scratch engine, skipping the writes to roll back."""
+    """Replay the log for ``keys`` in a private engine, skipping the writes to roll back."""
     engine = scratch.begin_replay()
     replay = AofReplay(engine)
     inserter = RecordInserter(scratch.keyspace, 0, "", keep_expired=True)

@@ -50,7 +50,7 @@ class RecoverySteps(TaskComponent):
         self._aof = aof
         self._participant = cluster.transactions.participant
         self._rollback: ShardRollback | None = None
-        self._link: Session | None = None  # the connection of the attempt's coordinator
+        self._link: Session | None = None  # the connection of the rollback's coordinator
         self._work: trio.CancelScope | None = None  # set while a step is in progress
         self._result: list[bytes] = []
         self._scratch: ScratchEngine | None = None

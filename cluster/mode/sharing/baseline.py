@@ -41,8 +41,9 @@ class Baseline:
         # line overrides a rewritten file, so the next start may see either.
         self._started = self._read_values(DIRECTIVE) | self._read_values(USER)
         self._saved = dict(self._started)
-        self._stamps: dict[Key, int] = {}  # the last seen stamp (version) of each catalog entry
-        # The stamps of the catalog entries that a local edit overrides.
+        # The last seen stamp (version) of each entry in the sentinels' catalog.
+        self._stamps: dict[Key, int] = {}
+        # The stamps (versions) of the catalog entries that a local edit overrides.
         self._overridden: dict[Key, int] = {}
         self._is_dirty = False
         self._was_damaged = False
@@ -50,13 +51,14 @@ class Baseline:
 
     @property
     def has_users(self) -> bool:
-        """Whether the catalog had users when last seen. Also True if the file was damaged."""
+        """Whether the sentinels' catalog had ACL users when last seen, or the file was damaged."""
         return self._was_damaged or any(kind == USER for kind, _ in self._stamps)
 
     def load(self) -> dict[Key, int]:
         """Read the checksum file, and return the catalog entries that local edits override.
 
-        Each entry is returned with its stamp, which identifies the overridden version.
+        The catalog holds the cluster-wide settings on the sentinels. Each entry is returned with
+        its stamp, which identifies the overridden version.
         """
         server = self._server
         try:
@@ -88,7 +90,7 @@ class Baseline:
         self.save()
 
     def record(self, stamps: dict[Key, int]) -> None:
-        """Record the stamps (versions) of the catalog's directives and users."""
+        """Record the stamps (versions) of the directives and users in the sentinels' catalog."""
         if stamps != self._stamps:
             self._stamps = stamps
             self._is_dirty = True
@@ -101,7 +103,7 @@ class Baseline:
         self.save()
 
     def save(self) -> None:
-        """Write the stamps and checksums to the file if they have changed."""
+        """Write the stamps (versions) and checksums to the file if they have changed."""
         if not self._is_dirty:
             return
         self._is_dirty = False

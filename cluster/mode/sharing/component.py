@@ -49,7 +49,7 @@ class Sharing(TaskComponent):
         self._changes = changes
         self._transactions = transactions
         self._proposer = int(server.run_id, 16) % (1 << PROPOSER_BITS)
-        self._last_ms = 0  # the time in this node's latest stamp
+        self._last_ms = 0  # the time in the latest stamp (version) that this node has made
         self._is_behind = False  # whether a callback in `followers` has work left
         self._uncommitted: set[Proposal] = set()
         self._has_warned = False
@@ -60,7 +60,7 @@ class Sharing(TaskComponent):
 
     @property
     def scope(self) -> str:
-        """What this node shares through the catalog: NOTHING, NO_PASSWORDS or EVERYTHING."""
+        """What this node shares via the sentinels' catalog: NOTHING, NO_PASSWORDS or EVERYTHING."""
         catalog = self._cluster.machine.catalog
         if not (catalog.is_enabled and catalog.is_binding and self.is_trusted):
             return NOTHING
@@ -72,7 +72,7 @@ class Sharing(TaskComponent):
 
     @property
     def is_trusted(self) -> bool:
-        """Whether the catalog is at least as well protected as this node.
+        """Whether the sentinels' catalog is at least as well protected as this node.
 
         This matters because anyone who can write to the catalog can create users.
         """
@@ -81,7 +81,7 @@ class Sharing(TaskComponent):
 
     @property
     def is_pending(self) -> bool:
-        """Whether this node has changes that the catalog lacks, or the other way round."""
+        """Whether this node has changes that the sentinels' catalog lacks, or vice versa."""
         self.review()
         return self._is_behind or bool(self.definitions.proposals)
 
@@ -91,7 +91,7 @@ class Sharing(TaskComponent):
         is_master = self._cluster.state.myself.is_master and not self._server.loading
         return is_master and self._transactions.may_log()
 
-    # Applying the catalog's definitions.
+    # Applying the catalog's definitions (directives, users, libraries and module metadata).
 
     def tick(self, now_ns: int) -> None:
         self.review()
@@ -126,7 +126,8 @@ class Sharing(TaskComponent):
     def prepare(self, session: Session, argv: list[bytes], growth: int) -> bool:
         """Return True if a router's change may run now. Otherwise postpone it and return False.
 
-        ``growth`` is how many bytes the change adds to the catalog. Raises ReplyError.
+        ``growth`` is how many bytes the change adds to the sentinels' catalog of shared settings.
+        Raises ReplyError.
         """
         self.check_room(growth)
         if self._changes.prepare(session):
@@ -136,7 +137,7 @@ class Sharing(TaskComponent):
         return False
 
     def check_room(self, size: int) -> None:
-        """Raise ReplyError unless the catalog's definitions have room for ``size`` more bytes."""
+        """Raise ReplyError unless the sentinels' catalog has room for ``size`` more bytes."""
         if size > 0 and self.definitions.size + size > MAX_DEFINITION_BYTES:
             raise ReplyError(refusals.CATALOG_IS_FULL)
 
@@ -154,7 +155,10 @@ class Sharing(TaskComponent):
         return stamp % (1 << PROPOSER_BITS) == self._proposer
 
     def propose(self, proposals: Sequence[Proposal]) -> None:
-        """Propose changes to the catalog. They stay in ``definitions.proposals`` until decided."""
+        """Propose changes to the sentinels' catalog.
+
+        They stay in ``definitions.proposals`` until the sentinels have decided on them.
+        """
         self.definitions.propose(proposals)
         self._cluster.settle()
 

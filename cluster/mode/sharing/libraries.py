@@ -36,11 +36,11 @@ if TYPE_CHECKING:
 LOG_NAME: Final = b"sentrio-libraries"
 
 # The states of a library.
-ADOPTED: Final = "adopted"  # this version has reached the catalog
-CHANGED: Final = "changed"  # its code must still be proposed to the catalog
-WITHDRAWN: Final = "withdrawn"  # it must still be removed from the catalog
+ADOPTED: Final = "adopted"  # this version has reached the sentinels' catalog
+CHANGED: Final = "changed"  # its code must still be proposed to the sentinels' catalog
+WITHDRAWN: Final = "withdrawn"  # it must still be removed from the sentinels' catalog
 
-States = dict[bytes, tuple[int, str]]  # the stamp and the state, by the library's name
+States = dict[bytes, tuple[int, str]]  # the stamp (version) and the state, by the library's name
 
 
 class SharedLibraries(Component):
@@ -60,7 +60,7 @@ class SharedLibraries(Component):
         # code, so this node's limits must not refuse it.
         self._session.from_master = True
         self._states: States = {}
-        self._reviewed = -1  # the version of the definitions with which all states agree
+        self._reviewed = -1  # the version of `Sharing.definitions` with which all states agree
         self._sharing.followers.append(self._follow)
         self.engine.keyspace.logged_states[LOG_NAME] = self
 
@@ -90,7 +90,7 @@ class SharedLibraries(Component):
         ctx: Session,
         argv: list[bytes],
     ) -> Reply:
-        """Run a FUNCTION command's original handler, and log the changes for the catalog."""
+        """Run FUNCTION's original handler, and log the changes for the sentinels' catalog."""
         sharing = self._sharing
         if ctx.is_replaying or not self._state.myself.slot_count:
             return handler(ctx, argv)
@@ -125,7 +125,7 @@ class SharedLibraries(Component):
             if state != ADOPTED
         ]
 
-    # Applying the catalog's libraries.
+    # Applying the function libraries in the sentinels' catalog.
 
     def _follow(self) -> bool:
         sharing = self._sharing
@@ -143,7 +143,10 @@ class SharedLibraries(Component):
         return True
 
     def _merge(self, entries: dict[bytes, Definition]) -> States:
-        """Return the states of the catalog's libraries, merged with newer local changes."""
+        """Return the states of the catalog's libraries, merged with newer local changes.
+
+        ``entries`` are the function libraries that the sentinels store in the cluster's catalog.
+        """
         states = {name: (entry.stamp, ADOPTED) for name, entry in entries.items()}
         for name, (stamp, state) in self._states.items():
             is_later = name in entries and stamp > entries[name].stamp
@@ -152,7 +155,10 @@ class SharedLibraries(Component):
         return states
 
     def _adopt(self, states: States, entries: dict[bytes, Definition]) -> None:
-        """Load or delete libraries as the catalog says, and log that atomically with ``states``."""
+        """Load or delete libraries as the catalog says, and log that atomically with ``states``.
+
+        ``entries`` are the function libraries that the sentinels store in the cluster's catalog.
+        """
         present = self._list_code()
         outdated = [
             name
@@ -212,7 +218,7 @@ class SharedLibraries(Component):
 
 
 def _measure_growth(command: Command, argv: list[bytes]) -> int:
-    """Return roughly how many bytes a request adds to the catalog."""
+    """Return roughly how many bytes a request adds to the sentinels' catalog."""
     if command.name == b"function|restore":
         # Ignore an invalid payload here. FUNCTION RESTORE reports the error when it runs.
         with contextlib.suppress(DumpError, RdbError):

@@ -12,16 +12,17 @@ from sentrio.node.acl.users import DEFAULT
 from sentrio.node.config.syntax import decode
 from sentrio.node.engine.command import Command
 
-# What a node shares through the catalog, as `cluster_catalog_sharing` in CLUSTER INFO shows it.
+# What a node shares through the sentinels' catalog, as `cluster_catalog_sharing` in CLUSTER INFO
+# shows it.
 NOTHING: Final = "no"
 # Everything except passwords is shared. This applies if a sentinel requires no password, so that
-# anyone can read the catalog.
+# anyone can read the catalog, in which the sentinels store the shared settings.
 NO_PASSWORDS: Final = "no-passwords"
 EVERYTHING: Final = "yes"
 
 # Prefixes of the directives that are never shared. They name a node's own addresses, files or
-# location, or the node needs them before it has the catalog: to reach the sentinels, or to load the
-# right data file.
+# location, or the node needs them before it has the sentinels' catalog of shared settings: to reach
+# the sentinels, or to load the right data file.
 NODE_DIRECTIVES: Final = (
     *("availability-zone", "bind", "cluster-announce-", "dbfilename", "dir", "metrics-", "port"),
     *("replica-announce-", "tls-", "sync-replication", "sync-sentinel", "appendonly"),

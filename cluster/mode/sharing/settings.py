@@ -45,8 +45,8 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
     from sentrio.node.services.access.commands import AccessControl
 
-# A function that returns the new contents of the catalog entries that a successful request has
-# changed. A content of None removes the entry.
+# A function that returns the new contents of the entries in the sentinels' catalog that a
+# successful request has changed. A content of None removes the entry.
 ChangeRecorder = Callable[[list[bytes]], dict[Key, bytes | None]]
 
 CATCHING_UP: Final = Error(b"LOADING Redis is loading the dataset: the cluster's users come first")
@@ -75,7 +75,7 @@ class SharedSettings(Component):
         self._scrub = scrub
         # The stamps (version numbers) of the catalog entries that need not be applied again.
         self._stamps: dict[Key, int] = {}
-        self._reviewed = -1  # the version of the definitions that has been applied
+        self._reviewed = -1  # the version of `Sharing.definitions` that has been applied
         self._refusing_until_ns = 0
         self._sharing.followers.append(self._follow)
         server.shutdown_hooks.append(lambda _: self._baseline.save())
@@ -98,8 +98,8 @@ class SharedSettings(Component):
         self._stamps = self._baseline.load()
         self._baseline.add_to(self._scrub)
         # If the default user's password was edited in this node's own configuration, remove the
-        # password's entries from the catalog. Otherwise a node that joins later would get the old
-        # password from the catalog.
+        # password's entries from the sentinels' catalog. Otherwise a node that joins later would
+        # get the old password from the catalog.
         self._removals = [
             Proposal(key, stamp, None, stamp)
             for key, stamp in self._stamps.items()
@@ -131,7 +131,7 @@ class SharedSettings(Component):
         ctx: Session,
         argv: list[bytes],
     ) -> Reply:
-        """Run a command's original handler, and propose a router's change to the catalog."""
+        """Run the original handler, and propose a router's change to the sentinels' catalog."""
         sharing = self._sharing
         scope = sharing.scope if ctx.is_proxy else NOTHING
         is_awaited = is_shared(command, argv, scope)
@@ -145,7 +145,7 @@ class SharedSettings(Component):
         if not changes:
             return reply
         # The result of an ACL change depends on the user's previous rules, so it is proposed as a
-        # compare-and-set on the user's catalog entry.
+        # compare-and-set on the user's entry in the sentinels' catalog.
         is_relative = is_awaited and command.name in USER_CHANGES
         proposals = []
         for key, content in changes.items():
@@ -159,7 +159,7 @@ class SharedSettings(Component):
         return self._changes.await_outcome(ctx, argv, outcome, reply)
 
     def _measure_growth(self, command: Command, argv: list[bytes]) -> int:
-        """Return roughly how many bytes a request adds to the catalog."""
+        """Return roughly how many bytes a request adds to the sentinels' catalog."""
         words = argv[2:]
         if command.name == b"acl|deluser":
             words = [name for name in words if name not in self.engine.users.named]
@@ -168,8 +168,8 @@ class SharedSettings(Component):
     def _restrict(self, changes: dict[Key, bytes | None], scope: str) -> dict[Key, bytes | None]:
         """Filter changes down to the settings that are shared in ``scope``.
 
-        If the catalog has an entry for a setting that is not shared, the entry is removed.
-        Otherwise a restart would restore the old value.
+        If the sentinels' catalog has an entry for a setting that is not shared, the entry is
+        removed. Otherwise a restart would restore the old value.
         """
         restricted: dict[Key, bytes | None] = {}
         for key, content in changes.items():
@@ -210,11 +210,14 @@ class SharedSettings(Component):
         return {}
 
     def _record_acl_load(self, argv: list[bytes]) -> dict[Key, bytes | None]:
-        """Remove all users from the catalog after ACL LOAD, so each node's own file applies."""
+        """Remove all users from the sentinels' catalog, so each node's own ACL file applies.
+
+        Called after ACL LOAD.
+        """
         self._baseline.note_saved(USER)
         return dict.fromkeys(self._sharing.definitions.select(USER))
 
-    # Applying the catalog's directives and users.
+    # Applying the directives and users in the sentinels' catalog.
 
     def _follow(self) -> bool:
         definitions = self._sharing.definitions
@@ -252,7 +255,7 @@ class SharedSettings(Component):
         return self._stamps.get(key) == entry.stamp
 
     def _apply(self, key: Key, entry: Definition) -> str:
-        """Apply a catalog entry. Return the error message if that fails, and otherwise ""."""
+        """Apply a directive or user from the sentinels' catalog. Return any error's text, or ""."""
         fault = ""
         try:
             if key[0] == DIRECTIVE:
@@ -280,7 +283,8 @@ class SharedSettings(Component):
         elif known is not None and known is not users.default:
             self._access.remove(known)
 
-    # After a start, the configured users may be outdated until the catalog has been applied.
+    # After a start, the configured users may be outdated until the sentinels' catalog has been
+    # applied.
 
     def _revoke_logins(self, before: dict[bytes, bytes]) -> None:
         """Disconnect the clients whose user's rules differ from those in ``before``."""

@@ -131,7 +131,7 @@ class ShardTransactions(TaskComponent):
         elif participant.is_active and not is_master:
             participant.end()
 
-    # Requests from coordinators and other participants.
+    # Requests from the transactions' coordinators, and from their other shards.
 
     def receive(self, link: Session, request: TransactionRequest, obstacle: bytes) -> bytes:
         """Return the encoded reply to a coordinator's request. Raises ValueError or IndexError.
@@ -155,7 +155,8 @@ class ShardTransactions(TaskComponent):
         time = 0
         if part is not None:
             time = part.time
-            # The time spent on the steps does not count as the coordinator's silence.
+            # The time spent on the request's operations does not count as the coordinator's
+            # silence.
             part.heard = self._now()
         lsn = self.participant.dependencies.latest
         return encode_response(status, self.participant.token, time, lsn, replies)
@@ -248,7 +249,8 @@ class ShardTransactions(TaskComponent):
     def idle_time(self) -> float:
         return 0.0 if self._is_guarding else MAX_IDLE_SECONDS
 
-    # The driver interface, which the participant calls.
+    # The driver interface, which :class:`Participant` (this node's side of the commit protocol)
+    # calls.
 
     def may_lock(self, locks: Locks) -> bool:
         cluster = self._cluster

@@ -54,8 +54,9 @@ class GatheredCommands:
         self._transfers = transfers
         self._data_groups = data_groups
         self._scratch: ScratchEngine | None = None  # created on demand; most nodes never need it
-        # The values that the scratch engine uses without copying them: database, key, value, and
-        # the value's `accounted` memory, which is restored afterwards.
+        # The values that the scratch engine (a private engine for commands on copies of keys) uses
+        # without copying them: database, key, value, and the value's `accounted` memory, which is
+        # restored afterwards.
         self._lent: list[tuple[int, bytes, Collection, int]] = []
 
     def _get_scratch(self) -> ScratchEngine:
@@ -224,7 +225,7 @@ class GatheredCommands:
         return scratch.run(session, command, argv)
 
     def _bring(self, db: Database, key: bytes, scratch: ScratchEngine, may_change: bool) -> None:
-        """Put one of this shard's keys into the scratch engine."""
+        """Put one of this shard's keys into the private engine ``scratch``."""
         value = db.peek(key)
         if value is not None:
             target = scratch.keyspace.databases[db.index]
@@ -234,7 +235,10 @@ class GatheredCommands:
     def _lend(
         self, db: Database, key: bytes, value: Value, deadline: int, may_change: bool
     ) -> None:
-        """Put a value into the scratch engine. Large values that are only read are not copied."""
+        """Put a value into ``db``, a database of the private :class:`ScratchEngine`.
+
+        Large values that are only read are not copied.
+        """
         is_large = isinstance(value, ModuleValue) or (
             isinstance(value, Collection) and len(value) > MAX_COPIED_ELEMENTS
         )

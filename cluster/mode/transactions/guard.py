@@ -78,7 +78,8 @@ class LockGuard:
         """Postpone or refuse a request that conflicts with a lock."""
         if len(argv) == FIRST_STEP and command.name == b"cluster|transaction_ro":
             # RELEASE tells the node to release a transaction's locks, and is never resent. Record
-            # it now, because a later guard may refuse the request, for example with BUSY.
+            # it now, because a later pre-command check may refuse the request, for example with
+            # BUSY.
             if argv[ENDING_INDEX] == RELEASE:
                 self._participant.note_release(argv[2])
         if self._participant.parts or self._participant.outcomes or self._locks.is_closed:

@@ -31,7 +31,7 @@ UNCOUNTED_COMMANDS: Final = (b"select", b"publish", b"spublish")
 
 
 def changes_all_keys(part: TransactionPart) -> bool:
-    """Return whether a transaction's part contains a FLUSHALL, FLUSHDB or SWAPDB."""
+    """Return whether a shard's part of a transaction contains a FLUSHALL, FLUSHDB or SWAPDB."""
     # A change is three header words followed by a command, and the GLOBAL_COMMANDS have at most
     # three words. Checking the length first skips longer changes cheaply.
     return any(len(each) <= 6 and each[3].lower() in GLOBAL_COMMANDS for each in part.changes)

@@ -189,8 +189,8 @@ class ScratchEngine(KeyspaceObserver):
             elif argv[0] not in (b"MULTI", b"EXEC"):
                 command = self._engine.table.find(argv)
                 if type(command) is Command and command.spec.group == "stream":
-                    # Observers are not notified when a consumer group changes, so detect that from
-                    # the log.
+                    # Keyspace observers are not notified when a consumer group changes, so detect
+                    # that from the log.
                     for at in command.key_positions(argv):
                         self.changed[db, argv[at]] = None
 

@@ -68,7 +68,8 @@ from sentrio.node.services.clients.connection import WRONG_PASSWORD
 
 LOG_NAME: Final = b"sentrio-transactions"
 
-# The limit for all replies to one request. The connection's own limit applies to each step.
+# The limit for all replies to one request. The connection's own limit applies to each operation
+# (step) in the request.
 MAX_REPLY_BYTES: Final = 1 << 30
 MAX_LOGINS: Final = 1_000  # the size of the cache of verified logins
 NO_DATABASE: Final = b"ERR DB index is out of range"
@@ -105,7 +106,7 @@ class Workspace:
         self._logins: dict[tuple[bytes, bytes], User] = {}
 
     def use_link(self, link: Session | None) -> None:
-        """Set the coordinator's connection, if there is one, for the next steps or changes."""
+        """Set the coordinator's connection, if any, for a transaction's next steps or changes."""
         self._link = link
         self._has_child = False
         limit = 0 if link is None else self._engine.output_limits.find_reply_limit(link)
@@ -118,7 +119,10 @@ class Workspace:
     def execute(
         self, part: TransactionPart, steps: list[tuple[bytes, list[bytes]]], replies: list[bytes]
     ) -> None:
-        """Execute steps, and append their replies. Raises StepRefused, ValueError or IndexError."""
+        """Execute a transaction's operations (steps), and append their replies.
+
+        Raises StepRefused, ValueError or IndexError.
+        """
         keyspace = self._engine.keyspace
         now = keyspace.now
         keyspace.now = part.time
@@ -307,7 +311,7 @@ class Workspace:
         """
         session = self._session
         first = STAGE_SYNC if self._allows_oom else STAGE_MEMORY
-        session.running = command  # this keeps guards from postponing the command
+        session.running = command  # this keeps pre-command checks from postponing the command
         refusal = self._engine.guards.ask(first, STAGE_REPLICA, session, command, argv)
         session.running = None
         if self._allows_oom and command.flags & commands.DENYOOM:

@@ -158,8 +158,8 @@ async def _enter(
 ) -> tuple[ConsoleSettings, DeploymentObserver]:
     """Connect to the entry server, retrying for up to ``wait`` seconds.
 
-    Return the settings with the network and login that worked, and an observer. Raises Refused,
-    Unreachable.
+    Return the settings with the network and login that worked, and a :class:`DeploymentObserver`,
+    which polls the servers. Raises Refused, Unreachable.
     """
     deadline = trio.current_time() + wait
     while True:
@@ -177,9 +177,11 @@ async def _enter(
 async def _enter_local(
     settings: ConsoleSettings, folder: Path, processes: SupervisedProcesses
 ) -> tuple[ConsoleSettings, DeploymentObserver]:
-    """Return the settings and an observer for the `sentrio up` cluster in ``folder``.
+    """Return the settings and a :class:`DeploymentObserver` for the cluster in ``folder``.
 
     Raises Refused.
+
+    The cluster is one that `sentrio up` runs. Raises Refused.
     """
     require_cluster(folder)
     plan = ClusterPlan(**await ask(folder, "options"))

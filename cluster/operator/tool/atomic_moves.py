@@ -341,5 +341,5 @@ async def _cancel_if_stuck(pool: NodePool, member: Member, job: SlotJob) -> bool
 
 
 def describe_job(job: SlotJob) -> str:
-    """Describe a job in a sentence without the final period."""
+    """Describe a slot migration job in a sentence without the final period."""
     return f"{job.source[:8]} is moving {len(job.slots)} slots to {job.target[:8]}"

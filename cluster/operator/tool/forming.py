@@ -349,10 +349,10 @@ class _Formation:
         display.good(f"The cluster has {len(masters)} shards")
 
     def _is_replaced(self, line: NodeLine) -> bool:
-        """Return whether a different node now answers at this member's address."""
+        """Return whether a different node now answers at this cluster node's address."""
         if line.id in self._listed:
             return False
-        # Nodes set `noaddr` on a member when they find a different node at its address.
+        # Nodes set `noaddr` on a known node when they find a different node at its address.
         return "noaddr" in line.flags or any(_is_at(line, each) for each in self._addresses)
 
     async def _place(self, topology: Topology) -> list[PlacedNode]:

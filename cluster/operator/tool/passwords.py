@@ -384,7 +384,7 @@ class _Rotation:
         shared = {(row[0], row[1]) for row in await node.call("CLUSTER", "SETTINGS")}
         # Set `requirepass` only when retiring, because setting it removes all other passwords.
         names = ["masterauth", *(["requirepass"] if self._request.is_retiring else [])]
-        # Act as a router, since only a router's changes are stored in the catalog.
+        # Act as a router, since only a router's changes are stored in the sentinels' catalog.
         await node.call("HELLO", 2, "PROXY")
         for name in names:
             if (b"directive", name.encode()) in shared:

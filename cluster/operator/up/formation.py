@@ -72,7 +72,7 @@ def _has_masters(topology: Topology) -> bool:
 async def reconcile(
     pool: NodePool, plan: ClusterPlan, folder: Path, log: Callable[[str], None], prune: bool = False
 ) -> None:
-    """Run `sentrio cluster form` for the plan's nodes. Raises ToolError, Unreachable."""
+    """Run `sentrio cluster form` for the nodes in ``plan``. Raises ToolError, Unreachable."""
     request = forming.FormRequest(plan.addresses, plan.replicas, folder, prune)
     await forming.form(pool, request, MoveOptions(), EventDisplay(log))
 

@@ -60,11 +60,11 @@ from sentrio.node.protocol.slots import key_slot
 
 # How long an attempt waits for a lock before it releases the locks that it holds.
 MAX_LOCK_WAIT_NS: Final = 2_000_000_000
-# The lock timeout for a batch of several jobs, as a multiple of the measured round-trip time. It
-# amounts to at least 200 ms.
+# The lock timeout for a batch of several jobs (requests that run as one transaction), as a multiple
+# of the measured round-trip time. It amounts to at least 200 ms.
 MAX_SHARED_LOCK_WAIT_ROUND_TRIPS: Final = 400
-# A job that meets lock conflicts is retried for at least this long, even if `router-timeout` is
-# shorter.
+# A job (a client's request) that meets lock conflicts is retried for at least this long, even if
+# `router-timeout` is shorter.
 MIN_CONFLICT_TIMEOUT_NS: Final = 5_000_000_000
 MAX_IMMEDIATE_RETRIES: Final = 3
 # After this many lock conflicts, a batch of several jobs is given up, and its jobs start again
@@ -77,7 +77,7 @@ MAX_CONFLICTS: Final = 8
 MAX_PLANNING_ROUND_TRIPS: Final = 20  # amounts to at least 10 ms
 MAX_PLANNING_NS: Final = MAX_LOCK_WAIT_NS // 4
 HEARTBEAT_AGE_NS: Final = 100_000_000  # an attempt older than this sends heartbeats to its nodes
-# The interval between keep-alive requests. Without them, a node that gets no steps for a while
+# The interval between keep-alive requests. Without them, a node that gets no operations for a while
 # would time out its part of the transaction.
 KEEP_ALIVE_NS: Final = 300_000_000
 INTERNAL_ERROR: Final = encode_error(refusals.COORDINATOR_FAILED)
@@ -102,7 +102,7 @@ class BatchDriver:
         raise NotImplementedError
 
     def end(self, batch: TransactionBatch, unexecuted: list[Job]) -> None:
-        """Note that a batch has ended. ``unexecuted`` lists its jobs that have no reply."""
+        """Note that a batch has ended. ``unexecuted`` lists its requests that have no reply."""
         raise NotImplementedError
 
 
@@ -132,8 +132,8 @@ class TransactionBatch:
         self._pool = jobs[0].client.pool
         self._pool.ref_count += 1
         self._commits: list[Request] = []  # messages of the attempt that may have changed something
-        # If set, each job's plan ends before the next one starts, instead of being interleaved with
-        # it.
+        # If set, each job's plan (the generator that executes its request) ends before the next one
+        # starts, instead of being interleaved with it.
         self._is_serial = not self.is_shared
         self._may_speculate = True
         self._planned = 0  # the number of jobs whose plans this attempt has started
@@ -189,7 +189,8 @@ class TransactionBatch:
         self._pool.ref_count -= 1
         if self._pool.close_requested:
             self._dispatcher.close_pool(self._pool)
-        # Break the reference cycles: the attempt and the receivers refer back to this batch.
+        # Break the reference cycles: the `Coordinator` and the requests' reply handlers refer back
+        # to this batch.
         self.attempt = None
         for request in self._commits:
             request.receiver = None
@@ -237,8 +238,8 @@ class TransactionBatch:
             self._commits.clear()
             if isinstance(failure, StepRefused):
                 if failure.wire == RUNAWAY_REQUEST:
-                    # One of the jobs has hung a master. Fail all started jobs, because if they were
-                    # retried alone, the job at fault would hang the next master too.
+                    # One of the jobs (requests) has hung a master. Fail all started jobs, because
+                    # if they were retried alone, the job at fault would hang the next master too.
                     self._replies = [failure.wire] * max(self._planned, 1)
                 else:
                     self._replies = [] if self.is_shared else [failure.wire]
@@ -338,7 +339,7 @@ class TransactionBatch:
         return any(job.is_cancelled for job in self.jobs)
 
     def _check_retry(self, job: Job, failure: AttemptFailed) -> bytes:
-        """Return the error that ends a single job after a failed attempt, or b"" to retry."""
+        """Return the error that ends a single request after a failed attempt, or b"" to retry."""
         dispatcher = self._dispatcher
         client = job.client
         waited_ns = dispatcher.engine.ended_ns - self.created_ns

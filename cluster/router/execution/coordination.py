@@ -28,7 +28,8 @@ from sentrio.cluster.router.upstream.request import Callback, Request
 from sentrio.node.engine.command import FAST, MAY_REPLICATE, READONLY, Command
 
 MAX_JOBS: Final = 1_024  # the limit for one batch
-# The limit for the arguments of all jobs in a batch. The last job may exceed the limit.
+# The limit for the arguments of all jobs (requests) in a batch, which runs as one transaction. The
+# last job may exceed the limit.
 MAX_BATCH_BYTES: Final = 512 * 1024
 MAX_DELAY_NS: Final = 20_000_000  # how long a running batch may delay the next batch
 MAX_HOLD_NS: Final = 2_000_000_000  # how long a batch may hold back jobs that need its locks
@@ -61,8 +62,8 @@ class Coordination(BatchDriver):
         self.batches: dict[TransactionBatch, None] = {}
         self.executed = self.committed = 0
         self._planner = planner
-        # The jobs for the next batches. None of them has to wait for an earlier request of its
-        # client.
+        # The jobs (requests) for the next batches. None of them has to wait for an earlier request
+        # of its client.
         self._queue: deque[Job] = deque()
         # A counter for each script (`identify_script`) whose interleaved run did not match a serial
         # order. Each such violation raises the counter, and each run lowers it. While the counter
@@ -74,7 +75,7 @@ class Coordination(BatchDriver):
         dispatcher.distribute = self._distribute
 
     def count_jobs(self) -> int:
-        """Return how many jobs are running or queued."""
+        """Return how many requests (jobs) are running or queued."""
         return len(self._queue) + sum([len(each.jobs + each.held_back) for each in self.batches])
 
     def submit(
@@ -83,7 +84,10 @@ class Coordination(BatchDriver):
         make_plan: Callable[[Execution], Plan],
         on_end: Callable[[bytes], None],
     ) -> Job:
-        """Execute a plan for a blocked client, and call ``on_end`` with the encoded reply."""
+        """Execute a plan for a blocked client, and call ``on_end`` with the encoded reply.
+
+        A plan is a generator that executes a request as operations at the shards.
+        """
         request = self.dispatcher.make([], client.home_slot, False, client)
         request.receiver = Callback(on_end)
         request.is_distributed = request.may_share = True
@@ -164,8 +168,8 @@ class Coordination(BatchDriver):
                 return
             jobs = self._take_jobs()
             if len(jobs) == 1 and not jobs[0].request.is_distributed:
-                # No other job has joined this request, so sending it straight to its node is faster
-                # than a transaction.
+                # No other request has joined this one in the batch, so sending it straight to its
+                # node is faster than a transaction.
                 jobs[0].request.may_share = False
                 jobs[0].client.proceed(jobs[0].request)
             elif jobs:

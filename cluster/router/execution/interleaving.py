@@ -19,8 +19,8 @@ from sentrio.cluster.machine.transactions.steps import Finish, Plan, Rounds, rep
 from sentrio.cluster.machine.transactions.turns import Turns
 from sentrio.cluster.router.execution.job import Job
 
-# The limit for the plans that wait for replies at the same time. Each waiting script occupies an
-# interpreter.
+# The limit for the plans (generators that each execute one request) that wait for replies at the
+# same time. Each waiting script occupies an interpreter.
 MAX_WAITING: Final = 16
 
 
@@ -45,7 +45,7 @@ class RunningPlan:
         self.finish: Finish = _NO_REPLY
 
     def enter(self, attempt: Coordinator) -> Plan:
-        """Load this plan's state into the attempt, and return the plan's generator."""
+        """Load this request's state into the coordinator ``attempt``, and return its generator."""
         job = self.job
         attempt.context = self.context
         attempt.home_slot = self.home_slot
@@ -77,7 +77,7 @@ class Interleaving:
         attempt.collects_steps = True
 
     def must_wait(self, job: Job) -> bool:
-        """Return whether ``job`` cannot start until the plans that await replies have advanced."""
+        """Return whether ``job`` must wait until the requests that await replies have advanced."""
         if len(self.waiting) >= MAX_WAITING:
             return True
         for running in self.waiting:
@@ -90,11 +90,12 @@ class Interleaving:
     def start(self, running: RunningPlan) -> Rounds:
         """Run a plan until it needs a reply.
 
-        Raises OutOfTurn if the result could differ from running the plans one after the other.
+        A plan is a generator that executes one request. Raises OutOfTurn if the result could differ
+        from running the plans one after the other.
         """
         attempt = self._attempt
         if not self.waiting:
-            attempt.turns = None  # without earlier plans, the order needs no checking
+            attempt.turns = None  # without earlier requests, the order needs no checking
         elif attempt.turns is None:
             attempt.turns = Turns()
         self.waiting.append(running)
@@ -104,6 +105,8 @@ class Interleaving:
         """Send the waiting plans' steps, and resume the plans with the replies.
 
         Exceptions from the plans and from the attempt propagate.
+
+        A plan is a generator that executes one request as steps (operations) at the shards.
         """
         yield from self._attempt.send_collected()
         yield from self._resume(self.waiting)
@@ -114,7 +117,7 @@ class Interleaving:
             yield from self.advance()
 
     def close(self) -> None:
-        """End the waiting plans, because the attempt has failed."""
+        """Close the waiting requests' generators, because the transaction's attempt has failed."""
         for running in self.waiting:
             assert running.plan is not None
             running.plan.close()

@@ -29,7 +29,7 @@ class Linger:
 
     def __init__(self, hub: Hub) -> None:
         self._hub = hub
-        self._queued = 0  # jobs that were in the queue when the last batch ended
+        self._queued = 0  # requests that were in the queue when the last batch ended
         self._clients = 0  # how many clients the last batch had; 0 if the next starts at once
         self._until_ns = 0
         self._is_waiting = False
@@ -48,7 +48,7 @@ class Linger:
             self._until_ns = now_ns + min(now_ns - began_ns, MAX_LINGER_NS)
 
     def must_wait(self, queued: int, now_ns: int) -> bool:
-        """Return whether to wait for more jobs.
+        """Return whether to wait for more requests to join the next batch.
 
         If so, the event loop soon flushes the dispatcher again, and this check is repeated.
         """

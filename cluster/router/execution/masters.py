@@ -50,7 +50,7 @@ class Masters(CoordinatorDriver):
         self.pool = dispatcher.open_pool(Identity(b"", b"", 3, 0), on_loss=self._fail_waits)
         self.tokens: dict[object, bytes] = {}
         self.round_trip_ns = MIN_ROUND_TRIP_NS
-        self._waits: dict[bytes, _LockWait] = {}  # by the ID of the attempt
+        self._waits: dict[bytes, _LockWait] = {}  # by the ID of the transaction's attempt
         self._forgotten: dict[UpstreamNode, list[bytes]] = {}
         self._secret = b"%024x" % dispatcher.engine.keyspace.random.getrandbits(96)
         self._serial = 0
@@ -92,7 +92,7 @@ class Masters(CoordinatorDriver):
             self.post(node, FORGET + self._forgotten.pop(node), None)
 
     def post(self, node: object, argv: list[bytes], receiver: Receiver | None) -> None:
-        """Send a request to a node once. If that fails, the receiver gets an error."""
+        """Send a request to a node once. If that fails, ``receiver`` gets an error."""
         assert isinstance(node, UpstreamNode)
         request = self.dispatcher.make(argv, 0, True)
         request.pinned = True

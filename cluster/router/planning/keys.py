@@ -34,14 +34,14 @@ def find_error(steps: list[Step]) -> bytes:
 
 
 def merge_replies(steps: list[Step], merge: Merge) -> Finish:
-    """Return a function that returns the steps' first error, or else their merged reply."""
+    """Return a function that returns the operations' first error, or else their merged reply."""
     return lambda: find_error(steps) or merge([step.reply for step in steps])
 
 
 def divide(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Finish:
-    """Split a multi-key write by slot, or a read by shard, and defer one step for each part.
+    """Split a multi-key write by slot, or a read by shard, and defer each part's operation.
 
     Return a function that merges the parts' replies into the command's reply.
     """

@@ -19,7 +19,8 @@ from sentrio.cluster.router.upstream.errors import SKIPPED
 from sentrio.node.engine.command import Command
 from sentrio.node.protocol.channels import EVENT_CHANNELS
 
-# Merges the encoded replies of all parts, none of which is an error.
+# Merges the encoded replies to a request that was sent to several nodes. None of the replies is an
+# error.
 Merge = Callable[[list[bytes]], bytes]
 # Requests, each with the slot whose owner executes it.
 Parts = list[tuple[int, list[bytes]]]

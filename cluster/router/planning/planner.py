@@ -131,8 +131,8 @@ class Planner:
         if command.flags & commands.MODULE and command.flags & commands.TOUCHES_ARBITRARY_KEYS:
             return (yield from gathering.plan_undeclared(execution, command, argv))
         if command.name == b"scan" or command.name in FLUSHES or command.name in LISTINGS:
-            # Steps are addressed by slot, so they cannot reach a master that is still importing its
-            # first slot.
+            # A transaction's operations (steps) are addressed by slot, so they cannot reach a
+            # master that is still importing its first slot.
             if self._dispatcher.list_importers():
                 raise AttemptFailed(False)
         if command.name in SCANS:
@@ -153,8 +153,8 @@ class Planner:
             return _defer(execution, command, argv, slot)
         context = execution.context
         if command.flags & commands.WRITE and not command.flags & commands.DENYOOM:
-            # The command is allowed when memory is full, so its steps must be, too. An example is
-            # the SADD step of SMOVE.
+            # The command is allowed when memory is full, so the operations (steps) into which it is
+            # split must be, too. An example is the SADD step of SMOVE.
             execution.context = context.allow_oom()
         try:
             return (yield from _plan_slots(execution, command, argv, positions))
@@ -249,7 +249,7 @@ def _defer(execution: Execution, command: Command, argv: list[bytes], slot: int)
 def _plan_slots(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Plan:
-    """Return the plan of a command whose keys are in several slots."""
+    """Return the generator that executes a command whose keys are in several slots."""
     end = positions[-1] + command.spec.keys[0].step
     if command.name in (b"mset", b"msetnx", b"msetex") and end > len(argv):
         check = execution.make(CHECK, argv, key_slot(argv[1]))

@@ -350,7 +350,7 @@ class ScriptPlans:
     ) -> Generator[Round, None, bytes]:
         """Plan a script's call, and return its predicted reply, or else wait for the real one.
 
-        Raises Mispredicted if a node refuses a step while predictions are in use.
+        Raises Mispredicted if a node refuses an operation while predictions are in use.
         """
         command, argv, action = call
         recorded = speculation.begin_call(
@@ -397,7 +397,8 @@ class ScriptPlans:
             yield from execution.run([permit])
             return permit.reply
         if execution.deferred and _is_first_write(execution, command) and not execution.is_shared:
-            # Run earlier steps first, so that a later refusal can only concern this call.
+            # Run the deferred operations of earlier calls first, so that a later refusal can only
+            # concern this call.
             yield from execution.run_deferred()
         is_alone = len(positions) == 1 and not execution.deferred
         try:
@@ -452,7 +453,7 @@ def _is_first_write(execution: Execution, command: Command) -> bool:
 
 
 def _make_admissions(execution: Execution, command: Command, argv: list[bytes]) -> list[Step]:
-    """Return steps that ask each shard affected by a first write whether it accepts writes."""
+    """Return operations that ask each shard of a script's first write whether it accepts writes."""
     slots = [key_slot(argv[at]) for at, is_changed in find_accesses(command, argv) if is_changed]
     shards = {execution.group(slot): slot for slot in slots or [execution.find_any_slot()]}
     name = command.name.split(b"|")
@@ -462,10 +463,11 @@ def _make_admissions(execution: Execution, command: Command, argv: list[bytes]) 
 def _check_call(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Generator[Round, None, bytes]:
-    """Check a call that may take several steps. Raises StepRefused if a node refuses it.
+    """Check a script's call that may take several operations (steps) at the shards.
 
-    Return the reply that the call would get if there were no data. The script may continue after a
-    refusal, so the refusal must come before any of the call's steps has run.
+    Raises StepRefused if a node refuses the call. Return the reply that the call would get if there
+    were no data. The script may continue after a refusal, so the refusal must come before any of
+    the call's steps has run.
     """
     slot = key_slot(argv[positions[0]]) if positions else execution.find_any_slot()
     check = execution.make(CHECK, argv, slot)

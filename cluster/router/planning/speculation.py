@@ -120,7 +120,7 @@ class Speculation:
         self._replayed = 0  # the total number of calls in all replays so far
         self._size = 0
         self._max_size = min(memory_limit // 2, MAX_RECORD_BYTES)
-        self._next_verification = FIRST_VERIFICATION  # in calls since the start of the run
+        self._next_verification = FIRST_VERIFICATION  # in calls since the start of the script's run
 
     def begin_call(
         self, name: bytes, argv: list[bytes], is_executed: bool, protocol: int

@@ -109,7 +109,7 @@ class Discovery:
         self._successors.search()
 
     def log_in(self, credentials: Credentials, default_password: str | None) -> None:
-        """Use new credentials for all probe connections from now on.
+        """Use new credentials for the router's own connections to the nodes (probes) from now on.
 
         ``default_password`` is the password of the nodes' default user, or None if the router does
         not keep one.

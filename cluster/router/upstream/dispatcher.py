@@ -540,7 +540,7 @@ class Dispatcher(PoolDriver):
             self.send(pool, request)
         elif wire == NEEDS_TRANSACTION:
             if request.batch is None and request.make_plan is None:
-                request.answer(wire)  # the receiver handles this refusal itself
+                request.answer(wire)  # `request.receiver` handles this refusal itself
             else:
                 request.is_distributed = True
                 self.send(pool, request)

@@ -54,7 +54,8 @@ class Recoveries:
         self._dispatcher = dispatcher
         self._wake = wake
         # Dedicated connections for CLUSTER COMPLETIONS FETCH, by login. On a shared connection, a
-        # FETCH could wait behind a request that in turn waits for the recovery.
+        # FETCH could wait behind a request that in turn waits for the replies that the FETCH is to
+        # recover.
         self._pools: dict[tuple[bytes, bytes], Pool] = {}
 
     def begin(self, upstream: Upstream, sent: list[tuple[int, Request]]) -> None:
@@ -127,7 +128,7 @@ class Recovery:
             self._end(None, {}, False)
             return
         if now_ns >= self._next_failure_ns:
-            # The wait counts towards each request's own timeout.
+            # The wait for the recorded replies counts towards each request's own timeout.
             self._next_failure_ns = now_ns + FAILURE_INTERVAL_NS
             held = [request for hold in self._holds.values() for request in hold.requests]
             for request in [*held, *self._refused, *(request for _, request in self._sent)]:
@@ -250,7 +251,7 @@ class Recovery:
             return None if is_refusal or request.is_ticket(wire) else wire
         if not may_write(self._dispatcher.engine.table, request):
             return None
-        # Even without a record for EXEC, some commands may have run, because a node that refuses
-        # MULTI executes the following commands one by one.
+        # Even without a recorded reply to EXEC, some commands may have run, because a node that
+        # refuses MULTI executes the following commands one by one.
         has_run = any(not records.get(index, b"-").startswith(b"-") for index in range(first, last))
         return UNCERTAIN if floor is None or first < floor or wire is not None or has_run else None

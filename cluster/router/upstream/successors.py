@@ -38,7 +38,7 @@ class Successors:
         self._dispatcher = dispatcher
         self._find_probe = find_probe
         self._start = start
-        # For each master in the last view: its CLUSTER NODES line, and its replicas.
+        # For each master in the last CLUSTER NODES reply: its CLUSTER NODES line, and its replicas.
         self._shards: dict[UpstreamNode, tuple[NodeLine, list[UpstreamNode]]] = {}
         # By former master: its successor, and the config epoch of the successor.
         self._found: dict[UpstreamNode, tuple[UpstreamNode, int]] = {}

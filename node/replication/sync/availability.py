@@ -132,8 +132,8 @@ class Availability:
             return None
         if state == SyncState.REPLICA:
             return self._guard_replica(session, command, argv, commands)
-        # The guard also checks each command of a running script, which can neither wait nor be
-        # stopped halfway.
+        # This check also runs before each command of a running script, which can neither wait nor
+        # be stopped halfway.
         is_in_script = session.caller is not None or session.running is not None
         if state == SyncState.READ_ONLY:
             if self.is_postponing and not is_in_script and not _only_read(commands):

@@ -135,9 +135,9 @@ class SyncReplication(Component):
         # When replies timed out waiting for the replicas, which makes this master refuse requests.
         # It is 0 if no reply has timed out, or if the writes have been committed since.
         self._stalled_at = 0
-        # The offset of the last write at `_stalled_at`. The stall ends when this offset is
-        # committed. Waiting for the current offset instead might never end, because published
-        # messages and expiry keep advancing it.
+        # The offset of the last write at `_stalled_at`. The stall, during which this master refuses
+        # requests, ends when this offset is committed. Waiting for the current offset instead might
+        # never end, because published messages and expiry keep advancing it.
         self._stalled_offset = 0
         self._state_since = 0
         self._logged_reason = ""  # why this master refuses requests, as last logged
@@ -171,8 +171,8 @@ class SyncReplication(Component):
     # Startup, configuration and shutdown.
 
     async def _load(self) -> None:
-        # This function must not await: the data are already loaded, and no guard would keep clients
-        # from reading them.
+        # This function must not await: the data are already loaded, and no pre-command check would
+        # keep clients from reading them.
         try:
             self._start_machine()
         except ConfigError as error:

@@ -31,7 +31,8 @@ MIN_STALL_MS: Final = 1_500
 STALL_MEMORY_MS: Final = 10_000
 DRAIN_TIMEOUT_MS: Final = 500  # how long the master waits for its pending replies
 HANDOVER_TIMEOUT_MS: Final = 2_500  # less than MAX_POSTPONEMENT_MS, so no request is refused
-RETRY_MS: Final = 10_000  # the time from the start of a failed handover to the next attempt
+# The time from the start of a failed handover of the master role to the next attempt.
+RETRY_MS: Final = 10_000
 
 
 class DiskHandover:

@@ -43,7 +43,8 @@ class SyncReplicaSide:
         self._history = history
         self._aof = aof
         self._control = control
-        self._granted = 0  # the last lease granted on the current connection
+        # The last lease (a promise not to serve as a master) granted on the current connection.
+        self._granted = 0
         sync.on_event.append(self._update)
         aof.writer.on_progress.append(self._on_aof_progress)
 
@@ -66,7 +67,8 @@ class SyncReplicaSide:
     def admit(self, record: Record | None) -> bool:
         """Return whether to sync with a master that has answered with ``record``.
 
-        ``record`` is None if the master does not take part in synchronous replication.
+        The record names the shard's master and its in-sync set. It is None if the master does not
+        take part in synchronous replication.
         """
         sync = self.sync
         machine = sync.active_machine

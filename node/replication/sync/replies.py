@@ -120,8 +120,8 @@ class ReplyQueue(Confirmer):
             self._fail_all([HeldReplies(session, 0, 0)])
             return
         if marks.combined & ACCESS_MESSAGE and self._engine.suspension.is_active:
-            # MONITOR output is not held. It shows requests rather than their effects, and operators
-            # need it to find an endless script.
+            # MONITOR output is not held back until the commit. It shows requests rather than their
+            # effects, and operators need it to find an endless script.
             if not session.monitor:
                 self._hold_behind_script(session)
                 return
@@ -177,7 +177,8 @@ class ReplyQueue(Confirmer):
         if progress is None or progress.asked == commit.asked or not progress.is_required:
             return
         # A replica that is catching up gets the stream in chunks that may end within a request, so
-        # the lease request cannot be inserted into its stream.
+        # a lease request cannot be inserted into its stream. (A lease is the replica's promise not
+        # to serve as a master for a short time.)
         if replica.state == ONLINE:
             progress.asked = commit.asked
             replica.push(encode_frame(LEASE, b"%d" % commit.asked))
@@ -226,7 +227,10 @@ class ReplyQueue(Confirmer):
     # Replacing replies that cannot be confirmed with errors.
 
     def fail_older(self, time: int) -> bool:
-        """Replace the replies held since before ``time`` with errors. Return whether any were."""
+        """Replace the replies that have awaited their commit since before ``time`` with errors.
+
+        Return whether there were any.
+        """
         expired: list[HeldReplies] = []
         while self.held and self.held[0].time < time:
             expired.append(self.held.popleft())
@@ -260,8 +264,8 @@ class ReplyQueue(Confirmer):
 
     def _fail_all(self, failing: list[HeldReplies]) -> None:
         if failing:
-            # Look for each client's writes in all of its held batches, because a pipeline may span
-            # several batches.
+            # Look for each client's writes in all of its batches of replies that await their
+            # commit, because a pipeline may span several batches.
             waiting = [*failing, *self.held]
             writers = {each.batch.promises for each in waiting if each.access & ACCESS_WRITE}
             for held in failing:

@@ -102,7 +102,7 @@ def _make_greeting(
 def set_client_name(hub: Hub, session: Session, name: bytes) -> None:
     """Set the client's name. An empty name removes it.
 
-    If the name marks a sentinel, the hub serves the client first under high load, because a
+    If the name marks a sentinel, the event loop serves the client first under high load, because a
     sentinel considers a slow server to be down.
     """
     session.info.name = name

@@ -53,7 +53,8 @@ class Pause(Component):
 
     def __init__(self, server: Server, stage: int = STAGE_PAUSE) -> None:
         super().__init__(server.engine)
-        self._stage = stage  # the stage at which the pause's guard checks requests
+        # The stage at which `guard` checks requests, among the pre-command checks.
+        self._stage = stage
         self.mode = PAUSE_NONE
         self.until = 0
         self.on_change: list[Callable[[], None]] = []  # called when a pause has begun or ended

@@ -73,7 +73,8 @@ class Eviction(Component):
         self._config = server.config
         self._candidates = CandidatePool(server.engine.keyspace, "noeviction")
         self._misses = 0
-        self._guarding = False  # whether `guard` is registered with the engine
+        # Whether the pre-command check `guard` is registered with the engine.
+        self._guarding = False
         self.limit = 0
         self._time_limit = 0  # nanoseconds for the evictions of one command
         self._buffers_memory = 0  # bytes, as of the last tick

@@ -71,7 +71,8 @@ class SlowReads(Component):
         self._max_children = 0
         self._max_memory = 0
         self._running: dict[Relay | Computation, None] = {}
-        # The running reads whose replies no proxy has claimed yet (`claim`), by ticket.
+        # The running reads whose replies no proxy has fetched yet (`claim`), by ticket. A ticket is
+        # the ID that the proxy got in place of the reply.
         self._tickets: dict[bytes, Relay] = {}
         # The queue of reads that wait for a child. The value tells whether CLIENT CACHING applies
         # to the read.
@@ -200,8 +201,9 @@ class SlowReads(Component):
     def claim(self, session: Session, argv: list[bytes], ticket: bytes) -> Reply:
         """Stream the reply that belongs to ``ticket`` to ``session``.
 
-        Raises ReplyError unless the ticket is known and ``session`` is a proxy's connection of the
-        user that sent the read.
+        A ticket is the ID that a proxy got in place of a slow read's reply. Raises ReplyError
+        unless the ticket is known and ``session`` is a proxy's connection of the user that sent the
+        read.
         """
         relay = self._tickets.get(ticket)
         if relay is None or relay.session.user is not session.user or not is_shared(session):

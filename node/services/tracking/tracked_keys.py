@@ -56,7 +56,7 @@ class TrackedKeys:
 
     @property
     def memory(self) -> int:
-        """The bytes that the table occupies, approximately."""
+        """The bytes that the table of tracked keys occupies, approximately."""
         return self._table.allocated + self._key_bytes + self.items * READER_MEMORY
 
     # Clients.

@@ -385,8 +385,9 @@ class Archiver:
             for follower in self._followers:
                 if _identify(follower.master) not in masters:
                     follower.scope.cancel()
-            # Start no follower until the cancelled ones have ended, since a new master may have to
-            # continue one of their tracks.
+            # Start no follower (a task that copies a master's data) until the cancelled ones have
+            # ended, since a new master may have to continue one of their tracks (a shard's snapshot
+            # and the replication stream after it).
             if not any(follower.scope.cancel_called for follower in self._followers):
                 followed = [_identify(follower.master) for follower in self._followers]
                 for key in masters.keys() - followed:
@@ -407,7 +408,7 @@ class Archiver:
     def _start_follower(
         self, spool: Spool, nursery: trio.Nursery, master: ShardMaster, *, may_resume: bool
     ) -> None:
-        """Start a follower for ``master``, unless it is in backoff after a failed snapshot."""
+        """Start copying ``master`` to the archive, unless in backoff after a failed snapshot."""
         holdoff = self._holdoffs[_identify(master), may_resume]
         if trio.current_time() < holdoff.until:
             return

@@ -118,7 +118,8 @@ class Follower:
     def usable_track(self) -> Track | None:
         """The track if its snapshot is stored and its stream is being received, or else None.
 
-        Only such a track may be used for a mark (restore point).
+        A track is a shard's snapshot and the replication stream after it. Only a usable track may
+        be used for a mark (restore point).
         """
         return self.track if self._is_streaming and self.track and self.track.sha256 else None
 

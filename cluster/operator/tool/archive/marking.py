@@ -99,7 +99,8 @@ class Marker:
         """Check that ``master`` is still the master at ``position``. Raises Unavailable if not.
 
         DBSIZE acts as a barrier. Like any read under synchronous replication, it is answered only
-        when the earlier writes are committed and the master holds its lease.
+        when the earlier writes are committed and the master holds its lease (its replicas' promise
+        not to serve as masters).
         """
         replies = await self._pool.pipeline(master.address, [["DBSIZE"], ["INFO", "replication"]])
         _, info = map(raise_if_error, replies)

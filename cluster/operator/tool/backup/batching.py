@@ -49,12 +49,12 @@ class KeyFilter:
             self._accepted[slot] = True
 
     def is_wanted(self, record: RdbRecord) -> bool:
-        """Return whether a record's key matches the pattern, if there is one."""
+        """Return whether an RDB record's key matches the pattern, if there is one."""
         matcher = self._matcher
         return matcher is None or matcher(record.key)
 
     def find_slot(self, record: RdbRecord) -> int:
-        """Return a record's slot, or -1 if the filter rejects the record."""
+        """Return the slot of an RDB record's key, or -1 if the filter rejects the record."""
         slot = key_slot(record.key)
         if not self._accepted[slot] or not self.is_wanted(record):
             return -1
@@ -186,7 +186,7 @@ class BatchBuilder:
         self._buffers: list[_SlotBuffer | None] = [None] * SLOTS
 
     def add(self, records: list[RdbRecord]) -> list[RecordBatch]:
-        """Take the next records, and return the batches that they complete."""
+        """Take the next keys from the RDB file, and return the batches that they complete."""
         complete: list[RecordBatch] = []
         for record in records:
             slot = self._filter.find_slot(record) if self._position >= self._start else -1

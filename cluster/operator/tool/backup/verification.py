@@ -85,7 +85,10 @@ class RdbFile:
             await trio.lowlevel.checkpoint()
 
     def read(self) -> Iterator[list[RdbRecord]]:
-        """Yield all records in batches, even those that ``filter`` excludes. Raises Refused."""
+        """Yield all keys of the file in batches, even those that ``filter`` excludes.
+
+        Raises Refused.
+        """
         reader = RdbReader(TYPES.codecs, Limits())
         with _reading(self.path), self.path.open("rb") as file:
             while not reader.finished and (data := file.read(READ_BYTES)):
@@ -281,7 +284,7 @@ def _resolve_duplicates(files: Sequence[RdbFile]) -> None:
 
 
 def _read_slots(file: RdbFile, slots: int) -> Iterator[tuple[int, RdbRecord]]:
-    """Yield the records in these slots, each with its slot."""
+    """Yield the file's keys (records) in these slots, each with its slot."""
     wanted = KeyFilter(slots, file.matcher)
     for records in file.read() if slots else ():
         for record in records:

@@ -120,7 +120,7 @@ class ChangeSource(ABC):
 
     @abstractmethod
     async def mark(self) -> int:
-        """Return a position in the feed that is after all of the master's writes so far."""
+        """Return a position in the stream of changes after all of the master's writes so far."""
 
     @abstractmethod
     async def take(self) -> list[tuple[int, KeyChange]]:

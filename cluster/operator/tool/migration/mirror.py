@@ -124,7 +124,7 @@ class Mirror:
         await self.target.set_libraries(libraries)
 
     async def follow(self) -> None:
-        """Apply the changes from all feeds to the target, until cancelled."""
+        """Apply the changes from all shards of the source to the target, until cancelled."""
         await self.target.index_ledger()
         while True:
             has_data = trio.Event()

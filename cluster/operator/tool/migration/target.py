@@ -68,7 +68,8 @@ class Target:
         self.fields_expire = False
         self._loader = Loader(servers, (), stall_timeout, display)
         self._builder = BatchBuilder(TYPES, KeyFilter(ALL_SLOTS), 0)
-        self._lock = trio.Lock()  # Only one task at a time may use the loader and the ledger.
+        # Only one task at a time may use the loader and the ledger of written keys.
+        self._lock = trio.Lock()
         self._evicted: dict[str, int] = {}  # each master's last `evicted_keys`, by run ID
         self._evictions: int | None = None  # keys evicted since the current copy began
         # The last known expiry times of keys that a replayed command may have deleted or emptied.
@@ -139,7 +140,7 @@ class Target:
         await self._send(batch, meter)
 
     async def replace(self, records: list[RdbRecord], deleted: Sequence[Name]) -> None:
-        """Write ``records``, and delete the ``deleted`` keys that the migration has written."""
+        """Write the keys in ``records``, and delete the ``deleted`` keys that were migrated."""
         self.ledger.add([(record.db, record.key) for record in records])
         for record in records:
             self._deadlines.pop((record.db, record.key), None)

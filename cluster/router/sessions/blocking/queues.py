@@ -117,9 +117,9 @@ class KeyQueue:
         self.version = 0
         self.read_ns = 0
         self._table = table
-        self._last_serial = 0  # the highest serial of any member so far
-        self._spanning = 0  # the number of members with keys on several shards
-        self._spanned_ns = 0  # when a member with keys on several shards last left
+        self._last_serial = 0  # the highest serial of any queued command so far
+        self._spanning = 0  # the number of queued commands with keys on several shards
+        self._spanned_ns = 0  # when a command with keys on several shards last left
         # The result of the last reading: the key's number of elements, or a stream's last ID. When
         # a command's attempt ends, this is 0 until the key has been read again, because the attempt
         # may have taken the elements.
@@ -130,14 +130,16 @@ class KeyQueue:
         # routers by how long their clients have waited. The entry must be removed when the queue
         # ends.
         self._has_entry = False
-        self._claimed = 0  # how many elements the attempts in progress may take in total
+        # How many elements the queued commands' attempts in progress may take in total.
+        self._claimed = 0
         # The last `version` at which a woken command found nothing, although the key seemed to have
         # elements. No command is woken again until the version changes.
         self._futile_version = -1
         self._last_wire = b""
         self._is_reading = False
         self._must_read = False  # another reading follows the one in flight
-        self._is_outdated = False  # an attempt has ended since the reading in flight was sent
+        # A command's attempt has ended since the key's current reading (such as LLEN) was sent.
+        self._is_outdated = False
         self._reading_serial = 0  # becomes `covered` when the reading in flight arrives
         # The commands that have called `read_for`. Those in the first list wait for the reading in
         # flight, and those in the second list for the next reading.

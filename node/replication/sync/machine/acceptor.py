@@ -68,7 +68,7 @@ class Acceptor:
         )
 
     def disconnect(self, run: str) -> None:
-        """Discard the report of a process whose connection has closed."""
+        """Discard the status report of a node's process whose connection has closed."""
         self._reports.pop(run, None)
 
     def list_reports(self, shard: str, now: int) -> tuple[Report, ...]:

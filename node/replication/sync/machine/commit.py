@@ -63,8 +63,8 @@ class Progress:
         self.join_offset = -1
         self.heard_at = now
         self.lost_at = 0  # when the connection closed; 0 while it is open or before it first opens
-        # The offset and the lease that the replica must acknowledge next, and when these targets
-        # were set. The replica's delay is measured from that time.
+        # The offset and the lease request that the replica must acknowledge next, and when these
+        # targets were set. The replica's delay is measured from that time.
         self.target_offset = offset
         self.target_lease = 0
         self.target_at = now
@@ -91,20 +91,24 @@ class CommitPoint:
     def __init__(self) -> None:
         self.offset = -1  # all changes up to here are committed
         self.lease_end = 0
-        self.asked = 0  # when a lease was last requested; 0: never
+        self.asked = 0  # when the replicas were last asked for a lease; 0: never
         self.needs_disk = False  # changes must be synced to the append-only file, too
         self.is_open = False  # the previous master's lease has expired
         self._required: list[Progress] = []
         self._synced = -1
 
     def covers(self, offset: int, time: int) -> bool:
-        """Return whether ``offset`` is committed, and this master held its lease at ``time``."""
+        """Return whether ``offset`` is committed, and this master held its lease at ``time``.
+
+        A lease is the replicas' promise not to serve as a master for a short time.
+        """
         return offset <= self.offset and time < self.lease_end
 
     def renew(self, now: int) -> bool:
         """Start a lease renewal if one is due, and return whether one was started.
 
-        The new lease request is identified by its time, which is stored in ``asked``.
+        A lease is a replica's promise not to serve as a master for a short time. The new lease
+        request is identified by its time, which is stored in ``asked``.
         """
         if not self._required or (self.asked and now - self.asked < RENEWAL_INTERVAL_MS):
             return False
@@ -112,7 +116,11 @@ class CommitPoint:
         return True
 
     def acknowledge(self, progress: Progress, offset: int, lease: int) -> None:
-        """Record that a replica has the data up to ``offset``, and has granted ``lease``."""
+        """Record that a replica has the data up to ``offset``, and has granted ``lease``.
+
+        ``lease`` identifies the master's request for a lease, which is the replica's promise not to
+        serve as a master for a short time.
+        """
         progress.has_replied = True
         progress.is_eligible = True
         if offset > progress.offset:

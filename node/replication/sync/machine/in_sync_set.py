@@ -177,8 +177,9 @@ class InSyncSet:
 
     def _advance_target(self, progress: Progress, offset: int, now: int) -> None:
         is_close = progress.offset >= offset or now - progress.target_at <= MAX_JOIN_LAG_MS
-        # A replica may join the in-sync set only after the previous master's lease has expired. The
-        # replica knows nothing of that lease, so it would not wait for it after a promotion.
+        # A replica may join the in-sync set only after the previous master's lease (the time for
+        # which no other node may serve as the master) has expired. The replica knows nothing of
+        # that lease, so it would not wait for it after a promotion.
         if is_close and self.commit.is_open and not progress.is_required:
             progress.join_offset = offset
             progress.must_leave = False
@@ -212,7 +213,10 @@ class InSyncSet:
         )
 
     def adopt(self, record: Record) -> None:
-        """Adopt the record that this master proposed, now that the sentinels have decided it."""
+        """Adopt the record that this master proposed, now that the sentinels have decided it.
+
+        The record names the shard's master and its in-sync set.
+        """
         for run, progress in self.replicas.items():
             if self.is_listed(run):
                 progress.join_offset = -1

@@ -34,7 +34,7 @@ def check_state(machine: SyncMachine) -> None:
 
 
 def check_proposal(machine: SyncMachine, record: Record) -> None:
-    """Raise AssertionError if the node must not propose this record."""
+    """Raise AssertionError if the node must not propose this master and in-sync set."""
     old = machine.record
     assert record.epoch == (0 if old is None else old.epoch) + 1, "a record skips an epoch"
     nodes = {member.node for member in record.members}

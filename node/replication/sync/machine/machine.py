@@ -89,8 +89,8 @@ class SyncSettings:
     name: str  # the node's address, used as `InSyncMember.name`
     sentinels: tuple[str, ...]  # the sentinels' addresses
     server_id: str = ""  # ``run_id`` in INFO
-    # If synchronous replication is disabled, the node's only action is to remove all members from a
-    # record that names it as the master.
+    # If synchronous replication is disabled, the node's only action is to empty the in-sync set, if
+    # the sentinels' record of the shard names it as the master.
     is_enabled: bool = True
     replica_timeout: int = 1_000
     min_replicas: int = 0
@@ -139,9 +139,11 @@ class SyncMachine:
         self.deadline = now
         self.in_sync: InSyncSet | None = None  # set while this node is the shard's master
         self.request: PromotionRequest | None = None
-        self.replaced: Record | None = None  # the record before this node's last promotion
+        # The shard's record (master and in-sync set) before this node's last promotion.
+        self.replaced: Record | None = None
         self.has_promotion_failed = False  # the last promotion request timed out or was refused
-        self.is_linked = False  # the node receives the stream of the master named in the record
+        # The node receives the stream of the master that the sentinels have recorded.
+        self.is_linked = False
         self.follows_async = False  # the node's last master does not take part in the protocol
         self.resumed_at = now  # when the last stall of the process ended, or when it started
         self._driver = driver
@@ -156,7 +158,8 @@ class SyncMachine:
         self._dismissed_loss = ""
         self._has_taken_over = False
         self._master_epoch = 0  # the `master_epoch` of the connected master, or 0
-        self._granted_until = now + GRANT_MS  # the previous process may have granted a lease
+        # The previous process may have granted a lease (a promise not to serve as a master).
+        self._granted_until = now + GRANT_MS
         self._stepped_down_at = now - CLAIM_DELAY_MS
         self._master_changed_at = now
         self._learned_at = now - MASTER_POLL_MS
@@ -433,7 +436,10 @@ class SyncMachine:
         self._advance()
 
     def adopt_shard(self, record: Record, now: int) -> None:
-        """Leave the current shard, and join the cluster shard that ``record`` describes."""
+        """Leave the current shard, and join the cluster shard that ``record`` describes.
+
+        The record names that shard's master and its in-sync set.
+        """
         self.leave(now)
         self._learn(record)
 
@@ -442,7 +448,8 @@ class SyncMachine:
     def admit_master(self, record: Record | None, now: int) -> bool:
         """Return whether to sync with a master that has sent ``record``.
 
-        ``record`` is None if the master does not take part in synchronous replication.
+        The record names the shard's master and its in-sync set. It is None if the master does not
+        take part in synchronous replication.
         """
         if record is not None:
             self.learn(record, now)
@@ -539,7 +546,7 @@ class SyncMachine:
         self._forfeit()
         self._fence()
 
-    # Saving the state, and learning new records.
+    # Saving the state, and learning new records of the shard's master and in-sync set.
 
     def _enter(self, now: int) -> None:
         if now - self._now > STALL_MS:
@@ -735,8 +742,9 @@ class SyncMachine:
         """Return the :class:`Record` that this node wants to propose to the sentinels, or None."""
         record = self.record
         if not self.settings.is_enabled or (self.follows_async and self.request is None):
-            # If the record names this node as the master, empty the in-sync set. The node has
-            # stopped replicating synchronously, so it cannot keep the set's replicas up to date.
+            # If the sentinels' record of the shard names this node as the master, empty the in-sync
+            # set. The node has stopped replicating synchronously, so it cannot keep the set's
+            # replicas up to date.
             return self._plan_promotion(()) if self._is_named() else None
         if self.in_sync is not None:
             return self._plan_change(self.in_sync)
@@ -763,7 +771,7 @@ class SyncMachine:
     def _has_survived(self, record: Record) -> bool:
         """Return whether this node's files had all acknowledged writes when it crashed.
 
-        This refers to the earlier process of this node that ``record`` lists as a member.
+        This refers to the earlier process of this node that ``record`` lists in the in-sync set.
         """
         listed = record.find_node(self.state.node)
         run = None if listed is None else self.state.find_run(listed.run)

@@ -99,7 +99,7 @@ class Vote(Generic[D]):
 
     @property
     def epoch(self) -> int:
-        """The epoch of ``record``, or 0."""
+        """The epoch of ``record``, the newest value that the sentinel knows to be decided, or 0."""
         return 0 if self.record is None else self.record.epoch
 
 

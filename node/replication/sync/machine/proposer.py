@@ -62,7 +62,7 @@ class Proposer(Generic[D, R]):
         self._responses: dict[str, tuple[R, int]] = {}
 
     def receive(self, sentinel: str, response: R, now: int) -> D | None:
-        """Process a response. Return a decided record newer than ``base``, or None."""
+        """Process a sentinel's response. Return a decided record newer than ``base``, or None."""
         vote: Vote[D] = response.vote
         epoch = 0 if self.base is None else self.base.epoch
         claimed = self.claims.receive(sentinel, response, self.sentinels, now)

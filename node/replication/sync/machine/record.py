@@ -42,7 +42,7 @@ class Record:
 
     @property
     def master(self) -> InSyncMember | None:
-        """The master, or None if there are no members."""
+        """The master, or None if the in-sync set is empty."""
         return self.members[0] if self.members else None
 
     @property
@@ -58,11 +58,11 @@ class Record:
         return None
 
     def find_node(self, node: str) -> InSyncMember | None:
-        """Return the member with this node ID, or None. There is at most one."""
+        """Return the in-sync set's member with this node ID, or None. There is at most one."""
         return next((member for member in self.members if member.node == node), None)
 
     def describe(self) -> str:
-        """Return the members' names, separated by commas.
+        """Return the names of the in-sync set's members, separated by commas.
 
         >>> first = InSyncMember("n1", "r1", "10.0.0.1:6379")
         >>> second = InSyncMember("n2", "r2", "10.0.0.2:6379")

@@ -18,7 +18,7 @@ from sentrio.node.replication.sync.machine.record import InSyncMember, Record
 def list_missing(record: Record, reports: Sequence[Report]) -> list[InSyncMember]:
     """Return the members of the in-sync set that have not reported an unclean restart.
 
-    Only reports from nodes that know ``record`` count.
+    Only reports from nodes that know ``record``, the sentinels' entry that lists the set, count.
     """
     return [member for member in record.members if _find(record, member, reports) is None]
 

@@ -91,7 +91,7 @@ class SavedState:
         self.histories = (HistoryEpoch(id, epoch), *others)[:MAX_HISTORIES]
 
     def find_run(self, id: str) -> SavedRun | None:
-        """Return the run with this ID, or None."""
+        """Return the run (process lifetime) with this ID, or None."""
         return next((run for run in self.runs if run.id == id), None)
 
     def note_run(self, run: SavedRun) -> None:
