@@ -175,7 +175,7 @@ def _make_components(
     functions = Functions(server, scripts)
 
     snapshots = Snapshots(server, child)
-    loading = Loading(server, snapshots)
+    loading = Loading(server, snapshots, modules.import_records)
     aof = AppendOnlyFile(server, child, loading, history, exit_process)
     server.shutdown_hooks += [snapshots.stop_child, aof.finish, snapshots.save_on_shutdown]
     child.after_fork.append(telemetry.abandon)

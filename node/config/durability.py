@@ -121,6 +121,12 @@ APPEND_ONLY_FILE: Final[list[Directive]] = [
         "If a data file is damaged, set it aside and start with the data before the damage. Give "
         "this on the command line, for one start.",
     ),
+    Bool(
+        "skip-unsupported-data",
+        False,
+        "Leave out the keys, commands and search indexes of modules that this server cannot load "
+        "from a file or a master, instead of failing. The log names them.",
+    ),
     Integer(
         "scrub-cpu-permille",
         1,

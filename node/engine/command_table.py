@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from types import MethodType
 
-from sentrio.node.engine.command import Command, CommandSpec, Group, unknown_command
+from sentrio.node.engine.command import MODULE, Command, CommandSpec, Group, unknown_command
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
 
@@ -16,13 +16,16 @@ class CommandTable:
 
     - ``commands``: the commands by lower-case name, without subcommands.
     - ``lookup``: the same commands by both their lower-case and their upper-case name.
+    - ``foreign``: the commands that Redis's modules log, by lower-case name. They exist only in
+      append-only files and replication streams.
     """
 
-    __slots__ = ("commands", "lookup", "flag_readers", "_renamed")
+    __slots__ = ("commands", "lookup", "foreign", "flag_readers", "_renamed")
 
     def __init__(self) -> None:
         self.commands: dict[bytes, Command] = {}
         self.lookup: dict[bytes, Command] = {}
+        self.foreign: dict[bytes, Command] = {}
         # Functions that return the flags of a request, by original command name. Only commands
         # whose flags depend on their arguments have one: for example, a script declares its own
         # flags.
@@ -144,6 +147,13 @@ class CommandTable:
         if command.subcommands is None or len(argv) < 2:
             return command
         return command.subcommands.get(argv[1].lower(), found)
+
+    def prefer_foreign(self, argv: Sequence[bytes], found: Command | Error) -> Command | Error:
+        """Return the ``foreign`` command that a replayed request names, or else ``found``."""
+        if isinstance(found, Command) and not found.flags & MODULE:
+            return found
+        command = self.foreign.get(argv[0].lower())
+        return found if command is None else command
 
 
 def _call_removed(session: Session, argv: list[bytes]) -> Reply:

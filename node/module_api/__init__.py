@@ -15,12 +15,14 @@ What runs it:
 - :mod:`.coroutines`: commands that wait, for example for other shards.
 - :mod:`.background`: timers and long work.
 - :mod:`.metadata`: definitions, such as search schemas, that are stored beside the keys.
+- :mod:`.foreign`: translates the definitions of Redis's modules into metadata.
 """
 
 from sentrio.node.engine.cursor import ArgumentCursor as Arguments
 from sentrio.node.module_api.background import Handle
 from sentrio.node.module_api.context import Context
 from sentrio.node.module_api.database_view import DatabaseView
+from sentrio.node.module_api.foreign import parse_saved_fields
 from sentrio.node.module_api.module import Module, ShardFunction
 from sentrio.node.module_api.observer import Observer
 from sentrio.node.module_api.saved_fields import SavedFields
@@ -55,4 +57,5 @@ __all__ = [
     "key_slot",
     "parse_float",
     "parse_integer",
+    "parse_saved_fields",
 ]

@@ -20,14 +20,18 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.module_api.background import Background
 from sentrio.node.module_api.coroutines import Coroutines
+from sentrio.node.module_api.foreign import Translations
 from sentrio.node.module_api.importing import ModuleError, describe_failure, find_module
 from sentrio.node.module_api.invocation import Invocation, SessionPool
-from sentrio.node.module_api.metadata import Metadata, parse_revision
+from sentrio.node.module_api.metadata import LOG_NAME, Changes, Metadata, parse_revision
 from sentrio.node.module_api.module import InfoCallback, Module
 from sentrio.node.module_api.server import Server as ModuleServer
 from sentrio.node.module_api.shards import update_metadata
+from sentrio.node.persistence.unsupported import UNSUPPORTED
 from sentrio.node.protocol.resp import OK, Error, Map, Reply, ReplyError
 from sentrio.node.protocol.words import quote
+from sentrio.node.rdb.module_record import ModuleRecord
+from sentrio.node.rdb.omissions import Omissions
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -77,6 +81,7 @@ class Modules(Component):
         self.coroutines = Coroutines(server, self.metadata)
         self._bundled = bundled
         self._runs = runs
+        self._translations = Translations()
         self.metadata.on_change.append(self._notify_metadata)
         self.engine.guards.protective.append(self._protect)
         server.config.statement_sources["loadmodule"] = self._describe_statements
@@ -201,6 +206,7 @@ class Modules(Component):
         self.engine.module_formats = {
             name for each in self.loaded.values() for name in each.module._declared.readable
         }
+        self._install_translations()
         for notify in self.engine.on_modules_changed:
             notify()
 
@@ -230,6 +236,37 @@ class Modules(Component):
         """
         declared = [each.module._declared for each in self.loaded.values() if each.source]
         return sorted(feature for each in declared for feature in (each.release, *each.readable))
+
+    # The definitions of Redis's modules.
+
+    def _install_translations(self) -> None:
+        modules = [each.module for each in self.loaded.values()]
+        self._translations = Translations(each._declared.translations for each in modules)
+        group = Group("module")
+        for name in self._translations.commands:
+            group.command(name.decode(), -1, "write", since="", summary="")(self._import_command)
+        commands = [Command(spec, self._import_command) for spec in group.specs]
+        self.engine.table.foreign = {command.name: command for command in commands}
+
+    def _import_command(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Apply a logged command of a Redis module to this node's metadata alone.
+
+        Raises ReplyError if the command cannot be carried over.
+        """
+        try:
+            revision = self._translations.import_command(self.metadata.revision, argv)
+        except ValueError as error:
+            raise ReplyError(UNSUPPORTED + str(error).encode()) from None
+        if revision is not self.metadata.revision:
+            self.metadata.store(ctx, revision)
+        return OK
+
+    def import_records(
+        self, records: Sequence[ModuleRecord], omissions: Omissions
+    ) -> dict[bytes, bytes]:
+        """Return the auxiliary fields that stand for a snapshot's auxiliary records of modules."""
+        revision = self._translations.import_records(records, omissions)
+        return {LOG_NAME: revision.encode()} if revision.entries else {}
 
     # Sections of INFO.
 
@@ -344,29 +381,36 @@ class Modules(Component):
 
     @GROUP.command(
         "module|restore",
-        3,
+        -3,
         "write admin noscript",
         since="8.8.0",
         complexity="O(N), N being the size of the metadata",
         summary="Adds the metadata of modules from a backup to all shards.",
-        syntax="serialized-value",
+        syntax="serialized-value [deleted]",
         categories="-write",
         doc_flags=("syscmd",),
     )
     def restore_metadata(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Merge a serialized :class:`Revision` into the module metadata on all shards.
 
-        Raises ReplyError if the revision is malformed or too large, or if a shard refuses it.
+        The entries of an optional second revision are deleted first. Raises ReplyError if a
+        revision is malformed or too large, or if a shard refuses it.
         """
+        ArgumentCursor(argv, min(len(argv), 4)).expect_end()
         assert ctx.running is not None
         invocation = Invocation(ctx, ctx.running, argv, SessionPool(), False)
 
         async def restore() -> Reply:
             try:
-                entries = parse_revision(argv[2]).entries
+                added = parse_revision(argv[2]).entries
+                deleted = parse_revision(b"".join(argv[3:])).entries
             except ValueError:
                 raise ReplyError(b"ERR The metadata of modules are malformed") from None
-            await update_metadata(self.coroutines, invocation, entries)
+            changes: Changes = {
+                module: {**dict.fromkeys(deleted.get(module, {})), **added.get(module, {})}
+                for module in {**deleted, **added}
+            }
+            await update_metadata(self.coroutines, invocation, changes)
             return OK
 
         return self.coroutines.execute(ctx, invocation, restore)

@@ -75,6 +75,16 @@ def parse_revision(data: bytes) -> Revision:
     return Revision(tuple(int(word, 16) for word in lineage.split(b" ")), entries)
 
 
+def apply_changes(base: Entries, changes: Changes) -> Entries:
+    """Return the entries that result from ``changes``, without modules that have none left."""
+    entries = dict(base)
+    for module, changed in changes.items():
+        merged = {**entries.pop(module, {}), **changed}
+        if kept := {name: value for name, value in merged.items() if value is not None}:
+            entries[module] = kept
+    return entries
+
+
 class Metadata(KeyspaceObserver):
     """A server's current revision of the metadata, which is saved and replicated (LoggedState).
 
@@ -96,12 +106,7 @@ class Metadata(KeyspaceObserver):
 
     def derive(self, base: Revision, changes: Changes) -> Revision:
         """Return a new revision with ``changes`` applied. Raises ReplyError if it is too large."""
-        entries = dict(base.entries)
-        for module, changed in changes.items():
-            merged = {**entries.pop(module, {}), **changed}
-            if kept := {name: value for name, value in merged.items() if value is not None}:
-                entries[module] = kept
-        revision = Revision(self._extend_lineage(base), entries)
+        revision = Revision(self._extend_lineage(base), apply_changes(base.entries, changes))
         if len(revision.encode()) > MAX_METADATA_BYTES:
             raise ReplyError(refusals.METADATA_TOO_LARGE)
         return revision

@@ -13,6 +13,7 @@ from sentrio.node.config.modules import is_module_directive
 from sentrio.node.engine.command import Group
 from sentrio.node.keyspace.data_type import DataType
 from sentrio.node.module_api.context import Context
+from sentrio.node.module_api.foreign import CommandTranslator, RecordTranslator, Translations
 from sentrio.node.module_api.handler import Handler
 from sentrio.node.module_api.server import Server
 from sentrio.node.module_api.setting import S, Setting, make_directive
@@ -49,6 +50,7 @@ class Declarations:
         self.shard_functions: dict[str, ShardFunction] = {}
         self.on_load: list[Callback] = []
         self.on_metadata: list[Callback] = []
+        self.translations = Translations()
         # The serialization formats that the module's data types write and can read, such as
         # "tally-map#2" (see `name_format`).
         self.written: list[str] = []
@@ -314,6 +316,50 @@ class Module:
         _check_synchronous(function)
         self._declared.on_metadata.append(function)
         return function
+
+    def foreign_record(self, type_name: str) -> Callable[[RecordTranslator], RecordTranslator]:
+        """Return a decorator for a function that reads a Redis module's auxiliary data.
+
+        ``type_name`` is the module type under which snapshots of Redis contain the data. The
+        function takes the record's :class:`SavedFields`, its encoding version and ``leave_out``,
+        and returns entries for :attr:`Server.metadata`. It passes a noun phrase to ``leave_out``
+        for each part that it cannot carry over, and raises ValueError for a malformed record. It
+        is not called for a record without fields, or with only a 0.
+
+        Example::
+
+            @module.foreign_record("shop-conf")
+            def import_currency(saved: SavedFields, version: int, leave_out) -> dict[bytes, bytes]:
+                return {b"currency": saved.take_string()}
+        """
+
+        def declare(function: RecordTranslator) -> RecordTranslator:
+            self._declared.translations.records[type_name] = self.name, function
+            return function
+
+        return declare
+
+    def foreign_command(self, *names: str) -> Callable[[CommandTranslator], CommandTranslator]:
+        """Return a decorator for a function that translates a Redis module's logged commands.
+
+        The function replaces the commands ``names`` in append-only files and replication streams,
+        and clients cannot call it. It takes :attr:`Server.metadata` and the command's
+        :class:`Arguments`, and returns changes as for :meth:`Context.update_metadata`. It raises
+        ValueError or ReplyError if it cannot carry the command over.
+
+        Example::
+
+            @module.foreign_command("shop._setcurrency")
+            def import_change(metadata, args: Arguments) -> dict[bytes, bytes]:
+                return {b"currency": args.take()}
+        """
+
+        def declare(function: CommandTranslator) -> CommandTranslator:
+            for name in names:
+                self._declared.translations.commands[name.lower().encode()] = self.name, function
+            return function
+
+        return declare
 
     def shard_function(
         self, *, write: bool = False, unchanged_since: int | None = None

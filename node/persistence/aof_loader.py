@@ -24,8 +24,10 @@ from sentrio.node.persistence.aof_parser import AofParser
 from sentrio.node.persistence.aof_replay import AofReplay, ReplayError
 from sentrio.node.persistence.damage import DamagedFile, has_zero_tail, measure_cut_batch
 from sentrio.node.persistence.dataset import DatasetError
-from sentrio.node.persistence.loading import READ_CHUNK_BYTES, Loading, check_end
+from sentrio.node.persistence.loading import READ_CHUNK_BYTES, Loading
+from sentrio.node.persistence.unsupported import UnsupportedData
 from sentrio.node.rdb.format import MAGIC, VALKEY_MAGIC, RdbError
+from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.server.server import LoadFailed
 from sentrio.node.system.files import Files
 from sentrio.node.system.log import Log
@@ -54,6 +56,7 @@ class AofLoader:
         # The replication position of the data loaded so far: the replication ID, the offset, and
         # the number of replicated commands that had failed on this server. None if unknown.
         self.position: tuple[bytes, int, int] | None = None
+        self._omissions = Omissions()  # what the files contain and cannot be carried over
         self._loaded_bytes = 0  # bytes of the files that have been loaded completely
         # Each file's size in bytes, by name; None: it is missing.
         self._sizes = {file.name: self._measure(file.name) for file in directory.manifest.files}
@@ -92,7 +95,7 @@ class AofLoader:
         """
         self._loading.begin(sum(size or 0 for size in self._sizes.values()))
         clock = self._engine.clock
-        replay = AofReplay(self._engine)
+        replay = AofReplay(self._engine, self._omissions)
         manifest = self._directory.manifest
         files = manifest.files
         try:
@@ -109,8 +112,23 @@ class AofLoader:
                 kind = _KINDS[file is manifest.base]
                 taken = (clock.monotonic_ns() - started) / 1e9
                 self._log.notice(f"DB loaded from {kind} file {file.name}: {taken:.3f} seconds")
+        except LoadFailed:
+            self._admit_omissions()  # damage must not let the server start without these data
+            raise
+        else:
+            self._admit_omissions()
         finally:
             replay.close()
+
+    def _admit_omissions(self) -> None:
+        """Log the unsupported data found so far. Raises LoadFailed unless they may be skipped."""
+        try:
+            self._loading.admit_omissions(self._omissions)
+        except UnsupportedData as error:
+            self._log.warning(f"The append only file cannot be loaded: {error}")
+            raise LoadFailed from None
+        finally:
+            self._omissions.clear()
 
     def _check_length(self, name: str, valid: int) -> None:
         """Raise DamagedFile if the file has lost data that had been synced.
@@ -129,6 +147,8 @@ class AofLoader:
         replay.begin()
         try:
             parsed, fault = await self._read_file(name, replay)
+            if replay.valid_up_to < total:
+                self._admit_omissions()  # before the file is repaired
             if parsed < total and self._resume_cut_batch(name, parsed, total):
                 parsed, fault = await self._read_file(name, replay, parsed)
             if fault is not None and not (last and has_zero_tail(self._files, path, parsed)):
@@ -237,6 +257,7 @@ class AofLoader:
         else:
             log.notice("Reading RDB base file on AOF loading...")
         reader, inserter = loading.open_reader(keep_expired=True)
+        reader.omissions = self._omissions
         done = self._loaded_bytes
         try:
             while data:
@@ -246,7 +267,7 @@ class AofLoader:
                 done += len(data)
                 await loading.report_progress(done)
                 data = self._files.read(descriptor, READ_CHUNK_BYTES)
-            check_end(reader)
+            loading.end_reading(reader)
         except (RdbError, DatasetError, OSError) as error:
             loading.log_load_error(self._path(name), error)
             if old_style:

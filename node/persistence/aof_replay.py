@@ -16,7 +16,10 @@ from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.key_table import PREFETCH_BATCH
 from sentrio.node.persistence.dump import BAD_DATA
+from sentrio.node.persistence.unsupported import UNSUPPORTED, describe_omission
 from sentrio.node.protocol.resp import Error, ReplyError
+from sentrio.node.rdb.module import peek_module_format
+from sentrio.node.rdb.omissions import Omissions
 
 MULTI: Final = b"multi"
 EXEC: Final = b"exec"
@@ -33,14 +36,19 @@ class ReplayError(Exception):
 
 
 class AofReplay:
-    """Executes the commands of an AOF, in a session that has no connection."""
+    """Executes the commands of an AOF, in a session that has no connection.
 
-    __slots__ = ("valid_up_to", "_engine", "_session", "_transaction")
+    With ``omissions``, commands that need a missing module or one of its missing features are
+    skipped, and added to that list. Otherwise they end the replay.
+    """
 
-    def __init__(self, engine: Engine) -> None:
+    __slots__ = ("valid_up_to", "_engine", "_session", "_transaction", "_omissions")
+
+    def __init__(self, engine: Engine, omissions: Omissions | None = None) -> None:
         # The offset in the current file after the last executed command or transaction.
         self.valid_up_to = 0
         self._engine = engine
+        self._omissions = omissions
         # The session is not registered with the engine, so CLIENT LIST omits it.
         self._session = Session(engine, 0, engine.keyspace.databases[0])
         # The queued commands of an open transaction; None: there is none.
@@ -80,8 +88,12 @@ class AofReplay:
         for at, (argv, end) in enumerate(zip(requests, ends, strict=True)):
             if not at % PREFETCH_BATCH:
                 self._session.db.table.prefetch_requests(requests, at)
-            command = engine.table.find_logged(argv)
+            command = engine.table.prefer_foreign(argv, engine.table.find_logged(argv))
             if type(command) is Error:
+                if self._omit(argv, command.text):
+                    if transaction is None:
+                        self.valid_up_to = end
+                    continue
                 name = argv[0].decode(errors="backslashreplace")
                 raise ReplayError(f"Unknown command '{name}'", end, may_need_module=True)
             assert isinstance(command, Command)
@@ -101,6 +113,21 @@ class AofReplay:
                 self._execute(command, argv, end)
                 self.valid_up_to = end
 
+    def _omit(self, argv: list[bytes], error: bytes) -> bool:
+        """Add a failed command to the omissions if it belongs there, and return whether it does."""
+        omissions = self._omissions
+        if omissions is None:
+            return False
+        if error == BAD_DATA and len(argv) > 3:
+            type_name = peek_module_format(argv[3]).partition("#")[0]
+            if type_name and not self._engine.keyspace.types.codecs.has_module(type_name):
+                omissions.add_key(type_name, argv[1])
+                return True
+        description = describe_omission(argv[0], error)
+        if description:
+            omissions.add(description)
+        return description != ""
+
     def _execute(self, command: Command, argv: list[bytes], end: int) -> None:
         engine = self._engine
         session = self._session
@@ -112,7 +139,10 @@ class AofReplay:
             if type(reply) is Error:
                 raise ReplyError(reply.text)
         except ReplyError as error:
-            if error.text == BAD_DATA or command.flags & MODULE:
+            if self._omit(argv, error.text):
+                return
+            is_unsupported = error.text.startswith(UNSUPPORTED)
+            if is_unsupported or error.text == BAD_DATA or command.flags & MODULE:
                 # A module is probably missing or has changed. Abort loading. If the command were
                 # skipped instead, the next rewrite would drop the module's data for good.
                 text = b"The command '%b' has failed (%b)" % (command.name, error.text)

@@ -28,8 +28,11 @@ from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.persistence.damage import DamagedFile, is_intact_snapshot
 from sentrio.node.persistence.dataset import DatasetError, RecordInserter
 from sentrio.node.persistence.snapshots import Snapshots
+from sentrio.node.persistence.unsupported import SKIP_DIRECTIVE, UnsupportedData
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError
 from sentrio.node.rdb.format import RdbError
+from sentrio.node.rdb.module_record import ModuleRecord
+from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.rdb.reader import RdbReader, RdbRecord
 from sentrio.node.server.server import LoadFailed
 from sentrio.node.system.set_aside import set_aside
@@ -52,15 +55,18 @@ RELOAD_FAILED: Final = b"ERR Error trying to load the RDB dump, check server log
 # A source of the data at startup. It loads the data and returns True, or returns False so that the
 # next source is tried. A source also returns True if it decides that the server starts empty.
 Source = Callable[[], Awaitable[bool]]
+# Translates the auxiliary records of modules into auxiliary fields, and lists what it leaves out.
+RecordImport = Callable[[Sequence[ModuleRecord], Omissions], dict[bytes, bytes]]
 
 
 class Loading(Component):
     """Loads the data, and meanwhile refuses the commands that need the data."""
 
-    def __init__(self, server: Server, snapshots: Snapshots) -> None:
+    def __init__(self, server: Server, snapshots: Snapshots, import_records: RecordImport) -> None:
         super().__init__(server.engine)
         self._server = server
         self._snapshots = snapshots
+        self._import_records = import_records
         self._files = server.files
         self._config = server.config
         self._log = server.log
@@ -204,7 +210,7 @@ class Loading(Component):
         if isinstance(error, OSError):
             is_unreadable = error.errno == errno.EIO
             return DamagedFile(path, reader.offset, str(error.strerror)) if is_unreadable else None
-        if is_intact_snapshot(self._files, path):
+        if isinstance(error, UnsupportedData) or is_intact_snapshot(self._files, path):
             return None
         may_be_setting = isinstance(error, DatasetError) or "module" in error.message.lower()
         if may_be_setting and not self._config.boolean("rdbchecksum"):
@@ -267,7 +273,7 @@ class Loading(Component):
                 inserter.insert(records)
             done += len(data)
             await self.report_progress(done)
-        check_end(reader)
+        self.admit_omissions(self.end_reading(reader))
 
     # Helpers for all RDB loaders: startup, the AOF base, and replication.
 
@@ -290,6 +296,7 @@ class Loading(Component):
             keyspace = own
         verify_checksum = config.boolean("rdbchecksum") and not self.engine.skips_checksums
         reader = RdbReader(keyspace.types.codecs, keyspace.limits, verify_checksum)
+        reader.omissions = Omissions()
         inserter = RecordInserter(
             keyspace,
             int(self._clock.wall() * 1000),
@@ -324,6 +331,28 @@ class Loading(Component):
         inserter.header_read = True
         inserter.keep_expired |= any(check(reader.aux) for check in self.expired_key_checks)
         self.log_aux_fields(reader)
+
+    def end_reading(self, reader: RdbReader) -> Omissions:
+        """Translate a file's auxiliary data of modules, and return what cannot be carried over.
+
+        Pass the result to :meth:`admit_omissions`. Raises RdbError if the file is incomplete.
+        """
+        check_end(reader)
+        assert reader.omissions is not None
+        reader.aux.update(self._import_records(reader.module_records, reader.omissions))
+        return reader.omissions
+
+    def admit_omissions(self, omissions: Omissions) -> None:
+        """Log what cannot be carried over. Raises UnsupportedData unless it may be skipped."""
+        may_skip = self._config.boolean(SKIP_DIRECTIVE)
+        for line in omissions.describe():
+            self._log.warning(f"Skipping {line}" if may_skip else f"Cannot load {line}")
+        if omissions and not may_skip:
+            raise UnsupportedData(
+                f"It has unsupported data, starting with {omissions.describe()[0]}. If a module "
+                "has written the data, start the node with its --loadmodule. To load the rest "
+                f"without them, set `{SKIP_DIRECTIVE} yes`."
+            )
 
     def log_aux_fields(self, reader: RdbReader) -> None:
         """Log which server wrote the file, and when."""
@@ -420,7 +449,7 @@ class Loading(Component):
         return OK
 
     def _read_all(self, path: str, reader: RdbReader) -> list[RdbRecord]:
-        """Return all records of the file. Raises RdbError and OSError."""
+        """Return all records of the file. Raises RdbError, UnsupportedData and OSError."""
         records: list[RdbRecord] = []
         descriptor = self._files.open(path)
         try:
@@ -428,7 +457,7 @@ class Loading(Component):
                 records += reader.feed(data)
         finally:
             self._files.close(descriptor)
-        check_end(reader)
+        self.admit_omissions(self.end_reading(reader))
         return records
 
     def _check_unique(self, records: Sequence[RdbRecord], *, ignore_existing: bool) -> None:

@@ -113,13 +113,17 @@ class Codecs:
             raise ValueError(f"Unknown RDB encoding type {rdb_type}")
         return codec.load(source, rdb_type, limits)
 
-    def _find_module(self, source: RdbInput) -> Codec:
-        start = source.at
-        name = module_name(source.read_length())
+    def has_module(self, name: str) -> bool:
+        """Return whether there is a codec for a module's type, after asking `on_unknown_module`."""
         if name not in self._by_module:
             for listener in self.on_unknown_module:
                 listener(name)
-        if name not in self._by_module:
+        return name in self._by_module
+
+    def _find_module(self, source: RdbInput) -> Codec:
+        start = source.at
+        name = module_name(source.read_length())
+        if not self.has_module(name):
             raise ValueError(
                 f"The RDB file contains module data I can't load: no matching module type '{name}'"
             )

@@ -14,8 +14,8 @@ values are always rebuilt from their elements, so every value is inspected.
 Some contents are treated specially:
 
 - The source texts of function libraries are kept in `functions`; the reader does not compile them.
-- Values of unknown module types and a module's auxiliary data (MODULE_AUX) cause an error. If they
-  were skipped instead, they would be missing from the next snapshot.
+- The auxiliary data of modules (MODULE_AUX) are kept in `module_records`, without interpretation.
+- A value of an unknown module type causes an error, unless the caller asks for a list of such keys.
 - Empty collections, which older versions could write, are skipped and counted.
 """
 
@@ -43,6 +43,7 @@ from sentrio.node.rdb.format import (
     MAGIC,
     MAX_VERSION,
     MIN_CHECKSUM_VERSION,
+    MODULE,
     MODULE_AUX,
     RESIZE,
     SELECT,
@@ -55,6 +56,8 @@ from sentrio.node.rdb.format import (
     translate_type,
 )
 from sentrio.node.rdb.input import IncompleteInput, RdbInput
+from sentrio.node.rdb.module_record import ModuleRecord, begin_auxiliary_record
+from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.structures.collection import Collection, Limits, Value
 
 NO_DEADLINE: Final = -1
@@ -95,6 +98,8 @@ class RdbReader:
     - `version`: the file's version, 0 until its header has been read.
     - `aux`: the auxiliary fields, which describe the file's origin.
     - `functions`: the source texts of the function libraries.
+    - `module_records`: the auxiliary data of modules.
+    - `omissions`: if set, keys of unknown module types are skipped, and added to it.
     - `empty_keys`: the number of keys that were skipped because they have no elements.
     - `sizes`: the number of keys by database, as stated by the file; it may be wrong.
     - `rest`: the bytes after the end of the file.
@@ -110,6 +115,8 @@ class RdbReader:
         "version",
         "aux",
         "functions",
+        "module_records",
+        "omissions",
         "empty_keys",
         "sizes",
         "finished",
@@ -128,6 +135,7 @@ class RdbReader:
         "_idle",
         "_freq",
         "_value_reader",
+        "_module_record",
         "_key",
         "_in_value",
         "_records",
@@ -137,6 +145,8 @@ class RdbReader:
         self.version = 0
         self.aux: dict[bytes, bytes] = {}
         self.functions: list[bytes] = []
+        self.module_records: list[ModuleRecord] = []
+        self.omissions: Omissions | None = None
         self.empty_keys = 0
         self.sizes: dict[int, int] = {}
         self.finished = False
@@ -155,6 +165,7 @@ class RdbReader:
         self._idle: int | None = None
         self._freq: int | None = None
         self._value_reader: ValueReader | None = None  # set while elements are being read
+        self._module_record: ModuleRecord | None = None  # set while its fields are being read
         self._key = b""
         self._in_value = False  # true while the value of `_key` is read
         self._records: list[RdbRecord] = []
@@ -218,6 +229,11 @@ class RdbReader:
             if value_reader is not None:
                 self._add_record(value_reader.read(source))
                 self._value_reader = None
+            module_record = self._module_record
+            if module_record is not None:
+                module_record.read(source)
+                self._module_record = None
+                self._in_value = False
             if self.bulk_load is not None and self._is_at_record():
                 source.at = self.bulk_load(self._db, source.data, source.at)
                 self._in_value = False  # may still be set from an attempt to read a partial record
@@ -231,6 +247,8 @@ class RdbReader:
                 code = translate_type(self.version, code)
                 self._key = source.read_string()
                 self._in_value = True
+                if code == MODULE and self._skip_unknown_type():
+                    continue
                 value = self._codecs.load(source, code, self._limits)
                 if isinstance(value, ValueReader):
                     self._value_reader = value
@@ -242,6 +260,24 @@ class RdbReader:
                 return True
             else:
                 self._read_opcode(code)
+
+    def _skip_unknown_type(self) -> bool:
+        """Begin to skip a module's value if its type is unknown. Otherwise return False."""
+        source, omissions = self._input, self.omissions
+        if omissions is None:
+            return False
+        start = source.at
+        type_id = source.read_length()
+        name = module_name(type_id)
+        if self._codecs.has_module(name):
+            source.at = start
+            return False
+        omissions.add_key(name, self._key)
+        self._module_record = ModuleRecord(type_id, False)
+        self._deadline = None
+        self._idle = None
+        self._freq = None
+        return True
 
     def _has_checksum(self) -> bool:
         # Auxiliary fields were added to the format later than checksums. So a file with auxiliary
@@ -311,10 +347,9 @@ class RdbReader:
         elif code == FUNCTION:
             self.functions.append(source.read_string())
         elif code == MODULE_AUX:
-            module = module_name(source.read_length())
-            raise ValueError(
-                f"The RDB file contains AUX module data I can't load: no matching module '{module}'"
-            )
+            record = begin_auxiliary_record(source)
+            self.module_records.append(record)
+            self._module_record = record
         elif code == FUNCTION_PRE_GA:
             raise ValueError("Pre-release function format not supported.")
         else:

@@ -26,7 +26,9 @@ from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.session import Session
 from sentrio.node.engine.transaction import QueuedCommand
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM
+from sentrio.node.persistence.unsupported import SKIP_DIRECTIVE, describe_omission
 from sentrio.node.protocol.resp import Error
+from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.replication.stream import StreamParser
 from sentrio.node.replication.sync.frames import FRAME, SCRUB
 
@@ -71,6 +73,7 @@ class StreamExecutor:
         "_open_size",
         "_disk_fails",
         "_next_warning_ns",
+        "_omissions",
     )
 
     def __init__(
@@ -94,6 +97,7 @@ class StreamExecutor:
         self._compare = compare
         self._disk_fails = False  # whether writes are refused with MISCONF; checked once per chunk
         self._next_warning_ns = 0  # monotonic time of the next warning about the failing disk
+        self._omissions = Omissions()  # what has been skipped, so that it is logged only once
         self._parser = StreamParser()
         # The bytes of a transaction whose EXEC has not arrived. They count towards the offset once
         # the transaction has been executed.
@@ -147,7 +151,7 @@ class StreamExecutor:
     def _execute(self, argv: list[bytes]) -> None:
         engine = self._engine
         session = self.session
-        command = engine.table.find(argv)
+        command = engine.table.prefer_foreign(argv, engine.table.find(argv))
         if type(command) is not Command:
             assert type(command) is Error
             if argv[0] == FRAME and session.transaction is None:
@@ -193,7 +197,13 @@ class StreamExecutor:
         """Log that a command failed, which means that the data probably differ from the master's.
 
         Stop executing the stream, or exit the process, if ``propagation-error-behavior`` says so.
+        A command that ``skip-unsupported-data`` covers does not count as failed.
         """
+        omission = describe_omission(name, error.text)
+        if omission and self._engine.config.boolean(SKIP_DIRECTIVE):
+            if self._omissions.add(omission):
+                self._engine.log.warning(f"Skipping {omission}")
+            return
         self._engine.statistics.unexpected += 1
         self._on_failure()
         self._engine.log.warning(

@@ -318,7 +318,7 @@ class Transfer:
                 self.loading = False
                 chunk = payload.feed(await self._receive())
                 self.loading = True
-            check_end(reader)
+            loader.admit_omissions(loader.end_reading(reader))
             if reader.rest:
                 raise RdbError("Unexpected data after the end of the snapshot", reader.offset)
         except (RdbError, DatasetError) as error:

@@ -33,7 +33,7 @@ FURTHER_VALUES = {
 }
 # Directives that neither Redis nor Valkey has.
 OWN = {
-    "accept-damaged-files",
+    *("accept-damaged-files", "skip-unsupported-data"),
     "scrub-cpu-permille",
     *("slow-read-threshold", "slow-read-max-children", "slow-read-max-memory"),
     *("metrics-port", "metrics-bind", "cluster-mesh-limit"),

@@ -15,6 +15,7 @@ from sentrio.node.persistence.aof import ON
 from sentrio.node.persistence.aof_checksums import AofFormatError
 from sentrio.node.persistence.loading import check_end
 from sentrio.node.rdb.format import MAGIC, RdbError
+from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.rdb.reader import RdbReader, RdbRecord
 
 if TYPE_CHECKING:
@@ -87,6 +88,7 @@ class LogFiles:
         if not offset and data.startswith(MAGIC):
             keyspace = self._engine.keyspace
             reader = RdbReader(keyspace.types.codecs, keyspace.limits)
+            reader.omissions = Omissions()  # the node has skipped the same keys at its start
             while data:
                 records = reader.feed(data)
                 if on_records is not None:

@@ -30,6 +30,7 @@ from sentrio.cluster.operator.tool.options import (
     backup_options,
     confirmation_options,
     journal_option,
+    skip_option,
     migration_options,
     sentinel_option,
     take_move_options,
@@ -753,6 +754,7 @@ def _follow(
     metavar="MODULE",
     help="With --to, a module that the archived servers had loaded. May be repeated.",
 )
+@skip_option
 @backup_options
 @journal_option
 @confirmation_options
@@ -765,6 +767,7 @@ def restore(
     to: str | None,
     match: str | None,
     modules: tuple[str, ...],
+    skip_unsupported: bool,
     users: bool,
     stall_timeout: float,
     folder: Path | None,
@@ -808,7 +811,7 @@ def restore(
             return await restoring.verify_only(paths, display, pattern)
         state = folder or journal.default_folder()
         request = restoring.RestoreRequest(
-            paths, replace, flush, users, stall_timeout, state, pattern
+            paths, replace, flush, users, stall_timeout, state, pattern, skip_unsupported
         )
         return await restoring.restore(runner.pool, request, display)
 

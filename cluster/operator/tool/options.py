@@ -68,6 +68,16 @@ def journal_option(function: F) -> F:
     )(function)
 
 
+def skip_option(function: F) -> F:
+    """Add `--skip-unsupported` to a command that copies the data of another server."""
+    return click.option(
+        "--skip-unsupported",
+        is_flag=True,
+        help="Leave out the keys of modules and the search indexes that the target cannot take, "
+        "instead of refusing. The output names them.",
+    )(function)
+
+
 def backup_options(function: F) -> F:
     """Add the options of `backup` and `restore`."""
     options = [

@@ -6,9 +6,11 @@ does not load numpy and faiss, and runs even if those packages are not installed
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
-from sentrio.node.module_api import Arguments, Context, Module, Reply, ReplyError, Server
+from sentrio.node.module_api import Arguments, Context, Module, Reply, ReplyError, SavedFields, Server
 
 module = Module("search", version=80800)
 
@@ -153,6 +155,55 @@ async def delete_alias(ctx: Context, alias: bytes) -> Reply:
     from sentrio.node.modules.search import administration
 
     return await administration.delete_alias(ctx, alias)
+
+
+# The definitions in the snapshots and logs of Redis.
+
+# The function of `foreign.commands` for each command that Redis logs. Redis 8 and the coordinator
+# of Redis Stack put an underscore before the name.
+_LOGGED_FORMS: Final = {
+    "create": "ft._createifnx",
+    "restore": "ft._restoreifnx",
+    "alter": "ft._alterifnx",
+    "drop": "ft._dropindexifx ft._dropifx",
+    "set_alias": "ft._aliasaddifnx ft.aliasupdate",
+    "delete_alias": "ft._aliasdelifx",
+    "add_synonyms": "ft.synupdate",
+    "add_words": "ft.dictadd",
+    "delete_words": "ft.dictdel",
+}
+
+
+def _import_command(
+    function: str, metadata: Mapping[bytes, bytes], args: Arguments
+) -> Mapping[bytes, bytes | None]:
+    from sentrio.node.modules.search.foreign import commands
+
+    changes: commands.Changes = getattr(commands, function)(metadata, args)
+    return changes
+
+
+for _function, _names in _LOGGED_FORMS.items():
+    for _name in _names.split():
+        module.foreign_command(_name, f"_{_name}")(partial(_import_command, _function))
+
+
+@module.foreign_record("ft_index0")
+def import_indexes(
+    saved: SavedFields, version: int, leave_out: Callable[[str], object]
+) -> dict[bytes, bytes]:
+    from sentrio.node.modules.search.foreign import records
+
+    return records.import_indexes(saved, version, leave_out)
+
+
+@module.foreign_record("scdtype00")
+def import_dictionaries(
+    saved: SavedFields, version: int, _leave_out: Callable[[str], object]
+) -> dict[bytes, bytes]:
+    from sentrio.node.modules.search.foreign import records
+
+    return records.import_dictionaries(saved, version)
 
 
 # Commands that inspect indexes, queries and settings.

@@ -25,7 +25,7 @@ from sentrio.node.persistence.dataset import (
     make_aux_fields,
     write_dataset,
 )
-from sentrio.node.persistence.loading import Loading, check_end
+from sentrio.node.persistence.loading import Loading
 from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.writer import RdbWriter
@@ -99,7 +99,7 @@ async def _load_snapshot(loading: Loading, path: Path) -> None:
         while data := file.read(READ_BYTES):
             inserter.insert(loading.feed(reader, inserter, data))
             await trio.lowlevel.checkpoint()
-    check_end(reader)
+    loading.admit_omissions(loading.end_reading(reader))
     loading.finish_file(reader, inserter)
 
 

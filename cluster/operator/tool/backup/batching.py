@@ -36,20 +36,25 @@ class KeyFilter:
     """Selects the records of a file that are restored.
 
     A record is selected if its slot is in the bitmap ``slots``, and its key is not in
-    ``superseded``. If ``matcher`` is given, it must also accept the key.
+    ``superseded``. If ``matcher`` is given, it must also accept the key. Values of the module types
+    in ``skipped_types`` are left out.
     """
 
-    __slots__ = ("superseded", "_accepted", "_matcher")
+    __slots__ = ("superseded", "skipped_types", "_accepted", "_matcher")
 
     def __init__(self, slots: int, matcher: Matcher | None = None) -> None:
         self._matcher = matcher
         self.superseded: set[tuple[int, bytes]] = set()  # (database, key) pairs to skip
+        self.skipped_types: set[str] = set()
         self._accepted = [False] * SLOTS
         for slot in iterate_slots(slots):
             self._accepted[slot] = True
 
     def is_wanted(self, record: RdbRecord) -> bool:
-        """Return whether a record's key matches the pattern, if there is one."""
+        """Return whether a record's key matches the pattern, and its type is not skipped."""
+        value = record.value
+        if isinstance(value, ModuleValue) and value.type_name in self.skipped_types:
+            return False
         matcher = self._matcher
         return matcher is None or matcher(record.key)
 

@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import count
 from typing import Final
 
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.backup.attempts import gather, is_transient
 from sentrio.cluster.operator.tool.backup.servers import ShardMaster, format_slots
-from sentrio.cluster.operator.tool.backup.verification import TYPES, Contents
+from sentrio.cluster.operator.tool.backup.verification import Contents
 from sentrio.cluster.operator.tool.libraries import read_libraries
 from sentrio.cluster.operator.tool.mover import format_key
 from sentrio.node.client.errors import ErrorReply
-from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.format import HASH_METADATA, STREAM_5
-from sentrio.node.rdb.payload import dump
 
 MIN_BULK_LIMIT_BYTES: Final = 1 << 20  # the lowest value of `proto-max-bulk-len`
 # The RDB types that only newer servers support. Each maps to a command that was introduced with the
@@ -49,7 +46,6 @@ async def check_target(pool: NodePool, masters: Sequence[ShardMaster], contents:
     async def check(master: ShardMaster) -> None:
         await check_databases(pool, master, max(contents.databases, default=0), "backup")
         await _check_types(pool, master, contents)
-        await _check_module_types(pool, master, contents)
         await _check_string_size(pool, master, contents)
 
     await gather(check, [master for master in masters if master.slots])
@@ -97,24 +93,6 @@ async def _check_types(pool: NodePool, master: ShardMaster, contents: Contents) 
             raise Refused(
                 f"The key {format_key(examples[kind])} has {feature}, which {master.name} "
                 f"({master.product}) does not support. Restore into Sentrio, {servers} or later."
-            )
-
-
-async def _check_module_types(pool: NodePool, master: ShardMaster, contents: Contents) -> None:
-    examples = {n: r for f in contents.files for n, r in f.inventory.module_examples.items()}
-    for name, record in examples.items():
-        # No command lists the module types of a server, so probe with RESTORE. Given an expiry time
-        # in the past, RESTORE decodes the value but stores nothing.
-        keys = (b"sentrio:probe:%d" % number for number in count())
-        key = next(key for key in keys if master.slots >> key_slot(key) & 1)
-        payload = dump(TYPES.codecs, record.value, False)
-        (reply,) = await pool.pipeline(master.address, [["RESTORE", key, 1, payload, "ABSTTL"]])
-        if isinstance(reply, ErrorReply) and is_transient(reply):
-            raise reply
-        if isinstance(reply, ErrorReply) and "Bad data format" in reply.text:
-            raise Refused(
-                f"The key {format_key(record.key)} has the module type {name}, which {master.name} "
-                f"({master.product}) cannot read. Load its module there first."
             )
 
 

@@ -18,10 +18,12 @@ from sentrio.cluster.operator.tool.backup.checkpoint import Checkpoint, Checkpoi
 from sentrio.cluster.operator.tool.backup.loader import Loader, WritesLost
 from sentrio.cluster.operator.tool.backup.preflight import check_target, find_conflicting_libraries
 from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
+from sentrio.cluster.operator.tool.backup.unsupported import admit_omissions, skip_unknown_types
 from sentrio.cluster.operator.tool.backup.users import restore_users
 from sentrio.cluster.operator.tool.backup.verification import TYPES, Contents, verify
 from sentrio.node.client.codec import Word
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.module_api.metadata import INITIAL
 
 MAX_COUNTS: Final = 4
 """The maximum number of attempts to count the restored keys. A count can miss keys that are moving
@@ -43,13 +45,20 @@ class RestoreRequest:
     stall_timeout: float
     journal: Path
     pattern: bytes | None = None
+    skip_unsupported: bool = False
 
 
 async def verify_only(
     paths: Sequence[Path], display: Display, pattern: bytes | None = None
 ) -> dict[str, Any]:
     """Verify a backup, and return the result for `--json`. Raises Refused."""
-    return (await verify(paths, display, pattern)).as_json()
+    contents = await verify(paths, display, pattern)
+    for line in contents.omissions:
+        display.warn(f"Sentrio cannot load {line}.")
+    types = {name for file in contents.files for name in file.inventory.module_examples}
+    if types:
+        display.say(f"The target needs modules for the types {', '.join(sorted(types))}.")
+    return contents.as_json()
 
 
 async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> dict[str, Any]:
@@ -70,9 +79,15 @@ async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> 
     async def inspect() -> tuple[list[ShardMaster], list[str]]:
         masters = await servers.find_masters()
         await check_target(pool, masters, contents)
+        await skip_unknown_types(pool, masters, contents)
         return masters, await find_conflicting_libraries(pool, masters, contents.libraries)
 
     masters, conflicts = await retry(inspect, request.stall_timeout, display)
+    for file in contents.files:
+        if file.imported.entries and not masters[0].is_sentrio:
+            file.omissions.add("the search indexes and dictionaries, which only Sentrio can take")
+            file.imported = INITIAL
+    admit_omissions(contents.omissions, request.skip_unsupported, display, Refused)
     work = _Restore(servers, contents, request, display)
     question = work.plan(masters, conflicts)
     if display.dry_run:

@@ -30,20 +30,24 @@ from sentrio.cluster.operator.tool.backup.manifest import (
 from sentrio.cluster.operator.tool.backup.module_values import make_registry
 from sentrio.cluster.operator.tool.backup.users import Users, parse_users
 from sentrio.cluster.operator.tool.mover import format_key
-from sentrio.node.composition import DATA_TYPES
-from sentrio.node.module_api.metadata import INITIAL, LOG_NAME, Revision, parse_revision
+from sentrio.node.composition import BUNDLED_MODULES, DATA_TYPES
+from sentrio.node.module_api.foreign import Translations
+from sentrio.node.module_api.metadata import INITIAL, LOG_NAME, Revision, apply_changes, parse_revision
 from sentrio.node.persistence.loading import check_end
 from sentrio.node.protocol import pattern as patterns
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.protocol.slots import ALL_SLOTS
 from sentrio.node.protocol.words import quote
 from sentrio.node.rdb.format import RdbError
+from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.rdb.reader import RdbReader, RdbRecord
 from sentrio.node.replication.payload import MARK_LENGTH
 from sentrio.node.scripting.libraries import parse_library_shebang
 from sentrio.node.structures.collection import Limits
+from sentrio.node.structures.module_value import ModuleValue
 
 TYPES: Final = make_registry(DATA_TYPES)
+TRANSLATIONS: Final = Translations(each._declared.translations for each in BUNDLED_MODULES)
 READ_BYTES: Final = 128 << 10
 
 
@@ -51,8 +55,8 @@ class RdbFile:
     """One RDB file. ``shard`` is its entry in the manifest, if there is a manifest.
 
     With a glob-style ``pattern``, only the matching keys are included, and libraries and metadata
-    are left out. ``sha256``, ``inventory``, ``libraries`` and ``metadata`` are complete after
-    :meth:`verify`.
+    are left out. ``sha256``, ``inventory``, ``libraries``, ``metadata``, ``imported`` and
+    ``omissions`` are complete after :meth:`verify`.
     """
 
     def __init__(self, path: Path, shard: ManifestEntry | None, pattern: bytes | None) -> None:
@@ -65,6 +69,9 @@ class RdbFile:
         self.inventory = RecordStatistics(TYPES, self.filter, int(time.time() * 1000))
         self.libraries: dict[bytes, bytes] = {}  # the code of each function library, by name
         self.metadata = INITIAL  # the metadata of modules
+        self.imported = INITIAL  # the metadata that stands for the definitions of Redis's modules
+        self.omissions = Omissions()  # what cannot be carried over
+        self._is_read = False  # whether the file has been read to its end before
 
     @property
     def keys(self) -> int:
@@ -84,6 +91,22 @@ class RdbFile:
             meter.add(keys=len(records))
             await trio.lowlevel.checkpoint()
 
+    async def skip_types(self, names: set[str]) -> None:
+        """Exclude the keys of these module types, and list them in ``omissions``."""
+        if not names & self.inventory.module_examples.keys():
+            return
+        self.inventory = RecordStatistics(TYPES, self.filter, int(time.time() * 1000))
+        for records in self.read():
+            kept = []
+            for record in records:
+                if not isinstance(record.value, ModuleValue) or record.value.type_name not in names:
+                    kept.append(record)
+                elif self.filter.find_slot(record) >= 0:
+                    self.omissions.add_key(record.value.type_name, record.key)
+            self.inventory.add(kept)
+            await trio.lowlevel.checkpoint()
+        self.filter.skipped_types |= names
+
     def read(self) -> Iterator[list[RdbRecord]]:
         """Yield all records in batches, even those that ``filter`` excludes. Raises Refused."""
         reader = RdbReader(TYPES.codecs, Limits())
@@ -92,9 +115,11 @@ class RdbFile:
                 yield reader.feed(data)
             check_end(reader)
             rest = reader.rest + file.read(MARK_LENGTH + 1)
-            if self.pattern is None:
+            if self.pattern is None and not self._is_read:
+                self._is_read = True
                 self.libraries = {parse_library_shebang(code)[0]: code for code in reader.functions}
                 self.metadata = parse_revision(reader.aux.get(LOG_NAME, b""))
+                self.imported = TRANSLATIONS.import_records(reader.module_records, self.omissions)
         # `redis-cli --rdb -` leaves the transfer's EOF mark at the end of the file. Any other
         # trailing data may be writes that a restore would lose.
         if len(rest) not in (0, MARK_LENGTH):
@@ -130,8 +155,21 @@ class Contents:
 
     @property
     def metadata(self) -> Revision:
-        """The newest module metadata, such as search index definitions, among all files."""
-        return max((file.metadata for file in self.files), key=lambda each: each.version)
+        """The metadata of modules, such as search index definitions.
+
+        Among Sentrio's files, the newest revision wins. The definitions in Redis's files are added
+        to it, and if those differ, the first file wins.
+        """
+        newest = max((file.metadata for file in self.files), key=lambda each: each.version)
+        entries = newest.entries
+        for file in reversed(self.files):
+            entries = apply_changes(entries, file.imported.entries)
+        return Revision(newest.lineage, entries)
+
+    @property
+    def omissions(self) -> list[str]:
+        """The descriptions of everything that cannot be carried over."""
+        return [*dict.fromkeys(line for file in self.files for line in file.omissions.describe())]
 
     @property
     def libraries(self) -> dict[bytes, bytes]:
@@ -155,6 +193,7 @@ class Contents:
             "databases": {str(number): count for number, count in self.databases.items()},
             "libraries": len(self.libraries),
             "users": len(self.users),
+            "unsupported": self.omissions,
         }
 
 
@@ -290,8 +329,13 @@ def _read_slots(file: RdbFile, slots: int) -> Iterator[tuple[int, RdbRecord]]:
 
 
 def _describe(contents: Contents, display: Display) -> None:
-    libraries = contents.libraries
+    libraries, entries = contents.libraries, contents.metadata.entries
     for file in contents.files:
+        if apply_changes(entries, file.imported.entries) != entries:
+            display.warn(
+                f"{file.path} defines a search index or dictionary differently than an earlier "
+                "file, whose definition is used."
+            )
         if strays := file.inventory.strays:
             display.warn(
                 f"{file.path} has {strays} keys in slots that its master did not own. No client "

@@ -70,7 +70,7 @@ def split_command(
     [KeyChange(database=0, key=b's', command=None, pops=None, pushes=None)]
     """
     name = argv[0]
-    if name in IGNORED or name.startswith((b"FT.", b"_FT.")):
+    if name in IGNORED:
         return []
     if name in (b"DEL", b"UNLINK"):
         return [KeyChange(database, key, [b"UNLINK", key]) for key in argv[1:]]

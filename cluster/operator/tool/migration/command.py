@@ -19,7 +19,7 @@ from sentrio.cluster.operator.cli.options import (
     take_network,
 )
 from sentrio.cluster.operator.tool.backup import DEFAULT_STALL_TIMEOUT_SECONDS
-from sentrio.cluster.operator.tool.options import confirmation_options, journal_option
+from sentrio.cluster.operator.tool.options import confirmation_options, journal_option, skip_option
 from sentrio.help import CliCommand
 
 if TYPE_CHECKING:
@@ -125,6 +125,7 @@ def _source_options(function: F) -> F:
     metavar="SECONDS",
     help="How long to wait for a failover, a slot move or a busy server.",
 )
+@skip_option
 @_source_options
 @journal_option
 @confirmation_options
@@ -136,8 +137,9 @@ def migrate(source: Address, target: Address, folder: Path | None, **options: An
     server, or a node or router of a cluster. Each is host:port, a port alone on this machine, or a
     redis:// or rediss:// URL. The options for login and TLS without `source` apply to TARGET.
 
-    The command copies all databases and functions, follows the changes, and verifies the copy. When
-    you type `cutover`, it pauses the source's writes until you confirm that the clients have moved.
+    The command copies all databases, functions and search indexes, follows the changes, and
+    verifies the copy. When you type `cutover`, it pauses the source's writes until you confirm that
+    the clients have moved.
     """
     from sentrio.cluster.operator.cli.run import CommandRunner
     from sentrio.cluster.operator.tool import journal

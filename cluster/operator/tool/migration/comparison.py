@@ -54,9 +54,9 @@ async def compare(mirror: Mirror, compares_all: bool, display: Display) -> Compa
 
 
 def check_counts(
-    sources: Sequence[ShardMaster], targets: Sequence[ShardMaster], display: Display
+    sources: Sequence[ShardMaster], targets: Sequence[ShardMaster], skipped: int, display: Display
 ) -> None:
-    """Raise Failed if the target has fewer keys than the source.
+    """Raise Failed if the target has fewer keys than the source, apart from ``skipped`` ones.
 
     The source's writes must have stopped. Only keys that cannot expire are counted, since each side
     removes expired keys at its own pace.
@@ -65,7 +65,7 @@ def check_counts(
     present = sum(master.persistent_keys for master in targets)
     lines = [parse_subfields(m.info[f"db{n}"]) for m in sources for n in count_keys(m.info)]
     expiring = sum(int(line.get(field, 0)) for line in lines for field in EXPIRING_HASHES)
-    if present < wanted - expiring:
+    if present < wanted - expiring - skipped:
         raise Failed(
             f"The source has {wanted} keys without a TTL, and the target only {present}. Check "
             "that no client deletes keys on the target, and run the command again."

@@ -23,6 +23,7 @@ from sentrio.cluster.operator.tool.archive.following import StreamReceiver, find
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable, is_transient
 from sentrio.cluster.operator.tool.backup.servers import ShardMaster
 from sentrio.cluster.operator.tool.backup.snapshot import Snapshot
+from sentrio.cluster.operator.tool.backup.verification import TRANSLATIONS
 from sentrio.cluster.operator.tool.migration.changes import (
     CopyAgain,
     KeyChange,
@@ -34,6 +35,7 @@ from sentrio.cluster.operator.tool.migration.source import Source
 from sentrio.node.client.codec import Request
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
+from sentrio.node.module_api.metadata import INITIAL, LOG_NAME, Revision, parse_revision
 from sentrio.node.protocol.resp import wire_size
 from sentrio.node.replication.stream import StreamParser
 
@@ -95,6 +97,9 @@ class ChangeSource(ABC):
       element from another list, as by LMOVE.
     - ``horizon`` is the highest position that any fetch has seen.
     - ``watched`` has the keys that are being compared. A key is removed when it changes.
+    - ``metadata`` has the definitions of the shard's modules, such as search indexes, at ``taken``.
+    - ``omissions`` describes the changes of those definitions that cannot be carried over. The
+      caller of :meth:`take` empties it.
     """
 
     has_offsets = False
@@ -105,6 +110,8 @@ class ChangeSource(ABC):
         self.fetched: dict[Name, int] = {}
         self.linked: set[Name] = set()
         self.watched: set[Name] = set()
+        self.metadata = INITIAL
+        self.omissions: list[str] = []
         self.queue = DiskQueue(folder)
         self.has_data = trio.Event()
         self._source = source
@@ -252,6 +259,7 @@ class ReplicationFeed(ChangeSource):
         if ends and ends[-1] != self._parser.used:
             ends = [self._parser.end_of(count + 1, requests) for count in range(len(requests))]
         database = self._database
+        definitions = []
         commands: list[tuple[int, int, list[bytes], list[KeyChange] | None]] = []
         for argv, end in zip(requests, ends, strict=True):
             if not argv:
@@ -259,6 +267,8 @@ class ReplicationFeed(ChangeSource):
             argv[0] = argv[0].upper()
             if argv[0] == b"SELECT":
                 database = int(argv[1])
+            elif _is_definition(argv):
+                definitions.append(argv)
             else:
                 known = split_command(database, argv, self._single_key)
                 commands.append((self.taken + end, database, argv, known))
@@ -276,6 +286,11 @@ class ReplicationFeed(ChangeSource):
         answers = iter(replies)
         self._requests, self._database = None, database
         self.taken += self._parser.used
+        for argv in definitions:
+            try:
+                self.metadata = _apply_definition(self.metadata, argv)
+            except ValueError as error:
+                self.omissions.append(str(error))
         return [
             (position, change)
             for position, number, argv, known in commands
@@ -283,6 +298,20 @@ class ReplicationFeed(ChangeSource):
                 list_written_keys(number, argv, next(answers)) if known is None else known
             )
         ]
+
+
+def _is_definition(argv: list[bytes]) -> bool:
+    """Return whether a replicated command changes the definitions of modules."""
+    if argv[0] == b"ECHO":
+        return argv[1].startswith(LOG_NAME + b":")
+    return argv[0].lower() in TRANSLATIONS.commands
+
+
+def _apply_definition(metadata: Revision, argv: list[bytes]) -> Revision:
+    """Return the definitions of modules after a command that changes them. Raises ValueError."""
+    if argv[0] == b"ECHO":
+        return parse_revision(argv[1].partition(b":")[2])
+    return TRANSLATIONS.import_command(metadata, argv)
 
 
 class NotificationFeed(ChangeSource):

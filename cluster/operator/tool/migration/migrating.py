@@ -55,6 +55,7 @@ class MigrationRequest:
     source_master: str
     sentinel_password: str
     replace: bool
+    skip_unsupported: bool
     scan: bool
     follow: bool
     verify_all: bool
@@ -138,11 +139,11 @@ class _Migration:
         libraries = await source.read_libraries(sources)
         display.say(f"From {_describe(sources)} and {len(libraries)} function libraries.")
         display.say(f"To {_describe(targets)}.")
-        left = await report.report(source, sources, pool, targets, display)
         for master in sources:
             if self._uses_psync and not await source.allows_psync(master):
                 display.say(f"{master.name} does not allow PSYNC.")
                 self._uses_psync = False
+        left = await report.report(source, sources, pool, targets, self._uses_psync, display)
         if not self._uses_psync and request.follow:
             check = partial(report.check_notifications, source, sources, Refused)
             for master in await retry(check, request.stall_timeout, display):
@@ -154,7 +155,12 @@ class _Migration:
         # A real run with PSYNC skips this scan for types that the target cannot read, because the
         # snapshots reveal such types sooner.
         if display.dry_run or not self._uses_psync:
-            await report.check_types(source, sources, pool, targets)
+            try:
+                await report.check_types(source, sources, pool, targets)
+            except Refused as error:
+                if not request.skip_unsupported:
+                    raise Refused(f"{error} --skip-unsupported leaves out those of modules.") from None
+                display.warn(f"{error} Otherwise, those of modules are left out.")
         self._plan_overwriting(targets, await find_conflicting_libraries(pool, targets, libraries))
         self.document |= {
             "keys": sum(master.keys for master in sources),
@@ -193,7 +199,9 @@ class _Migration:
         request, display = self._request, self._display
         backoff = Backoff(request.stall_timeout)
         while True:
-            mirror = Mirror(self._source, self._target, request.stall_timeout, display)
+            mirror = Mirror(
+                self._source, self._target, request.skip_unsupported, request.stall_timeout, display
+            )
             try:
                 await self._mirror(mirror, backoff)
                 break
@@ -206,6 +214,7 @@ class _Migration:
             backoff.reason = str(error)
             await backoff.wait()
         self.document |= {"replayed": mirror.replayed, "refetched": mirror.refetched}
+        self.document["not_carried_over"] += mirror.omissions
         if self._pause:
             with closing(self._pause):
                 await self._await_clients(self._pause)
@@ -317,7 +326,7 @@ class _Migration:
         await mirror.copy_libraries()
         targets = await self._target.survey()
         self._target.check_evictions()
-        check_counts(sources, targets, self._display)
+        check_counts(sources, targets, mirror.skipped_keys, self._display)
 
     async def _await_clients(self, pause: SourcePause) -> None:
         """Keep the source paused until the operator has moved the clients."""

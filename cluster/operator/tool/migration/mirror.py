@@ -11,11 +11,16 @@ from typing import Final, TypeVar
 import trio
 
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather, retry
 from sentrio.cluster.operator.tool.backup.batching import BatchBuilder, KeyFilter, RecordBatch
 from sentrio.cluster.operator.tool.backup.preflight import check_target
 from sentrio.cluster.operator.tool.backup.servers import ShardMaster
+from sentrio.cluster.operator.tool.backup.unsupported import (
+    admit_omissions,
+    can_load,
+    skip_unknown_types,
+)
 from sentrio.cluster.operator.tool.backup.verification import TYPES, Contents, RdbFile
 from sentrio.cluster.operator.tool.migration.changes import FIELD_EXPIRY, CopyAgain, Name
 from sentrio.cluster.operator.tool.migration.feeds import (
@@ -32,9 +37,12 @@ from sentrio.cluster.operator.tool.migration.source import (
     is_resharding,
 )
 from sentrio.cluster.operator.tool.migration.target import Target
+from sentrio.cluster.operator.tool.mover import format_key
 from sentrio.node.client.info import count_keys, parse_info, parse_subfields
+from sentrio.node.module_api.metadata import Entries, apply_changes
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.reader import RdbRecord
+from sentrio.node.structures.module_value import ModuleValue
 
 T = TypeVar("T")
 
@@ -51,20 +59,32 @@ class Mirror:
     Methods raise CopyAgain or WritesLost if the migration must start over with a new mirror, and
     Failed if that would not help. ``copied`` counts the keys of the initial copy, ``replayed`` the
     commands that were sent after it, and ``refetched`` the keys that were read again.
+    With ``may_skip``, data of modules that the target cannot take are left out, and listed in
+    ``omissions``.
     """
 
     def __init__(
-        self, source: Source, target: Target, stall_timeout: float, display: Display
+        self, source: Source, target: Target, may_skip: bool, stall_timeout: float, display: Display
     ) -> None:
         self.source = source
         self.target = target
         self.feeds: list[ChangeSource] = []
         self.copied = self.replayed = self.refetched = 0
+        self.omissions: list[str] = []
+        self._may_skip = may_skip
+        self._is_loadable: dict[str, bool] = {}  # whether the target has a module type, by name
+        self._skipped_in_snapshots = 0  # the number of keys
+        self._skipped_later: set[Name] = set()
         self._stall_timeout = stall_timeout
         self._display = display
         self._has_progressed = trio.Event()
         self._silent_calls: dict[ChangeSource, list[str]] = {}
         self._lock = trio.Lock()  # held while keys of the target are changed
+
+    @property
+    def skipped_keys(self) -> int:
+        """An upper bound for the number of the source's keys that have been left out."""
+        return self._skipped_in_snapshots + len(self._skipped_later)
 
     @asynccontextmanager
     async def receive(self, folder: Path, uses_psync: bool) -> AsyncIterator[trio.Nursery]:
@@ -104,6 +124,7 @@ class Mirror:
             self._display.say("Removing the keys that this migration has written so far.")
         await self.target.clear()
         await self.copy_libraries()
+        await self._copy_metadata()
         keys = sum(feed.master.keys for feed in self.feeds)
         with self._display.progress("Copying", 0, keys) as meter:
             # The next batch is encoded while the target works on the current one.
@@ -112,7 +133,10 @@ class Mirror:
                 nursery.start_soon(self._load, receiver, meter)
                 with sender:
                     for feed in self.feeds:
-                        builder = BatchBuilder(TYPES, KeyFilter(feed.master.slots), 0)
+                        key_filter = KeyFilter(feed.master.slots)
+                        if feed in files:
+                            key_filter.skipped_types = files[feed].filter.skipped_types
+                        builder = BatchBuilder(TYPES, key_filter, 0)
                         await self._read_all(feed, files.get(feed), builder, sender)
         self.copied = meter.keys_done
 
@@ -122,6 +146,19 @@ class Mirror:
             lambda: self.source.read_libraries([feed.master for feed in self.feeds])
         )
         await self.target.set_libraries(libraries)
+
+    async def _copy_metadata(self) -> None:
+        """Copy the definitions of modules. If the shards differ, the first shard wins."""
+        entries: Entries = {}
+        for feed in reversed(self.feeds):
+            entries = apply_changes(entries, feed.metadata.entries)
+        await self.target.set_metadata(entries)
+
+    def _admit(self, omissions: Sequence[str], failure: type[Failed | Refused]) -> None:
+        """Show those omissions that are new. Raises ``failure`` unless they may be skipped."""
+        new = [line for line in dict.fromkeys(omissions) if line not in self.omissions]
+        admit_omissions(new, self._may_skip, self._display, failure)
+        self.omissions += new
 
     async def follow(self) -> None:
         """Apply the changes from all feeds to the target, until cancelled."""
@@ -182,7 +219,10 @@ class Mirror:
     async def fetch(
         self, feed: ChangeSource, database: int, keys: Sequence[bytes]
     ) -> list[Fetched]:
-        """Read keys from the source master whose changes ``feed`` receives."""
+        """Read keys from the source master whose changes ``feed`` receives.
+
+        A key of a skipped module type is reported as missing.
+        """
 
         async def attempt() -> list[Fetched]:
             master = feed.master
@@ -192,7 +232,24 @@ class Mirror:
             feed.horizon = max(feed.horizon, *(each.offset for each in fetched))
             return fetched
 
-        return await self.retry(attempt)
+        return [await self._hide_unsupported(each) for each in await self.retry(attempt)]
+
+    async def _hide_unsupported(self, fetched: Fetched) -> Fetched:
+        """Remove a key's record if the target lacks its type. Raises Failed unless that is allowed."""
+        record = fetched.record
+        if record is None or not isinstance(record.value, ModuleValue):
+            return fetched
+        name = record.value.type_name
+        if name not in self._is_loadable:
+            probe = partial(can_load, self.target.servers.pool, await self.target.survey())
+            self._is_loadable[name] = await self.retry(partial(probe, record.value))
+            if not self._is_loadable[name]:
+                example = format_key(record.key)
+                self._admit([f"the keys of the module type {name}, such as {example}"], Failed)
+        if self._is_loadable[name]:
+            return fetched
+        self._skipped_later.add((record.db, record.key))
+        return fetched._replace(record=None)
 
     async def _scan_step(
         self, feed: ChangeSource, database: int, cursor: bytes
@@ -243,7 +300,14 @@ class Mirror:
             # keys and their types.
             await check_types(self.source, sources, pool, masters)
             raise Refused(f"{error}. With --scan, only the keys are read.") from None
-        await self.retry(partial(check_target, pool, masters, Contents(None, [*files.values()])))
+        contents = Contents(None, [*files.values()])
+        await self.retry(partial(check_target, pool, masters, contents))
+        await self.retry(partial(skip_unknown_types, pool, masters, contents))
+        self._admit(contents.omissions, Refused)
+        for feed, file in files.items():
+            feed.metadata = file.imported if file.imported.entries else file.metadata
+            self._skipped_in_snapshots += file.omissions.key_counts.total()
+            self._is_loadable |= dict.fromkeys(file.filter.skipped_types, False)
         return files
 
     async def _read_snapshot(self, file: RdbFile) -> AsyncIterator[list[RdbRecord]]:
@@ -294,7 +358,13 @@ class Mirror:
         stale: set[Name] = set()
         replays = []
         is_spreading = False
-        for position, change in await self.retry(feed.take):
+        metadata = feed.metadata
+        changes = await self.retry(feed.take)
+        self._admit(feed.omissions, Failed)
+        feed.omissions.clear()
+        if feed.metadata is not metadata:
+            await self._copy_metadata()
+        for position, change in changes:
             name = change.database, change.key
             if not feed.master.slots >> key_slot(change.key) & 1:
                 raise CopyAgain("The source is moving slots")

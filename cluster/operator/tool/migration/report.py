@@ -95,6 +95,7 @@ async def report(
     sources: Sequence[ShardMaster],
     pool: NodePool,
     targets: Sequence[ShardMaster],
+    uses_psync: bool,
     display: Display,
 ) -> list[str]:
     """Print and return what will not be migrated.
@@ -117,7 +118,11 @@ async def report(
     if isinstance(users, list) and (names := [each for each in users if each != b"default"]):
         left.append(f"the users {b', '.join(names).decode(errors='replace')}")
     if isinstance(indexes, list) and indexes:
-        left.append(f"the search indexes {b', '.join(indexes).decode(errors='replace')}")
+        listed = f"the search indexes {b', '.join(indexes).decode(errors='replace')}"
+        if uses_psync and targets[0].is_sentrio:
+            display.say(f"The definitions of {listed} are checked before anything is written.")
+        else:
+            left.append(listed)
     display.say(f"Not carried over: {'; '.join(left)}.")
     if used and isinstance(known, list):
         if unknown := [name for name, entry in zip(used, known, strict=True) if entry is None]:

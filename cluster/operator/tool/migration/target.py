@@ -35,6 +35,7 @@ from sentrio.cluster.operator.tool.migration.source import DUMP_TIMEOUT_SECONDS,
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.module_api.metadata import INITIAL, Entries, Revision
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import ALL_SLOTS, key_slot
 from sentrio.node.rdb.reader import RdbRecord
@@ -75,6 +76,7 @@ class Target:
         # If such a key is missing from the target before that time, it was removed by the command
         # and has not expired.
         self._deadlines: OrderedDict[Name, int] = OrderedDict()
+        self._metadata: Entries = {}  # the definitions of modules that this run has written
         self._display = display
 
     async def survey(self) -> list[ShardMaster]:
@@ -290,6 +292,34 @@ class Target:
 
         async with self._lock:
             await self._loader.run(update_all)
+
+    async def set_metadata(self, entries: Entries) -> None:
+        """Write the definitions of modules, and delete others that this run has written earlier.
+
+        Does nothing unless the target is Sentrio.
+        """
+
+        async def update() -> None:
+            master = next(each for each in self._loader.masters if each.slots)
+            if not master.is_sentrio:
+                return
+            new, old = (Revision(INITIAL.lineage, each) for each in (entries, self._metadata))
+            try:
+                await self.servers.pool.call(
+                    master.address, "MODULE", "RESTORE", new.encode(), old.encode()
+                )
+            except ErrorReply as error:
+                if is_transient(error):
+                    raise
+                raise Failed(
+                    f"{master.name} refuses the definitions of modules: {error.text}. With --scan, "
+                    "only the keys are copied."
+                ) from None
+
+        async with self._lock:
+            if entries or self._metadata:
+                await self._loader.run(update)
+            self._metadata = entries
 
     async def _change_library(self, master: ShardMaster, name: bytes, *words: Word) -> None:
         try:
