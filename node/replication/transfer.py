@@ -24,7 +24,6 @@ import trio
 from sentrio.node.persistence.aof import OFF
 from sentrio.node.persistence.child import KIND_SNAPSHOT
 from sentrio.node.persistence.dataset import DatasetError, RecordInserter
-from sentrio.node.persistence.loading import check_end
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.replication.history import read_failures

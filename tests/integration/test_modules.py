@@ -171,9 +171,7 @@ def test_data_of_a_missing_module_stop_the_start(
         server.directives = ["--appendonly", appendonly, "--save", "3600 1"]
         with pytest.raises(StartFailed, match=name) as failure:
             server.start()
-        assert ("--loadmodule" if appendonly == "yes" else "no matching module") in str(
-            failure.value
-        )
+        assert "--loadmodule" in str(failure.value)
         assert (server.folder / "dump.rdb").read_bytes() == snapshot
         server.directives += LOAD_EXAMPLES
         server.start()

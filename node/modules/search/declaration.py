@@ -165,7 +165,7 @@ _LOGGED_FORMS: Final = {
     "create": "ft._createifnx",
     "restore": "ft._restoreifnx",
     "alter": "ft._alterifnx",
-    "drop": "ft._dropindexifx ft._dropifx",
+    "drop": "ft._dropindexifx",
     "set_alias": "ft._aliasaddifnx ft.aliasupdate",
     "delete_alias": "ft._aliasdelifx",
     "add_synonyms": "ft.synupdate",

@@ -58,8 +58,10 @@ def alter(metadata: Metadata, args: Arguments) -> Changes:
 
 
 def drop(metadata: Metadata, args: Arguments) -> Changes:
-    """Translate ``FT._DROPINDEXIFX index ...``. Redis logs a DEL for each deleted document."""
+    """Translate ``FT._DROPINDEXIFX index _FORCEKEEPDOCS``. Deleted documents are logged as DEL."""
     name = _resolve(metadata, args.take())
+    if args.accept(b"dd"):
+        raise ValueError("early versions of RediSearch do not log the documents that DD deletes")
     aliases = [each for each in metadata if each.startswith(ALIAS_PREFIX)]
     return dict.fromkeys(
         [

@@ -20,6 +20,8 @@ from sentrio.node.rdb.format import (
 )
 from sentrio.node.rdb.output import encode_string
 from sentrio.node.rdb.packed import encode_listpack
+from tests.support.samples.search_records import auxiliary, module_key
+from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.rdb.reader import RdbReader, RdbRecord
 from sentrio.node.rdb.writer import BUFFER_BYTES, RdbWriter
 from sentrio.node.structures.collection import Collection, Limits, Value
@@ -292,7 +294,7 @@ def test_valkeys_form() -> None:
 LETTERS = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 
 
-def test_module_data_are_refused_by_name() -> None:
+def test_values_of_unknown_modules_are_refused_by_name() -> None:
     """Redis refuses them as well if the module is not loaded."""
     number = 0
     for letter in b"graphdata":
@@ -300,12 +302,23 @@ def test_module_data_are_refused_by_name() -> None:
     number = number << 10 | 3
     name = module_name(number)
     assert name == "graphdata"
-    beside = file(9, b"\xf7" + length(number) + b"\x02\x01\x00", entry(0, b"k", b"\x01v"))
-    with pytest.raises(RdbError, match=f"AUX module data I can't load: .* '{name}'"):
-        read(beside, 1)
     value = file(9, entry(7, b"k", length(number) + b"\x00"))
     with pytest.raises(RdbError, match=f"module data I can't load: .* '{name}', .* key b'k'"):
         read(value, 1)
+
+
+def test_data_of_unknown_modules_are_collected_or_skipped_byte_by_byte() -> None:
+    fields = b"\x01\x07" + b"\x03\0\0\xc0\x3f" + b"\x05\xc0\x2a"  # signed, float, string
+    record = auxiliary("graphdata", 3, [0.25])[:-1] + fields + b"\0"
+    data = file(9, record, module_key(b"graph", "graphdata", fields), entry(0, b"k", b"\x01v"))
+    reader = RdbReader(CODECS, LIMITS)
+    reader.omissions = Omissions()
+    assert [each.key for byte in data for each in reader.feed(bytes([byte]))] == [b"k"]
+    (saved,) = reader.module_records
+    assert (saved.name, saved.version, saved.fields) == ("graphdata", 3, [0.25, 7, 1.5, b"42"])
+    assert reader.omissions.describe() == ['1 key of the module type graphdata: "graph"']
+    with pytest.raises(RdbError, match=r"Unknown field tag 6 .* 'graphdata'"):
+        read(file(9, record[:-1] + b"\x06"), 1)
 
 
 def test_empty_collections_are_left_out_and_counted() -> None:

@@ -1,0 +1,76 @@
+"""Starting from files of Redis Stack and Redis 8 that have data which Sentrio cannot take."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from sentrio.node.protocol.resp import encode_request
+from sentrio.node.rdb.crc64 import crc64
+from sentrio.node.server.server import LoadFailed
+from tests.support.samples.search_records import (
+    TEMPORARY,
+    auxiliary,
+    make_stack_snapshot,
+    module_key,
+)
+from tests.unit.node.persistence.logged import LoggedNode, wire
+from tests.unit.node.persistence.test_aof_loading import put_log, snapshot_of
+
+EXPIRED = b"\xfc" + (1).to_bytes(8, "little")
+BASE = make_stack_snapshot(
+    *(module_key(b"top:%d" % number, "TopK-TYPE") for number in range(12)),
+    auxiliary("GearsType", 1, [1, b"library"]),
+    EXPIRED + module_key(b"times", "TDIS-TYPE"),
+    indexes=[TEMPORARY],
+)
+IN_BASE = [
+    '12 keys of the module type TopK-TYPE: "top:0", "top:1"',
+    '"top:9" and 2 more',
+    '1 key of the module type TDIS-TYPE: "times"',
+    "the search index brief",
+    "the auxiliary data of the module type GearsType",
+]
+IN_LOG = ["the unknown command TOPK.ADD", "the command FT._CREATEIFNX bare (NOFREQS", '"restored"']
+
+
+def put_files(folder: Path, has_log: bool) -> list[str]:
+    """Write the files, and return the texts that the server's log must have."""
+    if not has_log:
+        (folder / "dump.rdb").write_bytes(BASE[:-8] + bytes(8))  # as with `rdbchecksum no`
+        return IN_BASE
+    payload = module_key(b"", "vectorset").replace(b"\x07\0", b"\x07", 1) + b"\x0a\0"
+    payload += crc64(payload).to_bytes(8, "little")
+    commands = [
+        wire("TOPK.ADD", "top:1", "tea"),
+        wire("FT._CREATEIFNX", "bare", "NOFREQS", "SCHEMA", "kind", "TAG"),
+        encode_request([b"RESTORE", b"restored", b"0", payload]),
+        wire("SET", "torn", "write")[:-3],
+    ]
+    put_log(folder, ("b", BASE), ("i", b"".join(commands)))
+    return IN_BASE + IN_LOG
+
+
+@pytest.mark.parametrize("has_log", [False, True])
+def test_everything_unsupported_is_named_and_no_file_changes(folder: Path, has_log: bool) -> None:
+    texts = put_files(folder, has_log)
+    before = snapshot_of(folder) if has_log else {}
+    appendonly = "yes" if has_log else "no"
+    made = LoggedNode("--appendonly", appendonly, "--accept-damaged-files", "yes", load=False)
+    with pytest.raises(LoadFailed):
+        made.load()
+    made.close()
+    assert [text for text in [*texts, "skip-unsupported-data yes"] if text not in made.log] == []
+    assert snapshot_of(folder) == before if has_log else (folder / "dump.rdb").exists()
+
+
+@pytest.mark.parametrize("has_log", [False, True])
+def test_the_rest_loads_on_request(folder: Path, has_log: bool) -> None:
+    texts = put_files(folder, has_log)
+    made = LoggedNode("--appendonly", "yes" if has_log else "no", "--skip-unsupported-data", "yes")
+    client = made.client
+    assert [text for text in texts if made.log.count(text) != 1] == []
+    assert (client("DBSIZE"), client("TTL", "boat:2"), client("FT._LIST")) == (2, -1, [b"boats"])
+    assert client("FT.SEARCH", "ships", "@kind:{kayak}", "NOCONTENT") == [1, b"boat:2"]
+    made.close()
