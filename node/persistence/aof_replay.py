@@ -18,6 +18,8 @@ from sentrio.node.keyspace.key_table import PREFETCH_BATCH
 from sentrio.node.persistence.dump import BAD_DATA
 from sentrio.node.persistence.unsupported import UNSUPPORTED, describe_omission
 from sentrio.node.protocol.resp import Error, ReplyError
+from sentrio.node.rdb.array import ARRAY_NAME
+from sentrio.node.rdb.format import ARRAY
 from sentrio.node.rdb.module import peek_module_format
 from sentrio.node.rdb.omissions import Omissions
 
@@ -120,6 +122,8 @@ class AofReplay:
             return False
         if error == BAD_DATA and len(argv) > 3:
             type_name = peek_module_format(argv[3]).partition("#")[0]
+            if argv[3][0] == ARRAY:
+                type_name = ARRAY_NAME
             if type_name and not self._engine.keyspace.types.codecs.has_module(type_name):
                 omissions.add_key(type_name, argv[1])
                 return True

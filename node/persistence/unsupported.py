@@ -1,4 +1,4 @@
-"""Tells which failures of logged commands mean that Sentrio lacks a module or one of its features.
+"""Tells which failures of logged commands mean that Sentrio lacks a data type or a search feature.
 
 `skip-unsupported-data` skips only these. Skipping any other command could leave a wrong value in a
 key that Sentrio does have.
@@ -15,8 +15,10 @@ SKIP_DIRECTIVE: Final = "skip-unsupported-data"
 UNSUPPORTED: Final = b"UNSUPPORTED "
 """The start of an error whose remaining text describes what a logged command cannot carry over."""
 UNKNOWN_COMMAND: Final = b"ERR unknown command "
-# The commands of all other modules of Redis have a dot in their names.
-VECTOR_SET_WRITES: Final = (b"VADD", b"VREM", b"VSETATTR")
+# The writes to vector sets and arrays. Those to other missing types have a dot in their names.
+UNDOTTED_WRITES: Final = frozenset(
+    b"VADD VREM VSETATTR ARSET ARMSET ARINSERT ARRING ARSEEK ARDEL ARDELRANGE".split()
+)
 
 
 class UnsupportedData(DatasetError):
@@ -36,6 +38,6 @@ def describe_omission(name: bytes, error: bytes) -> str:
     if error.startswith(UNSUPPORTED):
         return error.removeprefix(UNSUPPORTED).decode(errors="backslashreplace")
     name = name[:MAX_NAME_BYTES].upper()
-    if error.startswith(UNKNOWN_COMMAND) and (b"." in name or name in VECTOR_SET_WRITES):
+    if error.startswith(UNKNOWN_COMMAND) and (b"." in name or name in UNDOTTED_WRITES):
         return f"the unknown command {name.decode(errors='backslashreplace')}"
     return ""

@@ -9,7 +9,7 @@ from typing import Any, Final
 from librt.strings import BytesWriter
 
 from sentrio.node.rdb.format import MODULE, module_name
-from sentrio.node.rdb.input import RdbInput
+from sentrio.node.rdb.input import IncompleteInput, RdbInput
 from sentrio.node.rdb.output import take
 from sentrio.node.structures.collection import Collection, Limits, Value
 from sentrio.node.structures.module_value import ModuleValue
@@ -35,6 +35,32 @@ class ValueReader:
     def read(self, source: RdbInput) -> Collection:
         """Read the remaining elements and return the value. Called again after IncompleteInput."""
         raise NotImplementedError
+
+
+class CopyingReader(ValueReader):
+    """Collects the encoded form of a value, starting with ``head``, and passes it to ``wrap``.
+
+    ``skip`` advances to the end of the value in steps, like :meth:`ValueReader.read`.
+    """
+
+    __slots__ = ("_chunks", "_skip", "_wrap")
+
+    def __init__(
+        self, head: bytes, skip: Callable[[RdbInput], None], wrap: Callable[[bytes], Collection]
+    ) -> None:
+        self._chunks = [head]
+        self._skip = skip
+        self._wrap = wrap
+
+    def read(self, source: RdbInput) -> Collection:
+        start = source.at
+        try:
+            self._skip(source)
+        except IncompleteInput:
+            self._chunks.append(source.data[start : source.mark])
+            raise
+        self._chunks.append(source.data[start : source.at])
+        return self._wrap(b"".join(self._chunks))
 
 
 class Codec:

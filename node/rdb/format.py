@@ -70,7 +70,8 @@ HASH_METADATA: Final = 24
 HASH_LISTPACK_EX: Final = 25
 STREAM_4: Final = 26  # Redis 8.6
 STREAM_5: Final = 27  # Redis 8.8
-MAX_TYPE: Final = 27
+ARRAY: Final = 28  # Redis 8.8; only skipped or passed on
+MAX_TYPE: Final = 28
 FIRST_OPCODE: Final = 64  # value types are below this number, and opcodes are not
 VALKEY_HASH: Final = 22
 """Valkey's type for a hash with field TTLs. Redis uses the same number for another type."""

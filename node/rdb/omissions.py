@@ -18,7 +18,7 @@ class Omissions:
     >>> omissions = Omissions()
     >>> omissions.add_key("TopK-TYPE", b"trends")
     >>> omissions.describe()
-    ['1 key of the module type TopK-TYPE: "trends"']
+    ['1 key of the type TopK-TYPE: "trends"']
     """
 
     def __init__(self) -> None:
@@ -45,7 +45,7 @@ class Omissions:
         return True
 
     def add_key(self, type_name: str, key: bytes) -> None:
-        """Add a key of an unknown module type."""
+        """Add a key of a type that Sentrio does not have."""
         self.key_counts[type_name] += 1
         if self.key_counts[type_name] <= MAX_LISTED_KEYS:
             self._first_keys.setdefault(type_name, []).append(key[:MAX_NAME_BYTES])
@@ -57,6 +57,6 @@ class Omissions:
             names = b", ".join(map(quote, self._first_keys[type_name])).decode()
             more = f" and {count - MAX_LISTED_KEYS} more" if count > MAX_LISTED_KEYS else ""
             keys = "1 key" if count == 1 else f"{count} keys"
-            lines.append(f"{keys} of the module type {type_name}: {names}{more}")
+            lines.append(f"{keys} of the type {type_name}: {names}{more}")
         more_items = [f"further items after the first {MAX_LISTED_ITEMS}"] * self._has_more_items
         return lines + self._items + more_items

@@ -15,7 +15,8 @@ Some contents are treated specially:
 
 - The source texts of function libraries are kept in `functions`; the reader does not compile them.
 - The auxiliary data of modules (MODULE_AUX) are kept in `module_records`, without interpretation.
-- A value of an unknown module type causes an error, unless the caller asks for a list of such keys.
+- An array of Redis 8.8 or a value of an unknown module type causes an error, unless the caller asks
+  for a list of such keys.
 - Empty collections, which older versions could write, are skipped and counted.
 """
 
@@ -27,9 +28,11 @@ from typing import Final
 
 from mypy_extensions import mypyc_attr
 
+from sentrio.node.rdb.array import ARRAY_NAME, ArraySkipper
 from sentrio.node.rdb.codec import Codecs, ValueReader
 from sentrio.node.rdb.crc64 import crc64
 from sentrio.node.rdb.format import (
+    ARRAY,
     AUX,
     CHECKSUM_FIELD,
     DEADLINE_MS,
@@ -99,7 +102,7 @@ class RdbReader:
     - `aux`: the auxiliary fields, which describe the file's origin.
     - `functions`: the source texts of the function libraries.
     - `module_records`: the auxiliary data of modules.
-    - `omissions`: if set, keys of unknown module types are skipped, and added to it.
+    - `omissions`: if set, arrays and keys of unknown module types are skipped, and added to it.
     - `empty_keys`: the number of keys that were skipped because they have no elements.
     - `sizes`: the number of keys by database, as stated by the file; it may be wrong.
     - `rest`: the bytes after the end of the file.
@@ -135,7 +138,7 @@ class RdbReader:
         "_idle",
         "_freq",
         "_value_reader",
-        "_module_record",
+        "_read_rest",
         "_key",
         "_in_value",
         "_records",
@@ -165,7 +168,8 @@ class RdbReader:
         self._idle: int | None = None
         self._freq: int | None = None
         self._value_reader: ValueReader | None = None  # set while elements are being read
-        self._module_record: ModuleRecord | None = None  # set while its fields are being read
+        # Reads the rest of an auxiliary record or of a skipped value, while one is incomplete.
+        self._read_rest: Callable[[RdbInput], None] | None = None
         self._key = b""
         self._in_value = False  # true while the value of `_key` is read
         self._records: list[RdbRecord] = []
@@ -229,10 +233,10 @@ class RdbReader:
             if value_reader is not None:
                 self._add_record(value_reader.read(source))
                 self._value_reader = None
-            module_record = self._module_record
-            if module_record is not None:
-                module_record.read(source)
-                self._module_record = None
+            read_rest = self._read_rest
+            if read_rest is not None:
+                read_rest(source)
+                self._read_rest = None
                 self._in_value = False
             if self.bulk_load is not None and self._is_at_record():
                 source.at = self.bulk_load(self._db, source.data, source.at)
@@ -247,7 +251,7 @@ class RdbReader:
                 code = translate_type(self.version, code)
                 self._key = source.read_string()
                 self._in_value = True
-                if code == MODULE and self._skip_unknown_type():
+                if code in (MODULE, ARRAY) and self._skip_unknown_type(code):
                     continue
                 value = self._codecs.load(source, code, self._limits)
                 if isinstance(value, ValueReader):
@@ -261,19 +265,23 @@ class RdbReader:
             else:
                 self._read_opcode(code)
 
-    def _skip_unknown_type(self) -> bool:
-        """Begin to skip a module's value if its type is unknown. Otherwise return False."""
+    def _skip_unknown_type(self, rdb_type: int) -> bool:
+        """Begin to skip an array, or a value of an unknown module type. Otherwise return False."""
         source, omissions = self._input, self.omissions
         if omissions is None:
             return False
-        start = source.at
-        type_id = source.read_length()
-        name = module_name(type_id)
-        if self._codecs.has_module(name):
-            source.at = start
-            return False
+        name = ARRAY_NAME
+        if rdb_type == ARRAY:
+            self._read_rest = ArraySkipper(source).read
+        else:
+            start = source.at
+            type_id = source.read_length()
+            name = module_name(type_id)
+            if self._codecs.has_module(name):
+                source.at = start
+                return False
+            self._read_rest = ModuleRecord(type_id, False).read
         omissions.add_key(name, self._key)
-        self._module_record = ModuleRecord(type_id, False)
         self._deadline = None
         self._idle = None
         self._freq = None
@@ -349,7 +357,7 @@ class RdbReader:
         elif code == MODULE_AUX:
             record = begin_auxiliary_record(source)
             self.module_records.append(record)
-            self._module_record = record
+            self._read_rest = record.read
         elif code == FUNCTION_PRE_GA:
             raise ValueError("Pre-release function format not supported.")
         else:

@@ -39,7 +39,8 @@ def test_restore_lists_what_it_cannot_carry_and_builds_the_rest(
 ) -> None:
     first, second = target.nodes
     path = tmp_path / "dump.rdb"
-    keys = module_key(b"trends", "TopK-TYPE"), module_key(b"times", "TDIS-TYPE")
+    with_float = module_key(b"times", "TDIS-TYPE", b"\x03\0\0\xc0\x3f")
+    keys = module_key(b"trends", "TopK-TYPE"), with_float
     path.write_bytes(make_stack_snapshot(*keys, indexes=[TEMPORARY]))
     error = expect(restore(first, path, "--yes"), 4, "--skip-unsupported").document["error"]
     assert all(name in error for name in ("trends", "times", "brief"))
@@ -74,19 +75,22 @@ def test_migrate_follows_indexes_and_skips_unknown_types(
 
 
 @pytest.mark.parametrize("diskless", ["disabled", "swapdb"])
-def test_a_replica_of_redis_skips_vector_sets_on_request(
+def test_a_replica_of_redis_skips_vector_sets_and_arrays_on_request(
     start_node: StartServer, diskless: str
 ) -> None:
     with ServerProcess(require_newest(), *QUICK_SYNC) as master:
         master.call("VADD", "points", "VALUES", 2, 1, 0, "east")
+        master.call("ARSET", "sparse", 100_000, "short", "a longer string", -3, 1.5)
+        master.call("ARINSERT", "sparse", "first")
         master.call("SET", "before", 1)
         replica = start_node("--repl-diskless-load", diskless)
         replica.call("REPLICAOF", master.host, master.port)
-        refusal = 'Cannot load 1 key of the module type vectorset: "points"'
+        refusal = 'Cannot load 1 key of the type vectorset: "points"'
         wait_until(lambda: refusal in replica.log, "the refusal", LIMIT)
         replica.call("CONFIG", "SET", "skip-unsupported-data", "yes")
         wait_until(lambda: replica.info()["master_link_status"] == "up", "the link", LIMIT)
         master.call("VADD", "points", "VALUES", 2, 0, 1, "north")
+        master.call("ARDEL", "sparse", 0)
         master.call("SET", "after", 1)
         wait_until(lambda: replica.call("GET", "after"), "the write", LIMIT)
         assert sorted(replica.call("KEYS", "*")) == ["after", "before"]

@@ -112,7 +112,7 @@ def test_a_backup_carries_any_module_type(
     server.call("TALLY.ADD", "votes", "tea", 2)
     expect(back_up(server, tmp_path / "backup"))
     refusal = restore(cluster.nodes[0], tmp_path / "backup", "--replace", "--yes")
-    expect(refusal, 4, "1 key of the module type tally-map")
+    expect(refusal, 4, "1 key of the type tally-map")
     server.call("FLUSHALL")
     expect(restore(server, tmp_path / "backup", "--yes"))
     assert read(server) == texts

@@ -643,7 +643,7 @@ def test_unsupported_data_is_reported_before_any_write(node: ServerProcess, tmp_
         send(source, ("SET", "string", "x"), ("ARSET", "array", 0, "x"), ("ACL", "SETUSER", "shop"))
         sides = tmp_path, source.endpoint, node.endpoint
         with Migration(*sides) as migration:
-            assert "'array' (array)" in migration.finish(code=4)["error"]
+            assert 'the type array: "array"' in migration.finish(code=4)["error"]
             assert "the users shop" in migration.output
             assert "the target lacks: arset" in migration.output
         send(source, ("DEL", "array"), ("SELECT", 20), ("SET", "far", "away"))

@@ -159,8 +159,8 @@ class _Migration:
                 await report.check_types(source, sources, pool, targets)
             except Refused as error:
                 if not request.skip_unsupported:
-                    raise Refused(f"{error} --skip-unsupported leaves out those of modules.") from None
-                display.warn(f"{error} Otherwise, those of modules are left out.")
+                    raise Refused(f"{error} Or pass --skip-unsupported.") from None
+                display.warn(f"{error} Otherwise they are left out.")
         self._plan_overwriting(targets, await find_conflicting_libraries(pool, targets, libraries))
         self.document |= {
             "keys": sum(master.keys for master in sources),

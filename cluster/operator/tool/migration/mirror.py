@@ -245,7 +245,7 @@ class Mirror:
             self._is_loadable[name] = await self.retry(partial(probe, record.value))
             if not self._is_loadable[name]:
                 example = format_key(record.key)
-                self._admit([f"the keys of the module type {name}, such as {example}"], Failed)
+                self._admit([f"the keys of the type {name}, such as {example}"], Failed)
         if self._is_loadable[name]:
             return fetched
         self._skipped_later.add((record.db, record.key))
@@ -296,8 +296,8 @@ class Mirror:
                         file.inventory.add(records)
                         meter.add(keys=len(records))
         except Refused as error:
-            # If unsupported types are the cause, `check_types` raises a better error that names the
-            # keys and their types.
+            # If types of a newer server are the cause, `check_types` raises a better error that
+            # names the keys and their types.
             await check_types(self.source, sources, pool, masters)
             raise Refused(f"{error}. With --scan, only the keys are read.") from None
         contents = Contents(None, [*files.values()])

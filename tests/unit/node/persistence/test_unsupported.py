@@ -26,9 +26,9 @@ BASE = make_stack_snapshot(
     indexes=[TEMPORARY],
 )
 IN_BASE = [
-    '12 keys of the module type TopK-TYPE: "top:0", "top:1"',
+    '12 keys of the type TopK-TYPE: "top:0", "top:1"',
     '"top:9" and 2 more',
-    '1 key of the module type TDIS-TYPE: "times"',
+    '1 key of the type TDIS-TYPE: "times"',
     "the search index brief",
     "the auxiliary data of the module type GearsType",
 ]

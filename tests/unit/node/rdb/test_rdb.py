@@ -316,7 +316,7 @@ def test_data_of_unknown_modules_are_collected_or_skipped_byte_by_byte() -> None
     assert [each.key for byte in data for each in reader.feed(bytes([byte]))] == [b"k"]
     (saved,) = reader.module_records
     assert (saved.name, saved.version, saved.fields) == ("graphdata", 3, [0.25, 7, 1.5, b"42"])
-    assert reader.omissions.describe() == ['1 key of the module type graphdata: "graph"']
+    assert reader.omissions.describe() == ['1 key of the type graphdata: "graph"']
     with pytest.raises(RdbError, match=r"Unknown field tag 6 .* 'graphdata'"):
         read(file(9, record[:-1] + b"\x06"), 1)
 

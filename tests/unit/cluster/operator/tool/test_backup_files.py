@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.operator.tool.backup import checkpoint
+from sentrio.cluster.operator.tool.backup import checkpoint, verification
 from sentrio.cluster.operator.tool.backup.batching import (
     BATCH_BYTES,
     MAX_WRITE_BYTES,
@@ -20,7 +20,10 @@ from sentrio.cluster.operator.tool.backup.batching import (
 from sentrio.cluster.operator.tool.backup.manifest import FileEntry, Manifest, ManifestEntry
 from sentrio.node.protocol.resp import take_requests
 from sentrio.node.protocol.slots import ALL_SLOTS, key_slot
-from sentrio.node.rdb.reader import RdbRecord
+from sentrio.node.rdb.payload import dump
+from sentrio.node.rdb.reader import RdbReader, RdbRecord
+from sentrio.node.structures.collection import Limits
+from tests.support.samples.search_records import module_key
 from tests.support.deployments.clusters import Outcome, run_tool
 from tests.support.engine.keyspaces import TYPES
 from tests.support.operator.backups import expect
@@ -167,3 +170,14 @@ def test_an_old_checkpoint_is_not_continued(tmp_path: Path) -> None:
     then = file.path.stat().st_mtime - checkpoint.MAX_AGE_SECONDS
     os.utime(file.path, (then, then))
     assert file.load() is None
+
+
+def test_opaque_values_keep_their_bytes_when_they_arrive_one_by_one() -> None:
+    array = b"\x02\x01\x00" + b"\x00\x03\x01q" + b"\x07\x01" + bytes(8)
+    with_float = module_key(b"m", "some-type", b"\x03\0\0\xc0\x3f\x05\xc0\x2a")
+    codecs = verification.TYPES.codecs
+    reader = RdbReader(codecs, Limits())
+    data = file(14, entry(28, b"a", array), with_float)
+    records = [record for byte in data for record in reader.feed(bytes([byte]))]
+    payloads = [dump(codecs, record.value, False)[:-10] for record in records]
+    assert payloads == [b"\x1c" + array, b"\x07" + with_float[3:]]
