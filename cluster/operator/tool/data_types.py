@@ -21,7 +21,6 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
-from sentrio.node.composition import BUNDLED_MODULES
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.format import HASH_LISTPACK_EX, HASH_METADATA, VALKEY_HASH
 
@@ -35,8 +34,8 @@ DOCUMENT_TYPE: Final = "ReJSON-RL"
 JSON_MODULE: Final = re.compile(rb"module:name=(ReJSON|json),")
 # The TYPE replies of keys that Sentrio can read. `none` means that the key has just been deleted.
 READABLE: Final = frozenset(
-    (b"string", b"list", b"set", b"zset", b"hash", b"stream", b"none")
-) | {each.codec.module.encode() for module in BUNDLED_MODULES for each in module._declared.types}
+    (b"string", b"list", b"set", b"zset", b"hash", b"stream", DOCUMENT_TYPE.encode(), b"none")
+)
 # The first major version of Redis that has types which Sentrio lacks.
 FIRST_WITH_MORE_TYPES: Final = 8
 # The first versions that support hash field expiration, by INFO field. Valkey comes first, since it

@@ -64,6 +64,15 @@ ALGORITHMS: Final = (b"FLAT", b"HNSW", b"TIERED", b"SVS-VAMANA")
 ELEMENT_TYPES: Final = (b"FLOAT32", b"FLOAT64", b"BFLOAT16", b"FLOAT16", b"INT8", b"UINT8")
 METRICS: Final = (b"L2", b"IP", b"COSINE")
 COORDINATES: Final = (b"FLAT", b"SPHERICAL")
+# The compressions of SVS-VAMANA that FT.CREATE can name, by their saved numbers.
+COMPRESSIONS: Final = {
+    0x4: b"LVQ4",
+    0x8: b"LVQ8",
+    0x404: b"LVQ4x4",
+    0x804: b"LVQ4x8",
+    0x10804: b"LeanVec4x8",
+    0x10808: b"LeanVec8x8",
+}
 
 
 class SavedIndex(NamedTuple):
@@ -176,13 +185,14 @@ def _read_parameters(saved: SavedFields, version: int, kind: bytes) -> list[byte
 
 
 def _read_vector(saved: SavedFields, version: int) -> list[bytes]:
-    """Read what `VecSim_RdbSave` writes. Parameters that only tune memory use are dropped."""
+    """Read what `VecSim_RdbSave` writes. Hints for allocating memory are dropped."""
     if version >= WITH_BLOB_SIZE:
         saved.take_unsigned()
     algorithm = _take_choice(saved, "vector algorithm", ALGORITHMS)
+    threshold = 0
     if algorithm == b"TIERED":  # a buffer in front of the actual index
         algorithm = _take_choice(saved, "vector algorithm", ALGORITHMS)
-        saved.take_unsigned()  # a threshold for background work
+        threshold = saved.take_unsigned()
     words = [b"TYPE", _take_choice(saved, "vector type", ELEMENT_TYPES)]
     words += b"DIM", b"%d" % saved.take_unsigned()
     words += b"DISTANCE_METRIC", _take_choice(saved, "distance metric", METRICS)
@@ -192,22 +202,30 @@ def _read_vector(saved: SavedFields, version: int) -> list[bytes]:
         saved.take_unsigned()  # the initial capacity
         if algorithm == b"FLAT":
             saved.take_unsigned()  # the block size
-    for name, value in _read_graph(saved, version, algorithm).items():
-        if value:  # 0 stands for the default
-            words += name, b"%r" % value
+    if algorithm == b"HNSW":
+        words += _read_numbers(saved, b"M", b"EF_CONSTRUCTION", b"EF_RUNTIME")
+    elif algorithm == b"SVS-VAMANA":
+        words += _read_vamana(saved, threshold)
+    if version >= WITH_EPSILON and algorithm != b"FLAT" and (epsilon := saved.take_double()):
+        words += b"EPSILON", b"%r" % epsilon
+    if version >= WITH_RERANK and algorithm == b"HNSW":
+        saved.take_unsigned()  # applies only to indexes on disk
     return [algorithm, b"%d" % len(words), *words]
 
 
-def _read_graph(saved: SavedFields, version: int, algorithm: bytes) -> dict[bytes, float]:
-    if algorithm == b"FLAT":
-        return {}
-    names = b"M EF_CONSTRUCTION EF_RUNTIME"
-    if algorithm == b"SVS-VAMANA":
-        saved.take_unsigned()  # the compression
-        names = b"GRAPH_MAX_DEGREE CONSTRUCTION_WINDOW_SIZE REDUCE SEARCH_WINDOW_SIZE"
-    parameters: dict[bytes, float] = {name: saved.take_unsigned() for name in names.split()}
-    if version >= WITH_EPSILON:
-        parameters[b"EPSILON"] = saved.take_double()
-    if version >= WITH_RERANK and algorithm == b"HNSW":
-        saved.take_unsigned()  # applies only to indexes on disk
-    return parameters
+def _read_vamana(saved: SavedFields, training_threshold: int) -> list[bytes]:
+    compression = COMPRESSIONS.get(saved.take_unsigned(), b"")
+    words = _read_numbers(saved, b"GRAPH_MAX_DEGREE", b"CONSTRUCTION_WINDOW_SIZE")
+    reduction = _read_numbers(saved, b"REDUCE")
+    words += _read_numbers(saved, b"SEARCH_WINDOW_SIZE")
+    if compression:
+        words += b"COMPRESSION", compression
+    if compression and training_threshold:
+        words += b"TRAINING_THRESHOLD", b"%d" % training_threshold
+    return words + reduction if compression.startswith(b"LeanVec") else words
+
+
+def _read_numbers(saved: SavedFields, *names: bytes) -> list[bytes]:
+    """Return each name followed by its number, except where 0 stands for the default."""
+    numbers = {name: saved.take_unsigned() for name in names}
+    return [word for name in names if numbers[name] for word in (name, b"%d" % numbers[name])]

@@ -81,8 +81,14 @@ def translate(fields: Fields, version: int = 23) -> tuple[dict[bytes, bytes], li
         ),
         (
             [25, 27],
-            [*VECTOR, 8, 2, 3, 1024, 3, 4, 0, 0, 8, 32, 0, 0, 0, 0.0],
+            [*VECTOR, 8, 2, 3, 1024, 3, 4, 0, 0, 0, 32, 0, 0, 0, 0.0],
             b"v VECTOR SVS-VAMANA 8 TYPE FLOAT16 DIM 4 DISTANCE_METRIC L2 GRAPH_MAX_DEGREE 32",
+        ),
+        (
+            [26],
+            [*VECTOR, 8, 2, 3, 2048, 3, 4, 0, 0, 0x10804, 0, 0, 2, 30, 0.0],
+            b"v VECTOR SVS-VAMANA 14 TYPE FLOAT16 DIM 4 DISTANCE_METRIC L2 SEARCH_WINDOW_SIZE 30 "
+            b"COMPRESSION LeanVec4x8 TRAINING_THRESHOLD 2048 REDUCE 2",
         ),
     ],
 )
