@@ -80,7 +80,7 @@ def test_a_replica_of_redis_skips_vector_sets_and_arrays_on_request(
 ) -> None:
     with ServerProcess(require_newest(), *QUICK_SYNC) as master:
         master.call("VADD", "points", "VALUES", 2, 1, 0, "east")
-        master.call("ARSET", "sparse", 100_000, "short", "a longer string", -3, 1.5)
+        master.call("ARSET", "sparse", 100_000, "short", "a longer string", -3, "1.5")
         master.call("ARINSERT", "sparse", "first")
         master.call("SET", "before", 1)
         replica = start_node("--repl-diskless-load", diskless)

@@ -30,9 +30,9 @@ from sentrio.cluster.operator.tool.options import (
     backup_options,
     confirmation_options,
     journal_option,
-    skip_option,
     migration_options,
     sentinel_option,
+    skip_option,
     take_move_options,
 )
 from sentrio.cluster.operator.tool.password_commands import password

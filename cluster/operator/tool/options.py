@@ -73,8 +73,8 @@ def skip_option(function: F) -> F:
     return click.option(
         "--skip-unsupported",
         is_flag=True,
-        help="Leave out the keys of unknown types and the search indexes that the target cannot take, "
-        "instead of refusing. The output names them.",
+        help="Leave out the keys of unknown types and the search indexes that the target cannot "
+        "take, instead of refusing. The output names them.",
     )(function)
 
 

@@ -10,7 +10,15 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from sentrio.node.module_api import Arguments, Context, Module, Reply, ReplyError, SavedFields, Server
+from sentrio.node.module_api import (
+    Arguments,
+    Context,
+    Module,
+    Reply,
+    ReplyError,
+    SavedFields,
+    Server,
+)
 
 module = Module("search", version=80800)
 

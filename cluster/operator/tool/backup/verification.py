@@ -32,7 +32,13 @@ from sentrio.cluster.operator.tool.backup.users import Users, parse_users
 from sentrio.cluster.operator.tool.mover import format_key
 from sentrio.node.composition import BUNDLED_MODULES, DATA_TYPES
 from sentrio.node.module_api.foreign import Translations
-from sentrio.node.module_api.metadata import INITIAL, LOG_NAME, Revision, apply_changes, parse_revision
+from sentrio.node.module_api.metadata import (
+    INITIAL,
+    LOG_NAME,
+    Revision,
+    apply_changes,
+    parse_revision,
+)
 from sentrio.node.persistence.loading import check_end
 from sentrio.node.protocol import pattern as patterns
 from sentrio.node.protocol.resp import ReplyError

@@ -235,7 +235,7 @@ class Mirror:
         return [await self._hide_unsupported(each) for each in await self.retry(attempt)]
 
     async def _hide_unsupported(self, fetched: Fetched) -> Fetched:
-        """Remove a key's record if the target lacks its type. Raises Failed unless that is allowed."""
+        """Remove a key's record if the target lacks its type. Raises Failed unless it may skip."""
         record = fetched.record
         if record is None or not isinstance(record.value, ModuleValue):
             return fetched

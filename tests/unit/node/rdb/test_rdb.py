@@ -18,10 +18,9 @@ from sentrio.node.rdb.format import (
     encode_length,
     module_name,
 )
+from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.rdb.output import encode_string
 from sentrio.node.rdb.packed import encode_listpack
-from tests.support.samples.search_records import auxiliary, module_key
-from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.rdb.reader import RdbReader, RdbRecord
 from sentrio.node.rdb.writer import BUFFER_BYTES, RdbWriter
 from sentrio.node.structures.collection import Collection, Limits, Value
@@ -41,6 +40,7 @@ from tests.support.samples.rdb_files import (
     string,
     ziplist,
 )
+from tests.support.samples.search_records import auxiliary, module_key
 from tests.unit.node.persistence.drawn import LIMITS, texts, values
 
 

@@ -23,11 +23,11 @@ from sentrio.node.protocol.slots import ALL_SLOTS, key_slot
 from sentrio.node.rdb.payload import dump
 from sentrio.node.rdb.reader import RdbReader, RdbRecord
 from sentrio.node.structures.collection import Limits
-from tests.support.samples.search_records import module_key
 from tests.support.deployments.clusters import Outcome, run_tool
 from tests.support.engine.keyspaces import TYPES
 from tests.support.operator.backups import expect
 from tests.support.samples.rdb_files import entry, file, old_values, string
+from tests.support.samples.search_records import module_key
 
 A = 1 << key_slot(b"a")
 

@@ -87,8 +87,10 @@ def translate(fields: Fields, version: int = 23) -> tuple[dict[bytes, bytes], li
         (
             [26],
             [*VECTOR, 8, 2, 3, 2048, 3, 4, 0, 0, 0x10804, 0, 0, 2, 30, 0.0],
-            b"v VECTOR SVS-VAMANA 14 TYPE FLOAT16 DIM 4 DISTANCE_METRIC L2 SEARCH_WINDOW_SIZE 30 "
-            b"COMPRESSION LeanVec4x8 TRAINING_THRESHOLD 2048 REDUCE 2",
+            (
+                b"v VECTOR SVS-VAMANA 14 TYPE FLOAT16 DIM 4 DISTANCE_METRIC L2 SEARCH_WINDOW_SIZE "
+                b"30 COMPRESSION LeanVec4x8 TRAINING_THRESHOLD 2048 REDUCE 2"
+            ),
         ),
     ],
 )
@@ -116,7 +118,7 @@ def test_stop_words_synonyms_and_fields_named_like_options_are_kept() -> None:
     index = make_index(b"i", 23, title, weight, flags=DEFAULT_FLAGS | 0x108, words=words)
     entries, omissions = translate([1, *index])
     schema = parse_schema(decode_statements(entries[b"index:i"]))
-    assert (list(schema.fields), schema.stopwords, omissions) == ([b"title", b"weight"], set(), [])
+    assert (list(schema.fields), len(schema.stopwords), omissions) == ([b"title", b"weight"], 0, [])
     assert WordTable(entries, SYNONYMS_PREFIX + b"i").read() == {b"boat": [b"g1", b"g2"]}
 
 
@@ -139,7 +141,8 @@ def test_an_unsupported_index_is_left_out_alone() -> None:
 def test_a_malformed_record_is_explained(fields: Fields, version: int, reason: str) -> None:
     entries, (omission,) = translate(fields, version)
     assert not entries
-    assert "ft_index0" in omission and reason in omission
+    assert "ft_index0" in omission
+    assert reason in omission
 
 
 def test_a_changed_record_is_either_imported_or_listed() -> None:
