@@ -15,14 +15,17 @@ What runs it:
 - :mod:`.coroutines`: commands that wait, for example for other shards.
 - :mod:`.background`: timers and long work.
 - :mod:`.metadata`: definitions, such as search schemas, that are stored beside the keys.
+- :mod:`.foreign`: translates the definitions of Redis's modules into metadata.
 """
 
 from sentrio.node.engine.cursor import ArgumentCursor as Arguments
 from sentrio.node.module_api.background import Handle
 from sentrio.node.module_api.context import Context
 from sentrio.node.module_api.database_view import DatabaseView
+from sentrio.node.module_api.foreign import parse_saved_fields
 from sentrio.node.module_api.module import Module, ShardFunction
 from sentrio.node.module_api.observer import Observer
+from sentrio.node.module_api.saved_fields import SavedFields
 from sentrio.node.module_api.server import Server
 from sentrio.node.module_api.setting import Setting
 from sentrio.node.module_api.signature import Key
@@ -30,6 +33,7 @@ from sentrio.node.module_api.value_type import ValueType
 from sentrio.node.protocol.number import format_double, parse_float, parse_integer
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.protocol.slots import key_slot
+from sentrio.node.rdb.module import SavedField
 
 __all__ = [
     "OK",
@@ -42,6 +46,8 @@ __all__ = [
     "Observer",
     "Reply",
     "ReplyError",
+    "SavedField",
+    "SavedFields",
     "Server",
     "Setting",
     "ShardFunction",
@@ -51,4 +57,5 @@ __all__ = [
     "key_slot",
     "parse_float",
     "parse_integer",
+    "parse_saved_fields",
 ]

@@ -13,6 +13,7 @@ from sentrio.node.config.modules import is_module_directive
 from sentrio.node.engine.command import Group
 from sentrio.node.keyspace.data_type import DataType
 from sentrio.node.module_api.context import Context
+from sentrio.node.module_api.foreign import CommandTranslator, RecordTranslator, Translations
 from sentrio.node.module_api.handler import Handler
 from sentrio.node.module_api.server import Server
 from sentrio.node.module_api.setting import S, Setting, make_directive
@@ -20,7 +21,7 @@ from sentrio.node.module_api.signature import describe_syntax, find_arity, find_
 from sentrio.node.module_api.sizes import estimate_memory
 from sentrio.node.module_api.value_type import T, TypeMethods, ValueType
 from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER
-from sentrio.node.rdb.module import name_format
+from sentrio.node.rdb.module import SavedField, name_format
 
 F = TypeVar("F", bound=Callable[..., Any])
 Callback = Callable[[Server], None]
@@ -49,6 +50,7 @@ class Declarations:
         self.shard_functions: dict[str, ShardFunction] = {}
         self.on_load: list[Callback] = []
         self.on_metadata: list[Callback] = []
+        self.translations = Translations()
         # The serialization formats that the module's data types write and can read, such as
         # "tally-map#2" (see `name_format`).
         self.written: list[str] = []
@@ -92,6 +94,7 @@ class Module:
         deterministic: bool = False,
         allow_oom: bool = False,
         fast: bool = False,
+        categories: str | None = None,
         complexity: str = "",
         since: str = "1.0.0",
         syntax: str = "",
@@ -108,14 +111,16 @@ class Module:
                         can repeat the request instead of receiving whole values
         allow_oom       it may write even if `maxmemory` is exceeded, because it frees memory
         fast            it takes O(1) or O(log N), and gets the ACL category ``@fast``
+        categories      its ACL categories besides the module's, such as ``"write dangerous"``.
+                        They replace those that ``write`` and ``fast`` imply
         complexity      the time complexity that COMMAND DOCS shows
         since           the version that COMMAND DOCS shows as the first with this command
         syntax, arity   replace what is derived from the type hints. Use them for a function that
                         parses its own `Arguments`
 
-        Raises ValueError if the name is invalid or already declared. Raises TypeError if a type
-        hint is unsupported, if an async command has keys, or if a deterministic command has no
-        keys.
+        Raises ValueError if the name is invalid or already declared, or if a category is unknown.
+        Raises TypeError if a type hint is unsupported, if an async command has keys, or if a
+        deterministic command has no keys.
 
         Example::
 
@@ -153,6 +158,7 @@ class Module:
                 complexity=complexity,
                 summary=(function.__doc__ or "").strip().partition("\n")[0],
                 syntax=syntax or describe_syntax(parser),
+                categories="" if categories is None else f"-read -write -fast -slow {categories}",
             )(Handler(function, parser, deterministic, is_async).execute)
             return function
 
@@ -173,14 +179,15 @@ class Module:
         self,
         name: str,
         *,
-        save: Callable[[T], bytes],
-        load: Callable[[bytes], T],
+        save: Callable[[T], bytes | Sequence[SavedField]],
+        load: Callable[[Any], T],
         version: int = 0,
-        other_versions: Mapping[int, Callable[[bytes], T]] | None = None,
+        other_versions: Mapping[int, Callable[[Any], T]] | None = None,
         measure: Callable[[T], int] = estimate_memory,
         copy: Callable[[T], T] | None = None,
         rewrite: Callable[[bytes, T], Iterable[list[bytes]]] | None = None,
         reverts_edits: bool = False,
+        fields: bool = False,
     ) -> ValueType[T]:
         """Declare a data type whose values are arbitrary Python objects.
 
@@ -199,6 +206,8 @@ class Module:
         rewrite          returns the requests that recreate a key; by default a RESTORE
         reverts_edits    the commands undo their own edits (:meth:`Context.on_rollback`).
                          Otherwise a transaction that may roll back copies the values it writes
+        fields           ``save`` returns a list of unsigned integers, floats and `bytes`, and
+                         ``load`` takes :class:`SavedFields`. Otherwise both use `bytes`
 
         Raises ValueError if the name or the version is invalid, or if the name is already declared.
 
@@ -209,7 +218,9 @@ class Module:
         if any(each.name == name.lower() for each in self._declared.types):
             raise ValueError(f"The data type {name} is declared twice: rename one of them")
         loaders = {**(other_versions or {}), version: load}
-        methods = TypeMethods(name, version, save, loaders, measure, copy, rewrite, reverts_edits)
+        methods = TypeMethods(
+            name, version, save, loaders, measure, copy, rewrite, reverts_edits, fields
+        )
         self._declared.types.append(methods.data_type)
         self._declared.written.append(name_format(name, version))
         self._declared.readable += [name_format(name, each) for each in sorted(loaders)]
@@ -305,6 +316,50 @@ class Module:
         _check_synchronous(function)
         self._declared.on_metadata.append(function)
         return function
+
+    def foreign_record(self, type_name: str) -> Callable[[RecordTranslator], RecordTranslator]:
+        """Return a decorator for a function that reads a Redis module's auxiliary data.
+
+        ``type_name`` is the module type under which snapshots of Redis contain the data. The
+        function takes the record's :class:`SavedFields`, its encoding version and ``leave_out``,
+        and returns entries for :attr:`Server.metadata`. It passes a noun phrase to ``leave_out``
+        for each part that it cannot carry over, and raises ValueError for a malformed record. It
+        is not called for a record without fields, or with only a 0.
+
+        Example::
+
+            @module.foreign_record("shop-conf")
+            def import_currency(saved: SavedFields, version: int, leave_out) -> dict[bytes, bytes]:
+                return {b"currency": saved.take_string()}
+        """
+
+        def declare(function: RecordTranslator) -> RecordTranslator:
+            self._declared.translations.records[type_name] = self.name, function
+            return function
+
+        return declare
+
+    def foreign_command(self, *names: str) -> Callable[[CommandTranslator], CommandTranslator]:
+        """Return a decorator for a function that translates a Redis module's logged commands.
+
+        The function replaces the commands ``names`` in append-only files and replication streams,
+        and clients cannot call it. It takes :attr:`Server.metadata` and the command's
+        :class:`Arguments`, and returns changes as for :meth:`Context.update_metadata`. It raises
+        ValueError or ReplyError if it cannot carry the command over.
+
+        Example::
+
+            @module.foreign_command("shop._setcurrency")
+            def import_change(metadata, args: Arguments) -> dict[bytes, bytes]:
+                return {b"currency": args.take()}
+        """
+
+        def declare(function: CommandTranslator) -> CommandTranslator:
+            for name in names:
+                self._declared.translations.commands[name.lower().encode()] = self.name, function
+            return function
+
+        return declare
 
     def shard_function(
         self, *, write: bool = False, unchanged_since: int | None = None

@@ -24,7 +24,6 @@ import trio
 from sentrio.node.persistence.aof import OFF
 from sentrio.node.persistence.child import KIND_SNAPSHOT
 from sentrio.node.persistence.dataset import DatasetError, RecordInserter
-from sentrio.node.persistence.loading import check_end
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.replication.history import read_failures
@@ -318,7 +317,7 @@ class Transfer:
                 self.loading = False
                 chunk = payload.feed(await self._receive())
                 self.loading = True
-            check_end(reader)
+            loader.admit_omissions(loader.end_reading(reader))
             if reader.rest:
                 raise RdbError("Unexpected data after the end of the snapshot", reader.offset)
         except (RdbError, DatasetError) as error:
