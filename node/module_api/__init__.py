@@ -23,6 +23,7 @@ from sentrio.node.module_api.context import Context
 from sentrio.node.module_api.database_view import DatabaseView
 from sentrio.node.module_api.module import Module, ShardFunction
 from sentrio.node.module_api.observer import Observer
+from sentrio.node.module_api.saved_fields import SavedFields
 from sentrio.node.module_api.server import Server
 from sentrio.node.module_api.setting import Setting
 from sentrio.node.module_api.signature import Key
@@ -30,6 +31,7 @@ from sentrio.node.module_api.value_type import ValueType
 from sentrio.node.protocol.number import format_double, parse_float, parse_integer
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.protocol.slots import key_slot
+from sentrio.node.rdb.module import SavedField
 
 __all__ = [
     "OK",
@@ -42,6 +44,8 @@ __all__ = [
     "Observer",
     "Reply",
     "ReplyError",
+    "SavedField",
+    "SavedFields",
     "Server",
     "Setting",
     "ShardFunction",

@@ -18,10 +18,11 @@ from mypy_extensions import mypyc_attr
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_MODULE
 from sentrio.node.module_api.value_type import TypeMethods
+from sentrio.node.rdb.module import SavedField
 from sentrio.node.structures.module_value import ModuleJournal, ModuleValue
 
 
-def keep_content(value: ModuleValue, methods: TypeMethods, saved: bytes | None) -> None:
+def keep_content(value: ModuleValue, methods: TypeMethods, saved: list[SavedField] | None) -> None:
     """Copy a value's content into its rollback journal, before the module changes it in place.
 
     Nothing is copied if the value has no journal, or if its type reverts its own edits. If the
@@ -48,7 +49,7 @@ class OpenValue:
         self.value = value
         self.methods = methods
         self.event = event
-        self.saved: bytes | None = None
+        self.saved: list[SavedField] | None = None
         self.is_edited = False
         self.is_set = False
         # After a change has been logged, this holds one item: the content reloaded from `saved`.

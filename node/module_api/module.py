@@ -20,7 +20,7 @@ from sentrio.node.module_api.signature import describe_syntax, find_arity, find_
 from sentrio.node.module_api.sizes import estimate_memory
 from sentrio.node.module_api.value_type import T, TypeMethods, ValueType
 from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER
-from sentrio.node.rdb.module import name_format
+from sentrio.node.rdb.module import SavedField, name_format
 
 F = TypeVar("F", bound=Callable[..., Any])
 Callback = Callable[[Server], None]
@@ -177,14 +177,15 @@ class Module:
         self,
         name: str,
         *,
-        save: Callable[[T], bytes],
-        load: Callable[[bytes], T],
+        save: Callable[[T], bytes | Sequence[SavedField]],
+        load: Callable[[Any], T],
         version: int = 0,
-        other_versions: Mapping[int, Callable[[bytes], T]] | None = None,
+        other_versions: Mapping[int, Callable[[Any], T]] | None = None,
         measure: Callable[[T], int] = estimate_memory,
         copy: Callable[[T], T] | None = None,
         rewrite: Callable[[bytes, T], Iterable[list[bytes]]] | None = None,
         reverts_edits: bool = False,
+        fields: bool = False,
     ) -> ValueType[T]:
         """Declare a data type whose values are arbitrary Python objects.
 
@@ -203,6 +204,8 @@ class Module:
         rewrite          returns the requests that recreate a key; by default a RESTORE
         reverts_edits    the commands undo their own edits (:meth:`Context.on_rollback`).
                          Otherwise a transaction that may roll back copies the values it writes
+        fields           ``save`` returns a list of unsigned integers, floats and `bytes`, and
+                         ``load`` takes :class:`SavedFields`. Otherwise both use `bytes`
 
         Raises ValueError if the name or the version is invalid, or if the name is already declared.
 
@@ -213,7 +216,9 @@ class Module:
         if any(each.name == name.lower() for each in self._declared.types):
             raise ValueError(f"The data type {name} is declared twice: rename one of them")
         loaders = {**(other_versions or {}), version: load}
-        methods = TypeMethods(name, version, save, loaders, measure, copy, rewrite, reverts_edits)
+        methods = TypeMethods(
+            name, version, save, loaders, measure, copy, rewrite, reverts_edits, fields
+        )
         self._declared.types.append(methods.data_type)
         self._declared.written.append(name_format(name, version))
         self._declared.readable += [name_format(name, each) for each in sorted(loaders)]

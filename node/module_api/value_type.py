@@ -7,8 +7,9 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Generic, TypeVar
 
 from sentrio.node.keyspace.data_type import DataType
+from sentrio.node.module_api.saved_fields import SavedFields
 from sentrio.node.rdb.codec import Codecs
-from sentrio.node.rdb.module import module_codec
+from sentrio.node.rdb.module import VERSION_MASK, SavedField, flatten_fields, module_codec
 from sentrio.node.rdb.payload import dump
 from sentrio.node.structures.collection import Limits
 from sentrio.node.structures.digest import mix
@@ -37,15 +38,17 @@ class TypeMethods:
         name: str,
         version: int,
         save: Callable[[Any], object],
-        loaders: Mapping[int, Callable[[bytes], Any]],
+        loaders: Mapping[int, Callable[[Any], Any]],
         measure: Callable[[Any], Any],
         copy: Callable[[Any], Any] | None,
         rewrite: Callable[[bytes, Any], Iterable[list[bytes]]] | None,
         reverts_edits: bool,
+        has_fields: bool,
     ) -> None:
         self.name = name
         self.reverts_edits = reverts_edits
-        self.load = loaders[version]
+        self._has_fields = has_fields
+        self._load = loaders[version]
         self._version = b"%d" % version
         self._save = save
         self._loaders = loaders
@@ -66,15 +69,33 @@ class TypeMethods:
             copy=self._copy_value,
         )
 
-    def save(self, value: ModuleValue) -> bytes:
+    def save(self, value: ModuleValue) -> list[SavedField]:
         """Return the serialized content. Raises ValueError or TypeError."""
         try:
             data = self._save(value.content)
         except Exception as error:
             raise ValueError(f"A value of module type '{self.name}' cannot be saved") from error
+        if self._has_fields:
+            if not isinstance(data, list) or not all(map(_is_field, data)):
+                raise TypeError(
+                    f"`save` of {self.name} must return a list of bytes, floats and unsigned "
+                    "64-bit integers"
+                )
+            return data
         if not isinstance(data, bytes):
             raise TypeError(f"`save` of {self.name} must return bytes, not {type(data).__name__}")
-        return data
+        return [data]
+
+    def load(self, saved: list[SavedField]) -> Any:
+        """Return the content that :meth:`save` has serialized. The module's exceptions propagate."""
+        return self._parse(self._load, saved)
+
+    def _parse(self, load: Callable[[Any], Any], saved: list[SavedField]) -> Any:
+        fields = SavedFields(saved)
+        content = load(fields if self._has_fields else fields.take_string())
+        if fields.remaining():
+            raise ValueError(f"{fields.remaining()} fields are left over")
+        return content
 
     def measure(self, value: ModuleValue) -> None:
         """Set ``value.memory`` to the bytes that the module's `measure` reports, plus overhead."""
@@ -96,7 +117,8 @@ class TypeMethods:
         self.measure(value)
         return value
 
-    def _restore(self, data: bytes, version: int, limits: Limits) -> ModuleValue:
+    def _restore(self, saved: list[SavedField], type_id: int, limits: Limits) -> ModuleValue:
+        version = type_id & VERSION_MASK
         load = self._loaders.get(version)
         if load is None:
             raise ValueError(
@@ -104,7 +126,7 @@ class TypeMethods:
                 "the module that reads this version)"
             )
         try:
-            return self.wrap(load(data), limits)
+            return self.wrap(self._parse(load, saved), limits)
         except Exception as error:  # clients can send any data, and `load` may raise anything
             raise ValueError(f"Invalid value of module type '{self.name}': {error!r}") from None
 
@@ -125,7 +147,7 @@ class TypeMethods:
         return self._rewrite(key, value.content)
 
     def _mix(self, digest: int, value: ModuleValue) -> int:
-        return mix(digest, self.save(value))
+        return mix(digest, flatten_fields(self.save(value)))
 
     def _read_part(self, value: ModuleValue, part: Part) -> list[bytes]:
         """Describe a value so that it can be compared between a master and its replica.
@@ -141,7 +163,7 @@ class TypeMethods:
             part.is_comparable = False
             return []
         try:
-            saved = self.save(value)
+            saved = flatten_fields(self.save(value))
         except Exception:  # ignored here, because the next snapshot will report the failure
             return []
         if len(saved) > MAX_PART_BYTES:
@@ -149,3 +171,9 @@ class TypeMethods:
         # Sort the bytes so that their order does not affect the comparison. A module may save the
         # elements of a Python set, whose order differs between processes.
         return [bytes(sorted(saved))]
+
+
+def _is_field(field: object) -> bool:
+    if isinstance(field, int):
+        return field >= 0 and field.bit_length() <= 64
+    return isinstance(field, (bytes, float))

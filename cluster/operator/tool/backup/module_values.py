@@ -11,7 +11,12 @@ from sentrio.node.keyspace.data_type import DataType, TypeRegistry
 from sentrio.node.rdb.codec import Codec
 from sentrio.node.rdb.format import MODULE, encode_length, module_name
 from sentrio.node.rdb.input import RdbInput
-from sentrio.node.rdb.module import read_module_value, write_module_value
+from sentrio.node.rdb.module import (
+    ModuleValueReader,
+    SavedField,
+    flatten_fields,
+    write_module_value,
+)
 from sentrio.node.rdb.payload import dump
 from sentrio.node.structures.collection import Limits
 from sentrio.node.structures.digest import mix
@@ -35,19 +40,21 @@ def _add_type(registry: TypeRegistry, name: str) -> None:
     )
 
 
-def _load(source: RdbInput, rdb_type: int, limits: Limits) -> ModuleValue:
-    type_id, data = read_module_value(source)
-    value = ModuleValue(limits, module_name(type_id), (type_id, data))
-    value.memory += len(data)
+def _load(source: RdbInput, rdb_type: int, limits: Limits) -> ModuleValueReader:
+    return ModuleValueReader(source.read_length(), _wrap, limits)
+
+
+def _wrap(fields: list[SavedField], type_id: int, limits: Limits) -> ModuleValue:
+    value = ModuleValue(limits, module_name(type_id), (type_id, fields))
+    value.memory += sum(len(field) if isinstance(field, bytes) else 8 for field in fields)
     return value
 
 
 def _save(out: BytesWriter, value: ModuleValue, rdb_type: int, compress: bool) -> Iterator[None]:
-    type_id, data = value.content
-    write_module_value(out, encode_length(type_id), data, compress)
-    yield None
+    type_id, fields = value.content
+    return write_module_value(out, encode_length(type_id), fields, compress)
 
 
 def _mix(digest: int, value: ModuleValue) -> int:
-    _, data = value.content
-    return mix(digest, data)
+    _, fields = value.content
+    return mix(digest, flatten_fields(fields))

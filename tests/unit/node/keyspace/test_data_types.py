@@ -14,7 +14,7 @@ from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.protocol.resp import OK
 from sentrio.node.rdb.codec import Codecs
 from sentrio.node.rdb.format import RdbError
-from sentrio.node.rdb.module import module_codec
+from sentrio.node.rdb.module import VERSION_MASK, SavedField, module_codec
 from sentrio.node.rdb.payload import dump, load
 from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.rdb.writer import RdbWriter
@@ -23,12 +23,12 @@ from sentrio.node.structures.module_value import ModuleValue
 from tests.support.engine.inprocess import LocalServer
 from tests.support.engine.keyspaces import CODECS
 
-ROW = ModuleValue(Limits(), "test-rows", b"x" * 100)
+ROW = ModuleValue(Limits(), "test-rows", [2**64 - 1, 0.5, b"x" * 100])
 
 
 def make_codecs(version: int) -> Codecs:
-    def load_row(data: bytes, saved_version: int, limits: Limits) -> ModuleValue:
-        return ModuleValue(limits, ROW.type_name, (data, saved_version))
+    def load_row(fields: list[SavedField], type_id: int, limits: Limits) -> ModuleValue:
+        return ModuleValue(limits, ROW.type_name, (fields, type_id & VERSION_MASK))
 
     codecs = Codecs()
     codecs.add(module_codec(ROW.type_name, version, lambda row: row.content, load_row), ())
@@ -51,9 +51,9 @@ def test_module_values_are_refused() -> None:
     payload = dump(make_codecs(1), ROW, False)
     with pytest.raises(RdbError, match="no matching module type 'test-rows'"):
         load(CODECS, payload, Limits())
-    with_integer = payload.replace(b"xx\0", b"xx\2\7\0")
+    with_float = payload.replace(b"xx\0", b"xx\3abcd\0")
     with pytest.raises(RdbError, match="Unexpected field in version 1 of module type 'test-rows'"):
-        load(make_codecs(1), with_integer, Limits(), verify_checksum=False)
+        load(make_codecs(1), with_float, Limits(), verify_checksum=False)
 
 
 def test_mistakes_in_a_registration_are_errors() -> None:
