@@ -1,8 +1,8 @@
 """The definitions that modules store beside the keys, such as the schemas of search indexes.
 
-This metadata is small and rarely changes, so each change creates a new revision of all of it. The
-command log, snapshots and other shards all get complete revisions, and a deletion needs no
-tombstone.
+This metadata is small and rarely changes, so each change creates a new revision of all of it.
+Snapshots and other shards get complete revisions, and a deletion needs no tombstone. The command
+log gets only the changed entries of a large revision.
 """
 
 from __future__ import annotations
@@ -24,6 +24,8 @@ LOG_NAME: Final = b"sentrio-modules"
 MAX_METADATA_BYTES: Final = 4 * 1024 * 1024
 MAX_LINEAGE: Final = 64
 RANDOM_BITS: Final = 32
+MIN_DELTA_BYTES: Final = 4096  # a smaller revision is logged whole
+DELTA_MARK: Final = b"+"  # begins a delta in the log. An encoded revision begins with a zero byte
 
 
 # Both mappings are keyed by module name, and then by entry name. In `Changes`, None deletes an
@@ -75,6 +77,16 @@ def parse_revision(data: bytes) -> Revision:
     return Revision(tuple(int(word, 16) for word in lineage.split(b" ")), entries)
 
 
+def apply_changes(base: Entries, changes: Changes) -> Entries:
+    """Return the entries that result from ``changes``, without modules that have none left."""
+    entries = dict(base)
+    for module, changed in changes.items():
+        merged = {**entries.pop(module, {}), **changed}
+        if kept := {name: value for name, value in merged.items() if value is not None}:
+            entries[module] = kept
+    return entries
+
+
 class Metadata(KeyspaceObserver):
     """A server's current revision of the metadata, which is saved and replicated (LoggedState).
 
@@ -96,12 +108,7 @@ class Metadata(KeyspaceObserver):
 
     def derive(self, base: Revision, changes: Changes) -> Revision:
         """Return a new revision with ``changes`` applied. Raises ReplyError if it is too large."""
-        entries = dict(base.entries)
-        for module, changed in changes.items():
-            merged = {**entries.pop(module, {}), **changed}
-            if kept := {name: value for name, value in merged.items() if value is not None}:
-                entries[module] = kept
-        revision = Revision(self._extend_lineage(base), entries)
+        revision = Revision(self._extend_lineage(base), apply_changes(base.entries, changes))
         if len(revision.encode()) > MAX_METADATA_BYTES:
             raise ReplyError(refusals.METADATA_TOO_LARGE)
         return revision
@@ -118,7 +125,7 @@ class Metadata(KeyspaceObserver):
         keyspace.dirty += 1
         keyspace.pending = True
         session.propagate_nothing()
-        propagation.log_entry(LOG_NAME, revision.encode())
+        propagation.log_entry(LOG_NAME, encode_change(self.revision, revision))
         propagation.settle(session, [])
         self._replace(revision)
 
@@ -126,7 +133,7 @@ class Metadata(KeyspaceObserver):
         """Adopt and log a revision while no command is running."""
         keyspace = self._engine.keyspace
         keyspace.dirty += 1
-        entry = encode_entry(LOG_NAME, revision.encode())
+        entry = encode_entry(LOG_NAME, encode_change(self.revision, revision))
         self._engine.propagation.log_background(keyspace.databases[0], entry)
         self._replace(revision)
 
@@ -172,12 +179,50 @@ class Metadata(KeyspaceObserver):
         return self.revision.encode() if self.revision.version else b""
 
     def restore(self, entry: bytes) -> None:
-        """Adopt a revision that :meth:`dump` has serialized. Log and ignore a malformed entry."""
+        """Apply an entry from :meth:`dump` or from the log. Log and ignore a malformed entry."""
         try:
-            revision = parse_revision(entry)
+            revision = replay_change(self.revision, entry)
         except ValueError:
             self._engine.log.warning("Ignoring malformed metadata of modules")
         else:
             self._replace(revision)
 
     replay = restore
+
+
+def encode_change(old: Revision, new: Revision) -> bytes:
+    """Return the log entry that turns ``old`` into ``new``: a delta, or all of ``new``.
+
+    A delta consists of two revisions. One has the new and changed entries, and the lineage back to
+    ``old``. The other has the names of the deleted entries.
+    """
+    whole = new.encode()
+    if len(whole) < MIN_DELTA_BYTES or old.version not in new.lineage:
+        return whole
+    changed = {
+        module: {n: v for n, v in entries.items() if old.entries.get(module, {}).get(n) != v}
+        for module, entries in new.entries.items()
+    }
+    deleted = {
+        module: {name: b"" for name in entries if name not in new.entries.get(module, {})}
+        for module, entries in old.entries.items()
+    }
+    lineage = new.lineage[: new.lineage.index(old.version) + 1]
+    parts = Revision(lineage, changed), Revision(INITIAL.lineage, deleted)
+    return DELTA_MARK + pack_words(part.encode() for part in parts)
+
+
+def replay_change(old: Revision, entry: bytes) -> Revision:
+    """Return the revision after a log entry from :func:`encode_change`. Raises ValueError.
+
+    A delta for another revision than ``old`` changes the entries, but not the version. The result
+    thus does not pass for the newer revision, and that revision can still replace it.
+    """
+    if not entry.startswith(DELTA_MARK):
+        return parse_revision(entry)
+    changed, deleted = map(parse_revision, unpack_words(entry.removeprefix(DELTA_MARK)))
+    deletions = {module: dict.fromkeys(names) for module, names in deleted.entries.items()}
+    entries = apply_changes(apply_changes(old.entries, deletions), changed.entries)
+    if changed.lineage[-1] != old.version:
+        return Revision(old.lineage, entries)
+    return Revision((*changed.lineage, *old.lineage[1:])[:MAX_LINEAGE], entries)
