@@ -43,6 +43,7 @@ MODULES: Final = PUBLISHED | {
     "search": "bench.search",
     "sick-replica": "bench.sick_replica",
     "stalls": "bench.stalls",
+    "suggestions": "bench.suggestions",
     "tls": "bench.tls",
     "tracking": "bench.tracking",
     "vectors": "bench.vectors",

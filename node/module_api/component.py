@@ -161,10 +161,10 @@ class Modules(Component):
         if name not in self.loaded:
             raise ModuleError("no such module with that name")
         module, server, source = self.loaded[name]
-        if module._declared.types:
-            raise ModuleError("the module exports one or more module-side data types, can't unload")
         if not source:
             raise ModuleError("the module can't be unloaded")
+        if module._declared.types:
+            raise ModuleError("the module exports one or more module-side data types, can't unload")
         specs = module._declared.group.specs
         if any(wait.command.spec in specs for wait in engine.blocking.waits):
             raise ModuleError(

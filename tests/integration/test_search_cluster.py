@@ -136,6 +136,8 @@ def test_a_backup_has_documents_and_indexes(cluster: Cluster, tmp_path: Path) ->
 def test_a_new_shard_gets_the_index_and_a_reset_node_forgets_it() -> None:
     with make_cluster([OURS]) as cluster, RouterProcess(cluster.form(1).nodes) as router:
         fill(router)
+        router.call("FT.SYNUPDATE", "books", "group", "novel")
+        router.call("FT.DICTADD", "slang", "hodl")
         new = cluster.add(node_command())
         with Searcher(router):
             cluster.meet(new)
@@ -144,6 +146,8 @@ def test_a_new_shard_gets_the_index_and_a_reset_node_forgets_it() -> None:
             cluster.reshard(range(5000), to=new)
         assert new.call("DBSIZE") > 0
         assert new.call(*SEARCH) == ALL
+        assert new.call("FT.SYNDUMP", "books") == ["novel", ["group"]]
+        assert new.call("FT.DICTDUMP", "slang") == ["hodl"]
         cluster[0].kill()
         for key in new.call("KEYS", "*"):
             new.call("DEL", key)

@@ -23,6 +23,7 @@ from tests.support.engine.inprocess import LocalServer
 from tests.workload import documents
 
 _HOW_MANY: Final = optional(among(b"COUNT", b"EXACTLY"), counts, among(b"OBO", b"BULK"))
+_TITLE: Final = among(b"tea", b"Tea", b"teapot")
 # Commands that have no table, since the servers that tests compare with do not know them.
 UNCOMPARED: Final = [
     Line("RPUSH", lists.key, some(values), weight=3),
@@ -30,6 +31,9 @@ UNCOMPARED: Final = [
     Line("BLMOVEM", lists.key, lists.key, lists.end, lists.end, b"0.05", _HOW_MANY),
     Line("SET", strings.key, among(b"a", b"b")),
     Line("DELIFEQ", strings.key, among(b"a", b"b")),
+    Line("FT.SUGADD", b"titles", _TITLE, counts, optional(b"INCR"), optional(b"PAYLOAD", values)),
+    Line("FT.SUGDEL", b"titles", _TITLE),
+    Line("FT.SUGGET", b"titles", _TITLE, optional(b"FUZZY"), b"WITHSCORES", b"WITHPAYLOADS"),
 ]
 TABLES: Final = FAMILIES | NEWER_FAMILIES | {"json": documents.COMMANDS, "uncompared": UNCOMPARED}
 VARIANTS: Final = 32

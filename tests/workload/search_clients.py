@@ -13,6 +13,8 @@ from tests.workload.platform import Broken
 
 KINDS: Final = (b"HASH", b"JSON")  # each is also the name of its index, and a part of its keys
 MAX_PRICE: Final = 9
+DICTIONARY: Final = b"words"
+FIRST_WORDS: Final = 200  # enough for changes of the metadata to be logged as deltas
 ALL_NAMES: Final[tuple[Word, ...]] = ("NOCONTENT", "LIMIT", 0, 10_000, "TIMEOUT", 0)
 
 
@@ -52,8 +54,8 @@ class SearchClient(Client):
     queries = 0  # that have been answered
 
     async def act(self) -> None:
-        actions = (self._write_document, self._query, self._change_indexes)
-        (action,) = self._draw.choices(actions, (10, 8, 1))
+        actions = (self._write_document, self._query, self._change_indexes, self._change_words)
+        (action,) = self._draw.choices(actions, (10, 8, 1, 1))
         await self._attempt(action, self._draw.choice(TAGS))
 
     async def _write_document(self, link: Link, tag: bytes) -> None:
@@ -88,6 +90,15 @@ class SearchClient(Client):
                 fault = f"{'finds' if key in hits else 'misses'} {key!r}, which costs {price}"
                 self.surprises.append(f"a query from {min_price} at {link.host} {fault}")
                 self._deployment.platform.note(self.name, self.surprises[-1])
+
+    async def _change_words(self, link: Link, tag: bytes) -> None:
+        word = f"word{self._draw.randrange(2 * FIRST_WORDS)}"
+        requests: list[list[Word]] = [
+            ["FT.DICTADD", DICTIONARY, word],
+            ["FT.DICTDEL", DICTIONARY, word],
+            ["FT.SYNUPDATE", self._draw.choice(KINDS), self.name, word],
+        ]
+        await self._exchange(link, tag, [self._draw.choice(requests)])
 
     async def _change_indexes(self, link: Link, tag: bytes) -> None:
         kind = self._draw.choice(KINDS)

@@ -4,6 +4,7 @@
 - In a cluster with synchronous replication, each query agrees with all acknowledged writes.
 - After a round, all nodes have the same indexes, and a query to any node or router finds what a
   scan of the masters does. One index has all hashes, whatever the other clients do to them.
+- After a round, all nodes have the same synonyms and the same dictionary.
 """
 
 from __future__ import annotations
@@ -19,6 +20,8 @@ from tests.workload.platform import Broken, Process
 from tests.workload.rounds import CLIENTS, Workload
 from tests.workload.search_clients import (
     ALL_NAMES,
+    DICTIONARY,
+    FIRST_WORDS,
     KINDS,
     MAX_PRICE,
     SearchClient,
@@ -59,6 +62,7 @@ class SearchWorkload(Workload):
                 raise Broken(surprise)
         self.counts["queries"] += sum(searcher.queries for searcher in searchers)
         await deployment.insist(self._compare_indexes)
+        await deployment.insist(self._compare_words)
 
     def _make_searcher(self, number: int, is_routed: bool, timeouts: float) -> SearchClient:
         name = f"search{self.counts['rounds']}-{number}"
@@ -82,6 +86,16 @@ class SearchWorkload(Workload):
         call, master = self._deployment.call, self._deployment.masters[0]
         for name in sorted(DEFINITIONS.keys() - await call(master, "FT._LIST")):
             await call(master, *DEFINITIONS[name])
+        await call(master, "FT.DICTADD", DICTIONARY, *(f"word{n}" for n in range(FIRST_WORDS)))
+
+    async def _compare_words(self) -> None:
+        """Raise NotYet unless all servers have the synonyms and the dictionary of one master."""
+        deployment = self._deployment
+        for request in (("FT.DICTDUMP", DICTIONARY), *(("FT.SYNDUMP", kind) for kind in KINDS)):
+            expected = await deployment.call(deployment.masters[0], *request)
+            for server in (*deployment.nodes, *deployment.routers):
+                if await deployment.call(server, *request) != expected:
+                    raise NotYet(f"{server.name} has another reply to {request}")
 
     async def _compare_indexes(self) -> None:
         """Raise NotYet unless all indexes agree with the data. Keys may still be expiring."""

@@ -6,5 +6,7 @@
 - :mod:`.fields` and :mod:`.vectors`: a data structure for each type of field.
 - :mod:`.query`: the query language, matching and scoring, within a :mod:`.budget`.
 - :mod:`.searching`: FT.SEARCH. :mod:`.aggregation`: FT.AGGREGATE, with :mod:`.expressions`.
+- :mod:`.word_commands`: change :mod:`.synonyms` and dictionaries (:mod:`.word_tables`).
+- :mod:`.spelling`: FT.SPELLCHECK. :mod:`.suggestions`: autocompletion. :mod:`.phonetics`: PHONETIC.
 - :mod:`.administration` and :mod:`.inspection`: the commands that define and describe indexes.
 """

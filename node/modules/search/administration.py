@@ -20,6 +20,7 @@ from sentrio.node.modules.search.declaration import ALIAS_PREFIX, INDEX_PREFIX
 from sentrio.node.modules.search.errors import refuse
 from sentrio.node.modules.search.query.matching import find_visible
 from sentrio.node.modules.search.schema import parse_schema
+from sentrio.node.modules.search.word_tables import SYNONYMS_PREFIX, WordTable
 
 DELETE_BATCH_KEYS: Final = 128
 _UNFINISHED: Final = b"unfinished"
@@ -76,7 +77,8 @@ async def drop(ctx: Context, name: bytes, option: bytes) -> Reply:
     aliases = [
         entry for entry, value in entries if entry.startswith(ALIAS_PREFIX) and value == name
     ]
-    await ctx.update_metadata(dict.fromkeys([INDEX_PREFIX + name, *aliases]))
+    synonyms = WordTable(ctx.server.metadata, SYNONYMS_PREFIX + name).list_entries()
+    await ctx.update_metadata(dict.fromkeys([INDEX_PREFIX + name, *aliases, *synonyms]))
     return OK
 
 

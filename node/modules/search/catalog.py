@@ -56,6 +56,11 @@ class IndexCatalog(Observer):
                     self.indexers[name] = previous[name]
                 else:
                     self._define(name, definition, previous.get(name))
+        for name, indexer in self.indexers.items():
+            try:
+                indexer.index.schema.synonyms.update(self._server.metadata, name)
+            except DecodeError as error:
+                self._server.log(f"Ignoring malformed synonyms of the index {name!r}: {error}")
         for name, old in previous.items():
             if self.indexers.get(name) is not old:
                 self._server.spawn(old.free())

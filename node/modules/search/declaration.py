@@ -6,9 +6,24 @@ does not load numpy and faiss, and runs even if those packages are not installed
 
 from __future__ import annotations
 
-from typing import Final
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
-from sentrio.node.module_api import Arguments, Context, Module, Reply, ReplyError, Server
+from sentrio.node.module_api import (
+    Arguments,
+    Context,
+    Key,
+    Module,
+    Reply,
+    ReplyError,
+    SavedField,
+    SavedFields,
+    Server,
+    ValueType,
+)
+
+if TYPE_CHECKING:
+    from sentrio.node.modules.search.suggestions.dictionary import SuggestionDictionary
 
 module = Module("search", version=80800)
 
@@ -53,7 +68,7 @@ def _list_names(server: Server) -> list[bytes]:
 @module.on_metadata
 def apply_definitions(server: Server) -> None:
     usage = server.state(_Usage)
-    if server.metadata or usage.has_catalog:
+    if _list_names(server) or usage.has_catalog:
         try:
             from sentrio.node.modules.search import catalog
 
@@ -243,6 +258,8 @@ def set_option(ctx: Context, option: bytes, value: bytes) -> Reply:
     syntax="index:string query [NOCONTENT] [VERBATIM] [NOSTOPWORDS] [WITHSCORES] [WITHPAYLOADS] "
     "[WITHSORTKEYS] [FILTER field min max] [GEOFILTER field longitude latitude radius unit] "
     "[INKEYS count name [name ...]] [INFIELDS count field [field ...]] "
+    "[SUMMARIZE [FIELDS count field [field ...]] [FRAGS count] [LEN length] [SEPARATOR separator]] "
+    "[HIGHLIGHT [FIELDS count field [field ...]] [TAGS open close]] [EXPANDER expander] "
     "[RETURN count identifier [identifier ...]] [SLOP slop:integer] [TIMEOUT milliseconds] "
     "[INORDER] [LANGUAGE language] [SCORER scorer] [SORTBY field [ASC | DESC]] "
     "[LIMIT offset count] [PARAMS count name value [name value ...]] [DIALECT dialect:integer]",
@@ -266,6 +283,169 @@ async def measure_shard(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search.query import statistics
 
     return await statistics.measure_shard(ctx, request)
+
+
+# Synonyms and spelling.
+
+
+@module.command(
+    "ft.synupdate",
+    categories="",
+    write=True,
+    since="1.2.0",
+    complexity="O(N) for N synonyms and dictionary terms in all",
+    syntax="index:string group:string [SKIPINITIALSCAN] term [term ...]",
+)
+async def update_synonyms(ctx: Context, index: bytes, group: bytes, terms: list[bytes]) -> Reply:
+    """Adds terms to a group of synonyms."""
+    from sentrio.node.modules.search import word_commands
+
+    return await word_commands.update_synonyms(ctx, index, group, terms)
+
+
+@module.command("ft.syndump", categories="", since="1.2.0", complexity="O(N log N) for N synonyms")
+def dump_synonyms(ctx: Context, index: bytes) -> Reply:
+    """Returns the synonyms of an index, each with its groups."""
+    from sentrio.node.modules.search import word_commands
+
+    return word_commands.dump_synonyms(ctx, index)
+
+
+@module.command(
+    "ft.dictadd",
+    categories="",
+    write=True,
+    since="1.4.0",
+    complexity="O(N) for N synonyms and dictionary terms in all",
+)
+async def add_terms(ctx: Context, dictionary: bytes, terms: list[bytes]) -> int:
+    """Adds terms to a dictionary for spelling."""
+    from sentrio.node.modules.search import word_commands
+
+    return await word_commands.change_dictionary(ctx, dictionary, terms, is_added=True)
+
+
+@module.command(
+    "ft.dictdel",
+    categories="",
+    write=True,
+    allow_oom=True,
+    since="1.4.0",
+    complexity="O(N) for N synonyms and dictionary terms in all",
+)
+async def delete_terms(ctx: Context, dictionary: bytes, terms: list[bytes]) -> int:
+    """Deletes terms from a dictionary for spelling."""
+    from sentrio.node.modules.search import word_commands
+
+    return await word_commands.change_dictionary(ctx, dictionary, terms, is_added=False)
+
+
+@module.command("ft.dictdump", categories="", since="1.4.0", complexity="O(N log N) for N terms")
+def dump_dictionary(ctx: Context, dictionary: bytes) -> Reply:
+    """Returns the terms of a dictionary for spelling."""
+    from sentrio.node.modules.search import word_commands
+
+    return word_commands.dump_dictionary(ctx, dictionary)
+
+
+@module.command(
+    "ft.spellcheck",
+    categories="",
+    since="1.4.0",
+    complexity="O(N) for each unknown word, for N distinct words in the index",
+    syntax="index:string query [DISTANCE distance:integer] "
+    "[TERMS <INCLUDE | EXCLUDE> dictionary] [DIALECT dialect:integer]",
+)
+async def check_spelling(ctx: Context, index: bytes, query: bytes, args: Arguments) -> Reply:
+    """Suggests corrections for the words of a query that are not in the index."""
+    from sentrio.node.modules.search import spelling
+
+    return await spelling.check(ctx, index, query, args)
+
+
+@module.shard_function(unchanged_since=1)
+async def check_shard_spelling(ctx: Context, request: bytes) -> bytes:
+    from sentrio.node.modules.search import spelling
+
+    return await spelling.check_shard(ctx, request)
+
+
+# Suggestions.
+
+
+def _save_suggestions(dictionary: SuggestionDictionary) -> list[SavedField]:
+    from sentrio.node.modules.search.suggestions import saving
+
+    return saving.save(dictionary)
+
+
+def _load_suggestions(version: int, fields: SavedFields) -> SuggestionDictionary:
+    from sentrio.node.modules.search.suggestions import saving
+
+    return saving.load(version, fields)
+
+
+SUGGESTIONS: Final[ValueType[SuggestionDictionary]] = module.data_type(
+    "trietype0",
+    version=1,
+    fields=True,
+    save=_save_suggestions,
+    load=partial(_load_suggestions, 1),
+    other_versions={version: partial(_load_suggestions, version) for version in (0, 2)},
+    measure=lambda dictionary: dictionary.memory,
+    copy=lambda dictionary: dictionary.copy(),
+    reverts_edits=True,
+)
+
+
+@module.command(
+    "ft.sugadd",
+    categories="write",
+    write=True,
+    deterministic=True,
+    complexity="O(log N) for N suggestions",
+    syntax="key string:string score:double [INCR] [PAYLOAD payload]",
+)
+def add_suggestion(ctx: Context, key: Key, string: bytes, score: bytes, args: Arguments) -> int:
+    """Adds a string to a suggestion dictionary, or changes its score."""
+    from sentrio.node.modules.search.suggestions import commands
+
+    return commands.add(ctx, key, string, score, args)
+
+
+@module.command(
+    "ft.sugdel",
+    categories="write",
+    write=True,
+    deterministic=True,
+    allow_oom=True,
+    complexity="O(log N) for N suggestions",
+)
+def delete_suggestion(ctx: Context, key: Key, string: bytes) -> int:
+    """Deletes a string from a suggestion dictionary."""
+    from sentrio.node.modules.search.suggestions import commands
+
+    return commands.delete(ctx, key, string)
+
+
+@module.command(
+    "ft.sugget",
+    categories="read",
+    complexity="O(log N + M) for N suggestions, of which M have the prefix",
+    syntax="key prefix [FUZZY] [WITHSCORES] [WITHPAYLOADS] [MAX max:integer] [TRIM]",
+)
+def complete_prefix(ctx: Context, key: Key, prefix: bytes, args: Arguments) -> Reply:
+    """Returns the best suggestions that begin with a prefix."""
+    from sentrio.node.modules.search.suggestions import commands
+
+    return commands.complete(ctx, key, prefix, args)
+
+
+@module.command("ft.suglen", categories="read", complexity="O(1)")
+def count_suggestions(ctx: Context, key: Key) -> int:
+    """Returns the number of strings in a suggestion dictionary."""
+    dictionary = ctx.get(key, SUGGESTIONS)
+    return 0 if dictionary is None else len(dictionary)
 
 
 # Aggregation.

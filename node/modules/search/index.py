@@ -17,6 +17,7 @@ from sentrio.node.modules.search.fields.columns import Column
 from sentrio.node.modules.search.fields.geo import GeoIndex
 from sentrio.node.modules.search.fields.numeric import NumericIndex
 from sentrio.node.modules.search.fields.sortable import SortKeys
+from sentrio.node.modules.search.fields.sounds import SoundIndex
 from sentrio.node.modules.search.fields.tag import TagIndex
 from sentrio.node.modules.search.fields.text import TextIndex
 from sentrio.node.modules.search.fields.vector import VectorField
@@ -52,6 +53,7 @@ class Index:
         self.key_memory = 0
         self.scores = Column(schema.score)
         self.texts: dict[bytes, TextIndex] = {}
+        self.sounds: dict[bytes, SoundIndex] = {}
         self.tags: dict[bytes, TagIndex] = {}
         self.numbers: dict[bytes, NumericIndex] = {}
         self.points: dict[bytes, GeoIndex] = {}
@@ -82,6 +84,8 @@ class Index:
             self._parts.append((field, self._add_field_index(field)))
         if field.is_sortable and not is_numeric:
             self._parts.append((field, self.sort_keys.setdefault(field.name, SortKeys(field))))
+        if b"PHONETIC" in field.flags and field.name in self.texts:
+            self._parts.append((field, self.sounds.setdefault(field.name, SoundIndex())))
         if b"INDEXMISSING" in field.flags:
             self.missing[field.name] = BitMap()
 
@@ -184,4 +188,5 @@ class Index:
     @property
     def memory(self) -> int:
         """The estimated memory of the index in bytes."""
-        return self.key_memory + self.scores.memory + sum([part.memory for _, part in self._parts])
+        own = self.key_memory + self.scores.memory + self.schema.synonyms.memory
+        return own + sum([part.memory for _, part in self._parts])

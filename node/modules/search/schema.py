@@ -9,6 +9,8 @@ from sentrio.node.module_api import Arguments, ReplyError
 from sentrio.node.modules.json.path import Path, compile_path
 from sentrio.node.modules.search.errors import refuse, take_float, take_list, take_value
 from sentrio.node.modules.search.expressions import Expression, compile_expression
+from sentrio.node.modules.search.phonetics import check_matcher
+from sentrio.node.modules.search.synonyms import Synonyms
 from sentrio.node.modules.search.vectors.options import VectorOptions, parse_vector_options
 from sentrio.node.modules.search.words import DEFAULT_STOPWORDS, LANGUAGES, fold_case
 
@@ -59,6 +61,7 @@ class Schema:
     stopwords: frozenset[bytes] = DEFAULT_STOPWORDS
     flags: set[bytes] = field(default_factory=set)
     fields: dict[bytes, Field] = field(default_factory=dict)  # by name
+    synonyms: Synonyms = field(default_factory=Synonyms)  # the catalog keeps these up to date
 
 
 def parse_schema(statements: list[list[bytes]]) -> Schema:
@@ -151,7 +154,8 @@ def _take_field_option(new: Field, args: Arguments) -> bool:
     elif new.type == "TEXT" and args.accept(b"weight"):
         new.weight = take_float(args, b"weight", 0, MAX_WEIGHT)
     elif new.type == "TEXT" and args.accept(b"phonetic"):
-        raise refuse(b"PHONETIC")
+        check_matcher(args.take(b"PHONETIC requires an argument"))
+        new.flags.add(b"PHONETIC")
     elif new.type == "TAG" and args.accept(b"separator"):
         new.separator = args.take(b"SEPARATOR requires an argument")
         if len(new.separator) != 1:

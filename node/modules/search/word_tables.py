@@ -3,9 +3,9 @@
 Both are tables whose keys are words. A synonym, which is in lower case, has the IDs of its groups.
 A word of a dictionary has an empty list.
 
-A table is split by the checksums of its words into 256 buckets, so that a small change rewrites only
-a small entry. The entries are named ``synonyms:INDEX:XX`` and ``dictionary:NAME:XX``, where XX is the
-bucket's number in hexadecimal. Each holds a map in MessagePack. An empty bucket has no entry.
+A table is split by the checksums of its words into 256 buckets, so that a small change rewrites
+only a small entry. The entries are named ``synonyms:INDEX:XX`` and ``dictionary:NAME:XX``, where XX
+is the bucket's number in hexadecimal. Each holds a map in MessagePack. Empty buckets have no entry.
 """
 
 from __future__ import annotations
@@ -20,10 +20,11 @@ from msgspec import msgpack
 SYNONYMS_PREFIX: Final = b"synonyms:"
 DICTIONARY_PREFIX: Final = b"dictionary:"
 BUCKETS: Final = 256
+READING_NS_PER_BYTE: Final = 100
 
 Words: TypeAlias = dict[bytes, list[bytes]]
 
-_decode: Final = msgpack.Decoder(Words).decode
+decode_bucket: Final = msgpack.Decoder(Words).decode
 
 
 class WordTable:
@@ -49,6 +50,10 @@ class WordTable:
         for entry in self.list_entries():
             words |= self._read_bucket(entry)
         return words
+
+    def estimate_reading_ns(self) -> int:
+        """Return about how long it takes to read and sort the whole table."""
+        return READING_NS_PER_BYTE * sum(len(self._metadata[each]) for each in self.list_entries())
 
     def find(self, words: Iterable[bytes]) -> Words:
         """Return the part of the table that has these words."""
@@ -77,7 +82,7 @@ class WordTable:
         return b"%b:%02x" % (self._name, bucket)
 
     def _read_bucket(self, entry: bytes) -> Words:
-        return _decode(self._metadata[entry]) if entry in self._metadata else {}
+        return decode_bucket(self._metadata[entry]) if entry in self._metadata else {}
 
 
 def encode_synonyms(index: bytes, groups: Words) -> dict[bytes, bytes]:

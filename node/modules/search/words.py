@@ -22,11 +22,11 @@ MIN_STEMMED_BYTES: Final = 4  # Redis's MINSTEMLEN
 # Longer words are not stemmed. This bounds the memory of the cache of stems (`_find_stem`).
 MAX_STEMMED_BYTES: Final = 128
 
-_SEPARATORS: Final = b" \t!\"#$%&'()*+,-./:;<=>?@[]^`{|}~"
+SEPARATORS: Final = b" \t!\"#$%&'()*+,-./:;<=>?@[]^`{|}~"
 # Redis drops control characters. As a result, a line break alone does not separate words.
 _CONTROLS: Final = bytes([*range(9), *range(10, 32), 127])
-_TO_SPACES: Final = bytes.maketrans(_SEPARATORS, b" " * len(_SEPARATORS))
-_WORD: Final = re.compile(rb"(?:[^%b\\]|\\.)++" % re.escape(_SEPARATORS))
+_TO_SPACES: Final = bytes.maketrans(SEPARATORS, b" " * len(SEPARATORS))
+_WORD: Final = re.compile(rb"(?:[^%b\\]|\\.)++" % re.escape(SEPARATORS))
 _ESCAPE: Final = re.compile(rb"\\([\s!-/:-@\[-`{-~])")
 _ANY_ESCAPE: Final = re.compile(rb"\\(.)")
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.node.module_api import ReplyError, parse_float, parse_integer
-from sentrio.node.modules.search.errors import refuse
 from sentrio.node.modules.search.query.lexer import Tokens
-from sentrio.node.modules.search.query.nodes import Intersection, Node, Similarity
+from sentrio.node.modules.search.query.nodes import Intersection, Node, Similarity, TextMatch
 from sentrio.node.modules.search.schema import MAX_WEIGHT
 
 _BOOLEANS: Final = {b"true": True, b"1": True, b"false": False, b"0": False}
@@ -37,10 +36,12 @@ def set_attribute(node: Node, name: bytes, value: bytes) -> None:
         node.weight = weight
     elif name in (b"slop", b"inorder"):
         _set_proximity(node, name, value)
+    elif name == b"phonetic":
+        _set_phonetic(node, name, value)
     elif isinstance(node, Similarity):
         _set_vector_attribute(node, name, value)
     else:
-        raise refuse(name) if name == b"phonetic" else ReplyError(b"Invalid attribute %b" % name)
+        raise ReplyError(b"Invalid attribute %b" % name)
 
 
 def _set_proximity(node: Node, name: bytes, value: bytes) -> None:
@@ -52,6 +53,18 @@ def _set_proximity(node: Node, name: bytes, value: bytes) -> None:
             node.slop = number
         else:
             node.in_order = bool(number)
+
+
+def _set_phonetic(node: Node, name: bytes, value: bytes) -> None:
+    """Keep or drop a word's phonetic code. As in Redis, a group's words do not inherit this."""
+    is_enabled = _BOOLEANS.get(value.lower())
+    if is_enabled is None:
+        raise _reject(name, value)
+    if isinstance(node, TextMatch) and node.is_expanded:
+        if node.sound is None:
+            raise ReplyError("field does not support phonetics")
+        if not is_enabled:
+            node.sound = b""
 
 
 def _set_vector_attribute(node: Similarity, name: bytes, value: bytes) -> None:

@@ -32,6 +32,8 @@ class QueryCache:
             text,
             options.dialect,
             options.verbatim,
+            options.expander,
+            self._schema.synonyms.version,
             options.language,
             options.slop,
             options.in_order,

@@ -81,12 +81,13 @@ def _describe_word(word: bytes | Pattern) -> bytes:
 def _describe_text(node: TextMatch) -> list[bytes]:
     scope = _describe_scope(node.scope)
     lines = [scope + _describe_word(node.word)]
-    if node.stem is None:
-        return lines
-    lines.append(b"%b+%b(expanded)" % (scope, node.stem))
-    if node.stem != node.word:
-        lines.append(b"%b%b(expanded)" % (scope, node.stem))
-    return _enclose(scope + b"UNION ", lines)
+    expansions = [b"~" + group for group in node.groups]
+    if node.sound:
+        expansions.append(b"<" + node.sound)
+    if node.stem is not None:
+        expansions += [b"+" + node.stem] + [node.stem] * (node.stem != node.word)
+    lines += [b"%b%b(expanded)" % (scope, each) for each in expansions]
+    return _enclose(scope + b"UNION ", lines) if expansions else lines
 
 
 def _describe_condition(node: Node) -> bytes:

@@ -33,7 +33,7 @@ from sentrio.node.modules.search.query.nodes import (
 )
 from sentrio.node.modules.search.query.options import QueryOptions
 from sentrio.node.modules.search.query.proximity import are_close
-from sentrio.node.modules.search.query.terms import find_terms
+from sentrio.node.modules.search.query.terms import find_terms, list_words
 
 NODE_NS: Final = 5000
 SLOT_NS: Final = 300
@@ -202,10 +202,11 @@ class Matches:
         if not isinstance(node, TextMatch):
             return []
         # As in Redis, positions continue from one field to the next.
-        terms, start = set(self.terms[node]), 0
+        start = 0
         located: list[int] = []
         for name, text in self.index.texts.items():
-            positions, start = text.locate(doc, terms, start)
+            words = {w for term in self.terms[node] for w in list_words(self.index, name, term)}
+            positions, start = text.locate(doc, words, start)
             if node.scope is None or name in node.scope:
                 located += positions
         return located

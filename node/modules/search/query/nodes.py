@@ -40,12 +40,21 @@ class Nothing(Node):
 
 
 class TextMatch(Node):
-    """A word or a pattern. If ``stem`` is set, all words with that stem match as well."""
+    """A word or a pattern. If ``stem`` is set, all words with that stem match as well.
+
+    is_expanded   whether the word is neither in quotes nor VERBATIM
+    groups        the IDs of the synonym groups whose words match as well
+    sound         the phonetic code whose words match as well, or b"" for no code. None unless the
+                  word is expanded and one of its fields is PHONETIC
+    """
 
     def __init__(self, scope: Scope, word: bytes | Pattern, stem: bytes | None = None) -> None:
         self.scope = scope
         self.word = word
         self.stem = stem
+        self.is_expanded = False
+        self.groups: list[bytes] = []
+        self.sound: bytes | None = None
 
 
 class Tags(Node):

@@ -12,6 +12,8 @@ from sentrio.node.modules.search.errors import refuse, take_integer, take_list, 
 from sentrio.node.modules.search.schema import take_language
 
 SCORERS: Final = b"BM25STD BM25STD.TANH BM25 TFIDF TFIDF.DOCNORM DISMAX DOCSCORE".split()
+# The default expander does the work of all others: stems, synonyms and phonetic codes.
+EXPANDERS: Final = (b"DEFAULT", b"SBSTEM", b"SYNONYM", b"PHONETIC")
 
 
 class QueryOptions(Struct):
@@ -23,6 +25,7 @@ class QueryOptions(Struct):
     scorer: bytes = b"BM25STD"
     scores_tags: bool = True
     verbatim: bool = False
+    expander: bytes = b"DEFAULT"  # one of EXPANDERS
     keeps_stopwords: bool = False
     language: bytes = b""  # empty for the language of the index
     slop: int = -1  # -1 means no limit
@@ -59,6 +62,10 @@ def _take_text_option(options: QueryOptions, keyword: bytes, args: Arguments) ->
     match keyword:
         case b"verbatim":
             options.verbatim = True
+        case b"expander":
+            options.expander = take_value(args, keyword)
+            if options.expander not in EXPANDERS:
+                raise refuse(b"EXPANDER " + options.expander)
         case b"nostopwords":
             options.keeps_stopwords = True
         case b"language":

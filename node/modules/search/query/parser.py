@@ -14,6 +14,7 @@ from typing import Final
 from sentrio.node.module_api import ReplyError
 from sentrio.node.modules.search.query import conditions
 from sentrio.node.modules.search.query.attributes import take_attributes
+from sentrio.node.modules.search.query.expansion import expand_word
 from sentrio.node.modules.search.query.lexer import MAX_TOKENS, Tokens
 from sentrio.node.modules.search.query.nodes import (
     Combination,
@@ -35,7 +36,7 @@ from sentrio.node.modules.search.query.nodes import (
 )
 from sentrio.node.modules.search.query.options import QueryOptions
 from sentrio.node.modules.search.schema import Field, Schema
-from sentrio.node.modules.search.words import find_stem, fold_case, split_words
+from sentrio.node.modules.search.words import fold_case, split_words
 
 MAX_DEPTH: Final = 100
 MAX_EDITS: Final = 3
@@ -282,11 +283,10 @@ class QueryParser:
         ]
         if not word and not any(b"INDEXEMPTY" in each for each in flags):
             raise ReplyError(conditions.NEEDS_INDEXEMPTY)
-        if not word or options.verbatim or all(b"NOSTEM" in each for each in flags):
-            return TextMatch(self._scope, word)
-        return TextMatch(
-            self._scope, word, find_stem(word, options.language or self._schema.language)
-        )
+        node = TextMatch(self._scope, word)
+        if word and not options.verbatim:
+            expand_word(node, word, flags, self._schema, options)
+        return node
 
     def _make_phrase(self, text: bytes) -> Node | None:
         if not text:

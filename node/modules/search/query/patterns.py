@@ -5,8 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection
 from fnmatch import translate
-from functools import partial
 from typing import Final
+
+from rapidfuzz.distance import Levenshtein
+from rapidfuzz.process import extract
 
 from sentrio.node.module_api import ReplyError
 from sentrio.node.modules.search.budget import Budget
@@ -16,6 +18,8 @@ from sentrio.node.modules.search.words import decode
 MIN_AFFIX_BYTES: Final = 2  # Redis's MINPREFIX
 MAX_PATTERN_BYTES: Final = 256  # the length limit for wildcard and fuzzy patterns
 AFFIX_NS: Final = 150
+DECODE_NS: Final = 250
+DISTANCE_NS: Final = 60
 MATCH_NS: Final = 3000
 COMPILE_NS: Final = 200_000
 _LITERAL: Final = re.compile(r"\\([*?\[])|(\[)|\\(.)", re.DOTALL)
@@ -26,6 +30,12 @@ def expand(pattern: Pattern, terms: Collection[bytes], budget: Budget) -> list[b
     if pattern.kind not in ("WILDCARD", "FUZZY"):
         budget.charge(AFFIX_NS * len(terms))
         return _expand_affix(pattern, terms)
+    if len(pattern.text) > MAX_PATTERN_BYTES:
+        raise ReplyError(
+            f"{pattern.kind} query string is too long: the limit is {MAX_PATTERN_BYTES} bytes"
+        )
+    if pattern.kind == "FUZZY":
+        return SimilarWords(terms, budget).find_similar(pattern.text, pattern.max_edits)
     budget.charge(COMPILE_NS + MATCH_NS * len(terms))
     matches = _compile(pattern)
     found = []
@@ -48,32 +58,33 @@ def _expand_affix(pattern: Pattern, terms: Collection[bytes]) -> list[bytes]:
 
 
 def _compile(pattern: Pattern) -> Callable[[str], object]:
-    if len(pattern.text) > MAX_PATTERN_BYTES:
-        raise ReplyError(
-            f"{pattern.kind} query string is too long: the limit is {MAX_PATTERN_BYTES} bytes"
-        )
     text = decode(pattern.text)
-    if pattern.kind == "FUZZY":
-        return partial(is_similar, pattern.max_edits, text)
     # Convert backslash escapes to the brackets with which fnmatch quotes characters. The regexes
     # that fnmatch generates do not backtrack exponentially.
     glob = _LITERAL.sub(lambda match: match[3] or f"[{match[1] or match[2]}]", text)
     return re.compile(translate(glob)).match
 
 
-def is_similar(max_edits: int, first: str, second: str) -> bool:
-    """Return whether the Levenshtein distance of two words is at most ``max_edits``.
+class SimilarWords:
+    """A list of words, in which similar words can be looked up."""
 
-    >>> is_similar(2, "kitten", "sitting"), is_similar(3, "kitten", "sitting")
-    (False, True)
-    """
-    if max_edits == 0 or abs(len(first) - len(second)) > max_edits:
-        return first == second
-    for at, (one, other) in enumerate(zip(first, second, strict=False)):
-        if one != other:
-            return (
-                is_similar(max_edits - 1, first[at + 1 :], second[at + 1 :])
-                or is_similar(max_edits - 1, first[at + 1 :], second[at:])
-                or is_similar(max_edits - 1, first[at:], second[at + 1 :])
-            )
-    return True
+    def __init__(self, words: Collection[bytes], budget: Budget) -> None:
+        budget.charge(DECODE_NS * len(words))
+        self._budget = budget
+        self._words = list(words)
+        self._texts = [decode(word).lower() for word in self._words]
+
+    def find_similar(self, word: bytes, max_edits: int) -> list[bytes]:
+        """Return the words within a Levenshtein distance of a word in lower case.
+
+        The case of the listed words is ignored. Raises ReplyError if the query has timed out.
+        """
+        self._budget.charge(DISTANCE_NS * len(self._words))
+        found = extract(
+            decode(word),
+            self._texts,
+            scorer=Levenshtein.distance,
+            score_cutoff=max_edits,
+            limit=None,
+        )
+        return [self._words[at] for _, _, at in found]

@@ -28,6 +28,7 @@ from sentrio.node.modules.search.query.nodes import (
 from sentrio.node.modules.search.query.options import QueryOptions
 from sentrio.node.modules.search.query.proximity import measure_spread
 from sentrio.node.modules.search.query.statistics import Statistics, measure, name_term
+from sentrio.node.modules.search.query.terms import list_lookups
 
 K1: Final = float(np.float32(1.2))  # rounded to single precision, as in Redis
 B: Final = 0.75
@@ -121,14 +122,18 @@ class _Scorer:
         total[at] = np.maximum(total[at], scores) if takes_best else total[at] + scores
 
     def _score_term(self, node: Node, term: bytes, docs: BitMap) -> Floats:
-        self._matches.budget.charge((STEP_NS + SCORE_NS * len(docs)) * max(1, len(self._texts)))
+        if isinstance(node, Tags):
+            self._matches.budget.charge(STEP_NS + SCORE_NS * len(docs))
         ids = to_ids(docs)
         counts = np.ones(len(ids)) if isinstance(node, Tags) else self._count(term, docs, ids)
         return self._compute_idf(name_term(node, term)) * self._saturate(counts, ids)
 
     def _count(self, term: bytes, docs: BitMap, ids: Ids) -> Floats:
-        counts = [text.field.weight * text.postings.count(term, docs, ids) for text in self._texts]
-        return sum(counts, np.zeros(len(ids)))
+        counts = np.zeros(len(ids))
+        for text, word in list_lookups(self._matches.index, term, None):
+            self._matches.budget.charge(STEP_NS + SCORE_NS * len(docs))
+            counts += text.field.weight * text.postings.count(word, docs, ids)
+        return counts
 
     def _compute_idf(self, term: bytes) -> float:
         """Return the inverse document frequency of a term.

@@ -12,12 +12,12 @@ from sentrio.node.module_api import Context
 from sentrio.node.modules.search import declaration
 from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.catalog import open_index
-from sentrio.node.modules.search.fields.columns import to_ids, unite
+from sentrio.node.modules.search.fields.columns import to_ids
 from sentrio.node.modules.search.index import Index
 from sentrio.node.modules.search.query.matching import find_visible
 from sentrio.node.modules.search.query.nodes import Combination, Node, Optional, Tags, TextMatch
 from sentrio.node.modules.search.query.options import QueryOptions
-from sentrio.node.modules.search.query.terms import find_terms
+from sentrio.node.modules.search.query.terms import find_docs, find_terms, list_lookups
 
 
 class Statistics(Struct):
@@ -50,7 +50,7 @@ def measure(index: Index, docs: BitMap, terms: dict[Node, dict[bytes, BitMap]]) 
     for node, postings in terms.items():
         is_partial = isinstance(node, TextMatch) and node.scope is not None
         for term, found in postings.items():
-            having = unite([text.postings.find(term) for text in texts]) if is_partial else found
+            having = find_docs(list_lookups(index, term, None)) if is_partial else found
             frequencies[name_term(node, term)] = having.difference_cardinality(hidden)
     return Statistics(len(docs), length, frequencies)
 

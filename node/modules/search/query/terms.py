@@ -9,12 +9,16 @@ from pyroaring import BitMap
 
 from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.fields.columns import unite
-from sentrio.node.modules.search.fields.text import STEM_MARK
+from sentrio.node.modules.search.fields.text import STEM_MARK, TextIndex
 from sentrio.node.modules.search.index import Index
-from sentrio.node.modules.search.query.nodes import Pattern, Tags, TextMatch
+from sentrio.node.modules.search.query.nodes import Pattern, Scope, Tags, TextMatch
 from sentrio.node.modules.search.query.patterns import expand
 
 LOOKUP_NS: Final = 3000
+# The prefixes of the terms for a synonym group and for a phonetic code. These terms have no
+# postings of their own, and stand for the words that `list_words` returns.
+GROUP_MARK: Final = b"\3"
+SOUND_MARK: Final = b"\4"
 
 
 def find_terms(index: Index, node: TextMatch | Tags, budget: Budget) -> dict[bytes, BitMap]:
@@ -26,10 +30,34 @@ def find_terms(index: Index, node: TextMatch | Tags, budget: Budget) -> dict[byt
             tags += [tag] if isinstance(tag, bytes) else sorted(expand(tag, postings.terms, budget))
         budget.charge(LOOKUP_NS * len(tags))
         return {tag: postings.find(tag) for tag in tags}
-    texts = [text for name, text in index.texts.items() if node.scope is None or name in node.scope]
     terms = list_terms(index, node, budget)
-    budget.charge(LOOKUP_NS * len(terms) * len(texts))
-    return {term: unite([text.postings.find(term) for text in texts]) for term in terms}
+    lookups = [list_lookups(index, term, node.scope) for term in terms]
+    budget.charge(LOOKUP_NS * sum([len(each) for each in lookups]))
+    return {term: find_docs(lookups[at]) for at, term in enumerate(terms)}
+
+
+def list_words(index: Index, field: bytes, term: bytes) -> list[bytes]:
+    """Return the words or the stem whose postings in a TEXT field make up a term's postings."""
+    if term.startswith(GROUP_MARK):
+        return list(index.schema.synonyms.members.get(term[1:], ()))
+    if term.startswith(SOUND_MARK):
+        return list(index.sounds[field].words.get(term[1:], ())) if field in index.sounds else []
+    return [term]
+
+
+def list_lookups(index: Index, term: bytes, scope: Scope) -> list[tuple[TextIndex, bytes]]:
+    """Return each field in a scope, paired with each of its :func:`list_words` for a term."""
+    return [
+        (text, word)
+        for name, text in index.texts.items()
+        if scope is None or name in scope
+        for word in list_words(index, name, term)
+    ]
+
+
+def find_docs(lookups: list[tuple[TextIndex, bytes]]) -> BitMap:
+    """Return the documents that have any of these words, each in its field."""
+    return unite([text.postings.find(word) for text, word in lookups])
 
 
 def list_terms(index: Index, node: TextMatch, budget: Budget) -> list[bytes]:
@@ -39,4 +67,7 @@ def list_terms(index: Index, node: TextMatch, budget: Budget) -> list[bytes]:
         texts = index.texts.values()
         terms = {term for text in texts for term in expand(word, text.postings.terms, budget)}
         return sorted(term for term in terms if term and not term.startswith(STEM_MARK))
-    return [word] if node.stem is None else [word, STEM_MARK + node.stem, node.stem]
+    expanded = [word, *[GROUP_MARK + group for group in node.groups]]
+    if node.sound:
+        expanded.append(SOUND_MARK + node.sound)
+    return expanded if node.stem is None else [*expanded, STEM_MARK + node.stem, node.stem]

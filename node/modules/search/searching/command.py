@@ -38,7 +38,8 @@ async def _search_cluster(ctx: Context, request: SearchRequest) -> Page:
     index = find_index(ctx, request.index)
     request.index = index.name  # resolve an alias now, since it could change during the search
     query = index.parse(request.text, request.options)
-    if needs_scores(index, query, request):
+    # Summaries prefer the fragments with rare words, so they depend on the statistics too.
+    if needs_scores(index, query, request) or (request.markup and request.markup.has_summaries):
         request.statistics = await gather_statistics(ctx, index.name, request.text, request.options)
     return merge_pages(await _gather_pages(ctx, request), query, request)
 

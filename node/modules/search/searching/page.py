@@ -11,6 +11,7 @@ from sentrio.node.modules.search.index import READ_NS, Index
 from sentrio.node.modules.search.query.matching import Matches
 from sentrio.node.modules.search.query.nodes import Everything, Query
 from sentrio.node.modules.search.query.scoring import are_scores_equal, compute_scores
+from sentrio.node.modules.search.searching.highlighting import Highlighter
 from sentrio.node.modules.search.searching.hits import Hit, Page
 from sentrio.node.modules.search.searching.ranking import (
     list_sort_keys,
@@ -54,6 +55,8 @@ def find_page(ctx: Context, index: Index, request: SearchRequest, budget: Budget
     else:
         docs = rank_by_field(matches, request.sort_by, request.is_descending, stop)[start:]
     hits = _load_hits(matches, request, docs)
+    if request.markup is not None:
+        Highlighter(matches, request, request.markup).apply(hits)
     if scores is not None:
         for hit in hits:
             hit.score = scores.item(matches.docs.rank(hit.doc) - 1)

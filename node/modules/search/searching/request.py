@@ -12,6 +12,7 @@ from sentrio.node.modules.search.errors import refuse, take_list
 from sentrio.node.modules.search.index import Index
 from sentrio.node.modules.search.query.options import QueryOptions, make_options, take_option
 from sentrio.node.modules.search.query.statistics import Statistics
+from sentrio.node.modules.search.searching.markup import Markup, take_markup
 
 _FLAGS: Final = {
     b"nocontent": "omits_content",
@@ -20,9 +21,7 @@ _FLAGS: Final = {
     b"withsortkeys": "with_sort_keys",
 }
 _FILTER_ARITIES: Final = {b"filter": 3, b"geofilter": 5}
-_UNSUPPORTED: Final = (
-    b"summarize highlight expander explainscore payload format withcursor withoutcount".split()
-)
+_UNSUPPORTED: Final = b"explainscore payload format withcursor withoutcount".split()
 
 
 class SearchRequest(Struct):
@@ -37,6 +36,7 @@ class SearchRequest(Struct):
     is_descending: bool = False
     # The RETURN clause, which maps each name in the reply to the field or path to load.
     returned: dict[bytes, bytes] | None = None
+    markup: Markup | None = None  # HIGHLIGHT and SUMMARIZE
     omits_content: bool = False
     with_scores: bool = False
     with_payloads: bool = False
@@ -62,6 +62,9 @@ def parse_request(ctx: Context, index: bytes, text: bytes, args: Arguments) -> S
             _take_sorting(request, args)
         elif keyword == b"return":
             _take_returned(request, args)
+        elif keyword in (b"highlight", b"summarize"):
+            request.markup = request.markup or Markup()
+            take_markup(request.markup, keyword, args)
         elif keyword in _FILTER_ARITIES:
             arity = _FILTER_ARITIES[keyword]
             words = args.take_many(arity, b"%b requires %d arguments" % (keyword.upper(), arity))

@@ -402,6 +402,15 @@ def test_a_rollback_follows_defragmentation(node: Node) -> None:
     assert node.describe() == before
 
 
+def test_a_rollback_restores_suggestions(node: Node) -> None:
+    node.run("FT.SUGADD s tea 1 PAYLOAD hot", "FT.SUGADD s cup 2")
+    before = node.client("DUMP", "s")
+    node.run_logged("FT.SUGADD s tea 1 INCR PAYLOAD cold", "FT.SUGADD s pot 1")
+    node.run_logged("FT.SUGDEL s cup", "FT.SUGDEL s pot", "FT.SUGDEL s tea", "FT.SUGADD s new 1")
+    node.undo.roll_back()
+    assert node.client("DUMP", "s") == before
+
+
 def test_a_rollback_restores_a_document_that_has_left_the_cache(node: Node) -> None:
     node.run(*HOT)
     before = node.describe()
