@@ -141,6 +141,28 @@ class Context:
         """
         return self._invocation.delete(key, event)
 
+    def replicate_as(self, requests: list[list[bytes]]) -> None:
+        """Log these requests instead of the running one, which is declared deterministic.
+
+        Use this if a change depends on the time or on directives. The requests must make exactly
+        the command's changes on any server. They are ignored whenever the resulting values are
+        logged instead. Raises ReplyError if the command is read-only.
+
+        Example::
+
+            ctx.replicate_as([[b"VISITS.ADD", key, b"%d" % ctx.now]])
+        """
+        self._invocation.check_access(True)
+        self._invocation.substitutes = requests
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether the request comes from a master or from the append-only file.
+
+        Such a request has been accepted before, so this server's limits must not refuse it.
+        """
+        return self._invocation.session.is_replaying
+
     @property
     def may_roll_back(self) -> bool:
         """Whether this command is a part of a transaction that may still be rolled back."""

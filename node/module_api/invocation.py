@@ -105,6 +105,7 @@ class Invocation:
         self.argv = argv
         self.by_request = by_request
         self.is_running = True
+        self.substitutes: list[list[bytes]] | None = None  # requests to log instead of `argv`
         self._pool = pool
         self._declared: set[bytes] | None = None  # the declared keys, computed on first use
         self._open: dict[bytes, OpenValue] = {}
@@ -363,6 +364,13 @@ class Invocation:
             self._replicate_values()
             raise
 
+    def _log_substitutes(self) -> None:
+        requests = self.substitutes
+        if requests is not None:
+            self.session.propagate_nothing()
+            for request in requests:
+                self.session.propagate(request)
+
     def finish(self, has_failed: bool) -> None:
         """Report and log all changes. An async command calls this after each step.
 
@@ -373,6 +381,7 @@ class Invocation:
         try:
             if self.by_request and not has_failed:
                 self._report_values()
+                self._log_substitutes()
             else:
                 self._replicate_values()
         finally:

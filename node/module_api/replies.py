@@ -77,6 +77,8 @@ def make_reply(result: Any, depth: int = 0) -> Reply:
         return float(result)
     if isinstance(result, bytearray):
         return bytes(result)
+    if isinstance(result, ReplyError):
+        return Error(result.text)
     raise TypeError(f"A command cannot reply with {kind.__name__}: convert it to a built-in type")
 
 
