@@ -503,7 +503,7 @@ class Group:
     ``name`` is the group in COMMAND DOCS. The names of Redis's groups imply an ACL category. Any
     other group can name a ``category``: one word in lower case other than "all", or ValueError is
     raised. A new category exists on every server that installs the group. ``module`` names the
-    module that declares it, if any.
+    module that declares it, if any. Each command of a module has its own group as its category.
 
     A group holds no state of a server. ``CommandTable.install`` turns its declarations into the
     :class:`Command` objects of one engine.
@@ -635,7 +635,7 @@ class Group:
             bits |= MOVABLEKEYS
         implied = _implied_categories(bits, group, bool(function))
         if self.category and function is not None:
-            implied.add(self.category)
+            implied.add(group if self.module else self.category)
         self.specs.append(
             CommandSpec(
                 name,

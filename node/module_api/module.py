@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from sentrio.node.acl.categories import CATEGORIES
 from sentrio.node.config import Directive
 from sentrio.node.config.modules import is_module_directive
-from sentrio.node.engine.command import Group
+from sentrio.node.engine.command import Group, keys_counted
 from sentrio.node.keyspace.data_type import DataType
 from sentrio.node.module_api.context import Context
 from sentrio.node.module_api.handler import Handler
@@ -93,6 +93,8 @@ class Module:
         allow_oom: bool = False,
         fast: bool = False,
         categories: str | None = None,
+        group: str = "",
+        counted_keys: int = 0,
         complexity: str = "",
         since: str = "1.0.0",
         syntax: str = "",
@@ -111,6 +113,9 @@ class Module:
         fast            it takes O(1) or O(log N), and gets the ACL category ``@fast``
         categories      its ACL categories besides the module's, such as ``"write dangerous"``.
                         They replace those that ``write`` and ``fast`` imply
+        group           replaces the module's ACL category and its group in COMMAND DOCS
+        counted_keys    the index of an argument that counts the keys which follow it. The command
+                        takes them from its `Arguments`, and must only read them
         complexity      the time complexity that COMMAND DOCS shows
         since           the version that COMMAND DOCS shows as the first with this command
         syntax, arity   replace what is derived from the type hints. Use them for a function that
@@ -137,6 +142,8 @@ class Module:
         def declare(function: F) -> F:
             parser = make_parser("|".join(words), function)
             keys = find_keys(parser, "RW access update" if write else "RO access")
+            if counted_keys:
+                keys.append(keys_counted("RO access", counted_keys))
             is_async = inspect.iscoroutinefunction(function)
             if is_async and keys:
                 raise TypeError(
@@ -152,6 +159,7 @@ class Module:
                 arity or find_arity(parser),
                 " ".join(flags),
                 keys=keys,
+                group=group,
                 since=since,
                 complexity=complexity,
                 summary=(function.__doc__ or "").strip().partition("\n")[0],
@@ -233,12 +241,14 @@ class Module:
         minimum: int = MIN_INTEGER,
         maximum: int = MAX_INTEGER,
         choices: Sequence[str] = (),
+        check: Callable[[str], None] | None = None,
     ) -> Setting[S]:
         """Declare a directive for the config file, the command line and CONFIG.
 
         As in Redis, ``name`` has the form ``module.directive``. The type of ``default`` (`bool`,
         `int` or `str`) determines the type of the directive. An `int` may have bounds, and a `str`
-        may have ``choices`` in lower case. :meth:`Server.get` returns the current value.
+        may have ``choices`` in lower case, or a ``check`` that raises ValueError for an invalid
+        value. :meth:`Server.get` returns the current value.
 
         Raises ValueError if the name is invalid or already declared, or if the default is outside
         the bounds or the choices. Raises TypeError for a default of another type.
@@ -254,7 +264,7 @@ class Module:
         directives = self._declared.directives
         if any(each.name == name for each in directives):
             raise ValueError(f"The directive {name} is declared twice: rename one of them")
-        directives.append(make_directive(name, default, summary, minimum, maximum, choices))
+        directives.append(make_directive(name, default, summary, minimum, maximum, choices, check))
         return Setting(name, default)
 
     def info(self, section: str) -> Callable[[InfoCallback], InfoCallback]:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Generic, TypeVar
 
-from sentrio.node.config import Bool, Directive, Enum, Integer, Text
+from sentrio.node.config import Bool, ConfigError, Directive, Enum, Integer, Text
 
 S = TypeVar("S", bool, int, str)
 
@@ -22,7 +23,13 @@ class Setting(Generic[S]):
 
 
 def make_directive(
-    name: str, default: object, summary: str, minimum: int, maximum: int, choices: Sequence[str]
+    name: str,
+    default: object,
+    summary: str,
+    minimum: int,
+    maximum: int,
+    choices: Sequence[str],
+    check: Callable[[str], None] | None,
 ) -> Directive:
     """Create a directive of the same type as its default. Raises TypeError and ValueError."""
     if isinstance(default, bool):
@@ -34,7 +41,14 @@ def make_directive(
     if not isinstance(default, str):
         raise TypeError(f"The default of {name} must be a bool, an int or a str")
     if not choices:
-        return Text(name, default, summary)
+        return Text(name, default, summary, check=check and partial(_run_check, check))
     if default not in choices:
         raise ValueError(f"The default of {name} must be one of its choices")
     return Enum(name, default, tuple(choices), summary)
+
+
+def _run_check(check: Callable[[str], None], text: str) -> None:
+    try:
+        check(text)
+    except ValueError as error:
+        raise ConfigError(str(error)) from None
