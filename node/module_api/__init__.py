@@ -32,6 +32,7 @@ from sentrio.node.protocol.number import format_double, parse_float, parse_integ
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.module import SavedField
+from sentrio.node.structures.murmur import murmur32, murmur64
 
 __all__ = [
     "OK",
@@ -53,6 +54,8 @@ __all__ = [
     "ValueType",
     "format_double",
     "key_slot",
+    "murmur32",
+    "murmur64",
     "parse_float",
     "parse_integer",
 ]

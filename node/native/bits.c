@@ -8,6 +8,7 @@
 #include "base/pyutil.h"
 #include "base/slice.h"
 #include "formats/crc64.h"
+#include "formats/murmur.h"
 #include "types/bitmap.h"
 #include "types/hyperloglog.h"
 
@@ -22,6 +23,33 @@ bits_checksum(PyObject *Py_UNUSED(module), PyObject *args)
     crc = crc64_update(crc, data.buf, data.len);
     PyBuffer_Release(&data);
     return PyLong_FromUnsignedLongLong(crc);
+}
+
+/* Hash the arguments (data, seed) with the 64-bit or the 32-bit function. */
+static PyObject *
+bits_murmur(PyObject *const *args, Py_ssize_t nargs, int is_wide)
+{
+    if (!py_check_nargs(nargs, 2) || !py_check_bytes("the data", args[0]))
+        return NULL;
+    uint64_t seed = PyLong_AsUnsignedLongLongMask(args[1]);
+    if (seed == UINT64_MAX && PyErr_Occurred())
+        return NULL;
+    const unsigned char *data = py_bytes_data(args[0]);
+    size_t size = Py_SIZE(args[0]);
+    return PyLong_FromUnsignedLongLong(is_wide ? murmur_hash64(data, size, seed)
+                                               : murmur_hash32(data, size, seed));
+}
+
+static PyObject *
+bits_murmur32(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t nargs)
+{
+    return bits_murmur(args, nargs, 0);
+}
+
+static PyObject *
+bits_murmur64(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t nargs)
+{
+    return bits_murmur(args, nargs, 1);
 }
 
 #define BITS_MAX_DECIMAL_BYTES 40
@@ -106,6 +134,8 @@ bits_sort_by_weight(PyObject *Py_UNUSED(module), PyObject *args)
 
 static PyMethodDef module_functions[] = {
     PY_METHOD("checksum", bits_checksum, METH_VARARGS),
+    PY_METHOD("murmur32", bits_murmur32, METH_FASTCALL),
+    PY_METHOD("murmur64", bits_murmur64, METH_FASTCALL),
     PY_METHOD("add_decimals", bits_add_decimals, METH_FASTCALL),
     PY_METHOD("sort_by_weight", bits_sort_by_weight, METH_VARARGS),
     PY_METHOD("combine", bitmap_combine, METH_VARARGS),

@@ -2,34 +2,19 @@
 
 #include "base/number.h"
 #include "base/pyutil.h"
+#include "formats/murmur.h"
 
 #define HLL_HEADER_BYTES 16
+#define HLL_SEED 0xadc83b19
 #define HLL_REGISTERS 16384
 #define HLL_DENSE_BYTES (HLL_HEADER_BYTES + HLL_REGISTERS * 6 / 8)
-
-/* Return the hash of an element: MurmurHash64A by Austin Appleby, which is in the public domain. */
-static uint64_t
-hll_hash(const unsigned char *data, Py_ssize_t left)
-{
-    const uint64_t factor = 0xc6a4a7935bd1e995;
-    uint64_t hash = 0xadc83b19 ^ (uint64_t)left * factor;
-    for (; left >= 8; data += 8, left -= 8) {
-        uint64_t word = number_read_uint(data, 8, 0) * factor;
-        word ^= word >> 47;
-        hash = (hash ^ word * factor) * factor;
-    }
-    if (left > 0)
-        hash = (hash ^ number_read_uint(data, left, 0)) * factor;
-    hash = (hash ^ hash >> 47) * factor;
-    return hash ^ hash >> 47;
-}
 
 /* Return the index of an element's register, and store the element's rank, which is the value that
    the register must at least have. */
 static int
 hll_register_of(const char *data, Py_ssize_t size, int *rank)
 {
-    uint64_t hash = hll_hash((const unsigned char *)data, size);
+    uint64_t hash = murmur_hash64((const unsigned char *)data, size, HLL_SEED);
     *rank = __builtin_ctzll(hash >> 14 | 1ULL << 50) + 1;
     assert(*rank < 64);
     return hash % HLL_REGISTERS;

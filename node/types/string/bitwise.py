@@ -12,6 +12,7 @@ from functools import reduce
 from operator import or_
 from typing import Final
 
+from sentrio.node.structures.murmur import murmur64
 from sentrio.node.system.compilation import USE_C
 
 AND: Final = 0
@@ -28,8 +29,6 @@ ONE: Final = 7  # bits set in exactly one source
 _CHUNK_BYTES: Final = 8192
 _ZERO_CHUNK: Final = bytes(_CHUNK_BYTES)
 
-_FACTOR: Final = 0xC6A4A7935BD1E995
-_MASK: Final = (1 << 64) - 1
 _SEED: Final = 0xADC83B19
 
 
@@ -70,23 +69,8 @@ def _combine(operation: int, sources: list[bytes | bytearray], length: int) -> b
     return result.to_bytes(length, "little")
 
 
-def _hash_element(text: bytes) -> int:
-    """Return the MurmurHash64A hash (by Austin Appleby) of a HyperLogLog element."""
-    size = len(text)
-    whole = size & ~7
-    found = (_SEED ^ size * _FACTOR) & _MASK
-    for at in range(0, whole, 8):
-        word = int.from_bytes(text[at : at + 8], "little") * _FACTOR & _MASK
-        word ^= word >> 47
-        found = (found ^ word * _FACTOR & _MASK) * _FACTOR & _MASK
-    if size > whole:
-        found = (found ^ int.from_bytes(text[whole:], "little")) * _FACTOR & _MASK
-    found = (found ^ found >> 47) * _FACTOR & _MASK
-    return found ^ found >> 47
-
-
 def _locate_element(element: bytes) -> int:
-    hashed = _hash_element(element)
+    hashed = murmur64(element, _SEED)
     # The low 14 bits select the register. The count to store there is the position (from 1) of the
     # lowest set bit in the rest of the hash. Setting bit 50 caps the count at 51.
     rest = hashed >> 14 | 1 << 50
