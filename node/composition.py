@@ -19,6 +19,7 @@ from sentrio.node.migration.migration import Migration
 from sentrio.node.module_api import Module
 from sentrio.node.module_api.component import Modules
 from sentrio.node.modules.json.declaration import module as json_module
+from sentrio.node.modules.probabilistic.declaration import module as probabilistic_module
 from sentrio.node.modules.search.declaration import module as search_module
 from sentrio.node.persistence import dump
 from sentrio.node.persistence.aof import AppendOnlyFile
@@ -85,7 +86,7 @@ DATA_TYPES: Final[Sequence[DataType]] = (
     ZSET_TYPE,
     STREAM_TYPE,
 )
-BUNDLED_MODULES: Final[Sequence[Module]] = (json_module, search_module)
+BUNDLED_MODULES: Final[Sequence[Module]] = (json_module, search_module, probabilistic_module)
 # The commands for keys of any type.
 KEY_GROUPS: Final[Sequence[Group]] = (commands.GROUP, dump.GROUP, expiry_commands.GROUP, sort.GROUP)
 # All built-in commands that work on data.

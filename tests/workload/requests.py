@@ -20,7 +20,7 @@ from tests.differential.families import FAMILIES, NEWER_FAMILIES, lists, strings
 from tests.differential.grammar import PROLOGUE, among, counts, optional, some, values
 from tests.differential.grammar import Command as Line
 from tests.support.engine.inprocess import LocalServer
-from tests.workload import documents
+from tests.workload import documents, filters
 
 _HOW_MANY: Final = optional(among(b"COUNT", b"EXACTLY"), counts, among(b"OBO", b"BULK"))
 # Commands that have no table, since the servers that tests compare with do not know them.
@@ -31,7 +31,13 @@ UNCOMPARED: Final = [
     Line("SET", strings.key, among(b"a", b"b")),
     Line("DELIFEQ", strings.key, among(b"a", b"b")),
 ]
-TABLES: Final = FAMILIES | NEWER_FAMILIES | {"json": documents.COMMANDS, "uncompared": UNCOMPARED}
+TABLES: Final = {
+    **FAMILIES,
+    **NEWER_FAMILIES,
+    "filters": filters.COMMANDS,
+    "json": documents.COMMANDS,
+    "uncompared": UNCOMPARED,
+}
 VARIANTS: Final = 32
 """Requests of each line of a table. They are cached: drawing one is slower than running it."""
 VARIANTS_PER_RUN: Final = 4

@@ -1,0 +1,92 @@
+"""A count-min sketch that uses the same counters as RedisBloom's (`cms.c`).
+
+Each row of counters has a hash function, which selects one counter for an item. The lowest of an
+item's counters is at least its true count (Cormode and Muthukrishnan, "An Improved Data Stream
+Summary", 2005).
+"""
+
+# Compiled by mypyc.
+from __future__ import annotations
+
+from array import array
+from typing import Final
+
+from sentrio.node.module_api import murmur32
+from sentrio.node.modules.probabilistic.journal import CellJournal
+
+COUNTER_BYTES: Final = 4
+MAX_COUNT: Final = (1 << 32) - 1
+MAX_DEPTH: Final = 65536  # bounds the time for one item
+TOTAL_MASK: Final = (1 << 64) - 1  # the total wraps around, as in C
+OVERHEAD_BYTES: Final = 140
+
+
+class CountMinSketch:
+    """A table of ``depth`` rows with ``width`` counters each.
+
+    counters   unsigned 32-bit integers, row after row
+    total      the sum of all increments
+    memory     the bytes that the sketch takes
+    """
+
+    def __init__(self, width: int, depth: int, counters: array[int], total: int) -> None:
+        self.width = width
+        self.depth = depth
+        self.counters = counters
+        self.total = total
+        self.memory: int = OVERHEAD_BYTES + COUNTER_BYTES * len(counters)
+
+    def make_shallow_copy(self) -> CountMinSketch:
+        """Return a copy that shares only the counters with this sketch."""
+        return CountMinSketch(self.width, self.depth, self.counters, self.total)
+
+    def _locate(self, item: bytes, row: int) -> int:
+        return row * self.width + murmur32(item, row) % self.width
+
+    def count(self, item: bytes) -> int:
+        """Return at least the sum of an item's increments, or MAX_COUNT if that is lower."""
+        lowest = MAX_COUNT
+        for row in range(self.depth):
+            lowest = min(lowest, self.counters[self._locate(item, row)])
+        return lowest
+
+    def increment(self, item: bytes, amount: int, journal: CellJournal | None) -> int:
+        """Add an amount of at least 0, and return the item's count. Counters stop at MAX_COUNT."""
+        counters = self.counters
+        lowest = MAX_COUNT
+        for row in range(self.depth):
+            index = self._locate(item, row)
+            old = counters[index]
+            if journal is not None:
+                journal.append((counters, index, old))
+            new = min(old + amount, MAX_COUNT)
+            counters[index] = new
+            lowest = min(lowest, new)
+        self.total = (self.total + amount) & TOTAL_MASK
+        return lowest
+
+
+def make_sketch(width: int, depth: int) -> CountMinSketch:
+    """Return an empty sketch. Raises MemoryError."""
+    return CountMinSketch(width, depth, array("I", [0]) * (width * depth), 0)
+
+
+def merge_sketches(sources: list[CountMinSketch], weights: list[int]) -> CountMinSketch:
+    """Return the weighted sum of one or more sketches of the same width and depth.
+
+    Raises OverflowError if a counter or the total would be negative or too large.
+    """
+    total = 0
+    for at in range(len(sources)):
+        total += sources[at].total * weights[at]
+    if total < 0 or total > TOTAL_MASK >> 1:
+        raise OverflowError
+    merged = make_sketch(sources[0].width, sources[0].depth)
+    merged.total = total
+    counters = merged.counters
+    for index in range(len(counters)):
+        count = 0
+        for at in range(len(sources)):
+            count += sources[at].counters[index] * weights[at]
+        counters[index] = count  # the array raises OverflowError for a number out of its range
+    return merged
