@@ -1,7 +1,7 @@
 """Finds keys that a target server cannot load, before any key is transferred.
 
 Redis 8 and servers with modules have types that Sentrio lacks, older servers cannot read hashes
-with fields that expire, and JSON documents need a module. A move would stop at the first such key,
+with fields that expire, and some types need a module. A move would stop at the first such key,
 leaving its slot half migrated, and a replica would never load its snapshot.
 """
 
@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
+from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
@@ -21,6 +22,7 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
+from sentrio.node.composition import BUNDLED_MODULES
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.format import HASH_LISTPACK_EX, HASH_METADATA, VALKEY_HASH
 
@@ -29,13 +31,10 @@ Check: TypeAlias = Callable[[AsyncConnection, Container[int]], Awaitable[None]]
 the target cannot read, and Failed or Unreachable if the check itself fails.
 """
 
-DOCUMENT_TYPE: Final = "ReJSON-RL"
-# Matches the JSON module in INFO. Redis calls it ReJSON, and Valkey calls it json.
-JSON_MODULE: Final = re.compile(rb"module:name=(ReJSON|json),")
 # The TYPE replies of keys that Sentrio can read. `none` means that the key has just been deleted.
 READABLE: Final = frozenset(
-    (b"string", b"list", b"set", b"zset", b"hash", b"stream", DOCUMENT_TYPE.encode(), b"none")
-)
+    (b"string", b"list", b"set", b"zset", b"hash", b"stream", b"none")
+) | {each.codec.module.encode() for module in BUNDLED_MODULES for each in module._declared.types}
 # The first major version of Redis that has types which Sentrio lacks.
 FIRST_WITH_MORE_TYPES: Final = 8
 # The first versions that support hash field expiration, by INFO field. Valkey comes first, since it
@@ -86,7 +85,7 @@ async def choose_checks(target: AsyncConnection) -> list[Check]:
     about = parse_info(reply)
     if "sentrio_version" in about:
         return [_refuse_other_types]
-    checks: list[Check] = [] if await _has_json(target) else [_refuse_documents]
+    checks: list[Check] = [each.refuse for each in MODULES if not await each.is_loaded(target)]
     for field, first in FIRST_WITH_EXPIRING_FIELDS.items():
         if field in about:
             version = tuple(int(number) for number in re.findall(r"\d+", about[field]))
@@ -94,23 +93,50 @@ async def choose_checks(target: AsyncConnection) -> list[Check]:
     return checks
 
 
-async def _has_json(server: AsyncConnection) -> bool:
-    (reply,) = await server.pipeline([["INFO", "modules"]])
-    return isinstance(reply, bytes) and JSON_MODULE.search(reply) is not None
+@dataclass(frozen=True)
+class _RequiredModule:
+    """A module that other servers need for some of Sentrio's types.
+
+    ``pattern`` matches the module in INFO, and ``contents`` describes the values of its ``types``.
+    """
+
+    name: str
+    pattern: bytes
+    contents: str
+    types: tuple[str, ...]
+
+    async def is_loaded(self, server: AsyncConnection) -> bool:
+        """Return whether a server has the module."""
+        (reply,) = await server.pipeline([["INFO", "modules"]])
+        return isinstance(reply, bytes) and re.search(self.pattern, reply) is not None
+
+    async def refuse(self, source: AsyncConnection, slots: Container[int]) -> None:
+        """Raise Refused if the source has values of the module in these slots."""
+        if not await self.is_loaded(source):
+            return
+        for name in self.types:
+            found = await _find(
+                source, slots, "TYPE", lambda kind: b"" if kind == b"none" else kind, "TYPE", name
+            )
+            if found:
+                raise Refused(
+                    f"{source.address} has {self.contents}, which the target cannot read: "
+                    f"{format_typed_keys(found)}. Load the {self.name} module there, or delete "
+                    "them first."
+                )
 
 
-async def _refuse_documents(source: AsyncConnection, slots: Container[int]) -> None:
-    """Raise Refused if the source has JSON documents in these slots."""
-    if not await _has_json(source):
-        return
-    found = await _find(
-        source, slots, "TYPE", lambda kind: b"" if kind == b"none" else kind, "TYPE", DOCUMENT_TYPE
-    )
-    if found:
-        raise Refused(
-            f"{source.address} has JSON documents, which the target cannot read: "
-            f"{format_typed_keys(found)}. Load the JSON module there, or delete them first."
-        )
+MODULES: Final = (
+    # Redis calls this module ReJSON, and Valkey calls it json.
+    _RequiredModule("JSON", rb"module:name=(ReJSON|json),", "JSON documents", ("ReJSON-RL",)),
+    # Version 1 of a module named bf is Valkey's, which has another format.
+    _RequiredModule(
+        "RedisBloom",
+        rb"module:name=bf,ver=[2-9]\d{4},",
+        "filters or sketches",
+        ("MBbloom--", "MBbloomCF", "CMSk-TYPE"),
+    ),
+)
 
 
 async def _refuse_other_types(source: AsyncConnection, slots: Container[int]) -> None:
