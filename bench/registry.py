@@ -27,6 +27,7 @@ MODULES: Final = PUBLISHED | {
     "async-failover": "bench.async_failover",
     "console": "bench.console",
     "durability": "bench.durability",
+    "filters": "bench.filters",
     "fixtures": "bench.fixtures",
     "healing": "bench.healing",
     "hosts": "bench.hosts",

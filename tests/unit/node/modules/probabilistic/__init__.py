@@ -1,0 +1,1 @@
+"""The module of filters and sketches."""
