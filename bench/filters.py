@@ -18,7 +18,7 @@ from tests.support.clients.wire import Client
 ITEM: Final = "item:__rand_int__"
 SET: Final = Workload("SET", ["SET", "key:__rand_int__", "xxx"])
 CAPACITY: Final = 1_000_000
-FILTERS: Final = 20  # of which the memory is measured
+FILTERS: Final = 64  # measured together, because resident memory grows in steps of megabytes
 
 
 class FilterStore(Contender):
@@ -44,15 +44,15 @@ def fill(client: Client) -> None:
     client.send_all([b"BF.ADD", b"filter", b"item:%012d" % n] for n in range(KEYSPACE))
 
 
-def measure_memory(server: ServerProcess, command: str, *arguments: str | float) -> float:
-    """Return by how many resident bytes a server grows for each key that a command creates."""
-    process = psutil.Process(server.pid)
-    with Client(server, timeout=120.0) as client:
-        must(client(command, f"{command} {arguments}", *arguments))  # imports the module
+def measure_memory(program: list[str], command: str, *arguments: str | float) -> float:
+    """Return by how many resident bytes a new server grows for each key that a command creates."""
+    with ServerProcess(program) as server, Client(server, timeout=120.0) as client:
+        process = psutil.Process(server.pid)
+        must(client(command, "first", *arguments))  # imports the module
         before = process.memory_info().rss
         for number in range(FILTERS):
-            must(client(command, f"{command} {arguments} {number}", *arguments))
-    return float(process.memory_info().rss - before) / FILTERS
+            must(client(command, number, *arguments))
+        return float(process.memory_info().rss - before) / FILTERS
 
 
 def compute_optimum(error: float) -> float:
@@ -72,7 +72,12 @@ def run(servers: Servers, rounds: int, seconds: float) -> Iterator[Table]:
     sizes: list[tuple[str, str, list[str | float], float]] = [
         ("Bloom filter, 1%", "BF.RESERVE", [0.01, CAPACITY], compute_optimum(0.01)),
         ("Bloom filter, 0.1%", "BF.RESERVE", [0.001, CAPACITY], compute_optimum(0.001)),
-        ("the same, NONSCALING", "BF.RESERVE", [0.001, CAPACITY, "NONSCALING"], compute_optimum(0.001)),
+        (
+            "the same, NONSCALING",
+            "BF.RESERVE",
+            [0.001, CAPACITY, "NONSCALING"],
+            compute_optimum(0.001),
+        ),
         ("cuckoo filter", "CF.RESERVE", [CAPACITY], CAPACITY),
         ("count-min sketch", "CMS.INITBYDIM", [CAPACITY // 5, 5], 4 * CAPACITY),
     ]
@@ -81,12 +86,12 @@ def run(servers: Servers, rounds: int, seconds: float) -> Iterator[Table]:
         ("BF.EXISTS, present items", "BF.EXISTS", KEYSPACE),
         ("BF.EXISTS, absent items", "BF.EXISTS", 2_000_000_000),
     ]
+    memory = [
+        Measurement(name, "B", measure_memory(ours, command, *words), size, max_ratio(1.2))
+        for name, command, words, size in sizes
+    ]
+    times = []
     with ServerProcess(ours) as first, ServerProcess(ours) as second:
-        memory = [
-            Measurement(name, "B", measure_memory(first, command, *words), size, max_ratio(1.2))
-            for name, command, words, size in sizes
-        ]
-        times = []
         for name, command, spread in cases:
             stores = [FilterStore(first, command, spread), Contender(second)]
             filters, strings = measure(stores, SET, PIPELINED, rounds, seconds)

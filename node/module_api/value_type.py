@@ -87,7 +87,7 @@ class TypeMethods:
         return [data]
 
     def load(self, saved: list[SavedField]) -> Any:
-        """Return the content that :meth:`save` has serialized. The module's exceptions propagate."""
+        """Return the content that :meth:`save` has serialized. Raises what the module raises."""
         return self._parse(self._load, saved)
 
     def _parse(self, load: Callable[[Any], Any], saved: list[SavedField]) -> Any:

@@ -1,8 +1,8 @@
 """Version 2 of MurmurHash, by Austin Appleby, which the formats of Redis depend on.
 
-`murmur32(data, seed)` is MurmurHash2, and `murmur64(data, seed)` is MurmurHash64A. Both take `bytes`
-and an unsigned seed of the result's width, and return an unsigned integer. This module selects the
-C implementations (bits.c) if available.
+`murmur32(data, seed)` is MurmurHash2, and `murmur64(data, seed)` is MurmurHash64A. Both take
+`bytes` and an unsigned seed of the result's width, and return an unsigned integer. This module
+selects the C implementations (bits.c) if available.
 """
 
 from __future__ import annotations

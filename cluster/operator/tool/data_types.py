@@ -32,9 +32,9 @@ the target cannot read, and Failed or Unreachable if the check itself fails.
 """
 
 # The TYPE replies of keys that Sentrio can read. `none` means that the key has just been deleted.
-READABLE: Final = frozenset(
-    (b"string", b"list", b"set", b"zset", b"hash", b"stream", b"none")
-) | {each.codec.module.encode() for module in BUNDLED_MODULES for each in module._declared.types}
+READABLE: Final = frozenset((b"string", b"list", b"set", b"zset", b"hash", b"stream", b"none")) | {
+    each.codec.module.encode() for module in BUNDLED_MODULES for each in module._declared.types
+}
 # The first major version of Redis that has types which Sentrio lacks.
 FIRST_WITH_MORE_TYPES: Final = 8
 # The first versions that support hash field expiration, by INFO field. Valkey comes first, since it

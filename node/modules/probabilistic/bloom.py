@@ -59,8 +59,8 @@ class BloomLayer:
     def probe(self, first: int, second: int, is_write: bool, journal: CellJournal | None) -> bool:
         """Return whether all bits of an item were set. With ``is_write``, also set them.
 
-        Bit i of the item is ``(first + i * second) % 2**64 % bits``. To avoid big integers, the loop
-        keeps that remainder, and follows the sum in two halves only to notice when it wraps around.
+        Bit i of the item is ``(first + i * second) % 2**64 % bits``. To avoid big integers, the
+        loop keeps that remainder, and follows the sum in two halves to notice when it wraps around.
         """
         data = self.data
         bits: i64 = self._bits
@@ -105,7 +105,7 @@ def make_layer(
 ) -> BloomLayer:
     """Return an empty layer for an error rate between 0 and 1.
 
-    ``reserve`` is called with the size in bytes before that is allocated, and may raise MemoryError.
+    ``reserve`` is called with the bytes to be allocated, and may raise MemoryError.
     """
     bits_per_item = -math.log(error) / LN2_SQUARED
     needed = float(capacity) * bits_per_item

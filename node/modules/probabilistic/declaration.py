@@ -20,7 +20,8 @@ if TYPE_CHECKING:
 
 module: Final = Module("bf", version=80800, category="bloom")
 
-# Data types.
+# Data types. The lambdas delay the import of `formats` until a value is saved or loaded.
+# ruff: noqa: PLW0108
 
 _data_type: Final = partial(
     module.data_type, measure=attrgetter("memory"), fields=True, reverts_edits=True
@@ -81,7 +82,7 @@ BF_EXPANSION: Final = module.directive(
 MAX_BYTES: Final = module.directive(
     "bf-max-bytes",
     512 * 1024 * 1024,
-    "The size up to which commands create or grow a Bloom filter, cuckoo filter or count-min sketch.",
+    "The size up to which commands create or grow a filter or a count-min sketch.",
     minimum=1,
     maximum=1 << 40,
 )

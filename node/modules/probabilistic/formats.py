@@ -1,16 +1,15 @@
 """RedisBloom's saved forms of filters and sketches, and the chunks of SCANDUMP and LOADCHUNK.
 
 A filter's first chunk is a header that describes its layers. The other chunks are parts of the
-layers' arrays. The *iterator* of a chunk is 1 for the header, and otherwise 1 plus the offset of the
-chunk's end within all arrays.
+layers' arrays. The *iterator* of a chunk is 1 for the header, and otherwise 1 plus the offset of
+the chunk's end within all arrays.
 
-Clients can send any data, so each function that reads raises ValueError for invalid data, and checks
-sizes before it allocates memory. Numbers are little-endian.
+Clients can send any data, so each function that reads raises ValueError for invalid data, and
+checks sizes before it allocates memory. Numbers are little-endian.
 """
 
 from __future__ import annotations
 
-from array import array
 from collections.abc import Callable, Iterator
 from struct import Struct
 from typing import Final, NamedTuple

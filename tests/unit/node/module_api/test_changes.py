@@ -10,7 +10,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from sentrio.modules import Context, Key, Module, ReplyError
+from sentrio.modules import Context, Key, Module, ReplyError, SavedFields
 from tests.support.clients.wire import Error
 from tests.support.engine.inprocess import LocalServer, follow_log, measure_database, read_log
 from tests.support.samples.modules import LOAD_EXAMPLES, serve
@@ -168,3 +168,28 @@ def test_watchers_and_subscribers_notice_a_change() -> None:
         watcher("MULTI")
         assert watcher("EXEC") != []
         assert subscriber.read() == [b"message", b"__keyspace@0__:votes", b"tally.add"]
+
+
+def test_a_value_with_fields_is_logged_by_value_or_as_other_requests() -> None:
+    def load(fields: SavedFields) -> list[int]:
+        return [fields.take_unsigned() for _ in range(fields.remaining())]
+
+    stamps = Module("stamps")
+    row_type = stamps.data_type("stamp-row", save=list[int], load=load, fields=True)
+
+    @stamps.command("stamps.by-value", write=True)
+    @stamps.command("stamps.add", write=True, deterministic=True)
+    def add(ctx: Context, key: Key, time: int | None = None) -> list[int]:
+        row = ctx.edit(key, row_type, list)
+        row.append(ctx.now if time is None else time)
+        ctx.replicate_as([[b"STAMPS.ADD", key, b"%d" % row[-1]]])
+        return row
+
+    with serve(stamps) as server:
+        client, log = server.connect(), follow_log(server)
+        now = server.engine.keyspace.now
+        assert client("STAMPS.ADD", "k") == [now]
+        assert read_log(log) == [[b"STAMPS.ADD", b"k", b"%d" % now]]
+        assert isinstance(client("STAMPS.BY-VALUE", "k", -1), Error)  # which is no unsigned field
+        assert client("STAMPS.BY-VALUE", "k", 7) == [now, 7]
+        assert [argv[0] for argv in read_log(log)] == [b"RESTORE"]

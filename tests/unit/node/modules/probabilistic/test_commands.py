@@ -170,7 +170,12 @@ ERRORS = {
 def test_errors_change_nothing() -> None:
     with LocalServer("--enable-debug-command", "yes") as server:
         client = server.connect()
-        for setup in ("BF.ADD bf x", "CF.ADD cf x", "CMS.INITBYDIM cms 2 2", "CMS.INITBYDIM wide 3 2"):
+        for setup in (
+            "BF.ADD bf x",
+            "CF.ADD cf x",
+            "CMS.INITBYDIM cms 2 2",
+            "CMS.INITBYDIM wide 3 2",
+        ):
             run(client, setup)
         before = run(client, "DEBUG DIGEST")
         for request, text in ERRORS.items():

@@ -37,6 +37,26 @@ SAVED: Final[dict[str, tuple[str, int, list[Any]]]] = {
     "CF.RESERVE k 8; CF.ADD k item1": ("MBbloomCF", 4, [1, 4, 1, 0, 2, 20, 1, 4, CUCKOO_SLOTS]),
     "CMS.INITBYDIM k 1 2; CMS.INCRBY k foo 7": ("CMSk-TYPE", 0, [1, 2, 7, pack("<II", 7, 7)]),
 }
+# What a real Redis has replied to DUMP after these requests, without the version and the checksum.
+# Other projects have published these payloads in their tests.
+REAL_PAYLOADS: Final = [
+    (
+        [["BF.INSERT", "k", "CAPACITY", 50, "ERROR", 0.05, "EXPANSION", 3, "ITEMS", *"abc"]],
+        "07813016e5a289bef80402030201020502030232049a9999999999993f0206040bd81f7830b61e40"
+        "0241800200053010000000000001200040200000c200000000000800100000000000840000000000"
+        "040002000000002000008010000000020300",
+    ),
+    (
+        [
+            ["CF.RESERVE", "k", 4, "EXPANSION", 2],
+            *(["CF.ADD", "k", bytes([number, 0, 255])] for number in range(30)),
+            ["CF.DEL", "k", b"\0\0\xff"],
+        ],
+        "07813016e5a28982140402040202021d020102020214020202020504221a005e02040508f09034db"
+        "ed62d03302080510da390a446f00c787000004783e006eac0210052000000000000000007d000000"
+        "d200000000000000a000af00b80050000000000000",
+    ),
+]
 USES: Final = [
     *("BF.MADD k a b c d e f g h i j k l", "BF.INFO k", "CF.DEL k item1", "CF.COMPACT k"),
     *("CF.INSERT k ITEMS a b c d e f g h i", "CMS.INCRBY k a 1", "CMS.MERGE k 1 k", "CMS.INFO k"),
@@ -50,7 +70,9 @@ def make_payload(name: str, version: int, fields: list[Any]) -> bytes:
         if isinstance(field, bytes):
             signed += b"\x05" + encode_length(len(field)) + field
         else:
-            signed += b"\x02" + encode_length(field) if type(field) is int else pack("<Bd", 4, field)
+            signed += (
+                b"\x02" + encode_length(field) if type(field) is int else pack("<Bd", 4, field)
+            )
     signed += b"\x00\x0a\x00"
     return signed + crc64(signed).to_bytes(8, "little")
 
@@ -72,7 +94,10 @@ def pair() -> Iterator[tuple[LocalServer, LocalServer]]:
     """A server with small limits, and one whose directives are all different."""
     others = ["--bf-error-rate", "0.2", "--bf-initial-size", "7", "--bf-expansion-factor", "0"]
     others += ["--cf-bucket-size", "9", "--cf-max-expansions", "1", "--bf-max-bytes", "1"]
-    with LocalServer(*DEBUG, "--bf-max-bytes", "1100") as first, LocalServer(*DEBUG, *others) as second:
+    with (
+        LocalServer(*DEBUG, "--bf-max-bytes", "1100") as first,
+        LocalServer(*DEBUG, *others) as second,
+    ):
         yield first, second
 
 
@@ -108,6 +133,15 @@ def test_dump_has_the_format_of_redisbloom(client: LocalClient, requests: str) -
     assert client("DUMP", "k") == payload
     assert client("RESTORE", "copy", 0, payload) == OK
     assert client("DUMP", "copy") == payload
+
+
+@pytest.mark.parametrize(("requests", "payload"), REAL_PAYLOADS, ids=["bloom", "cuckoo"])
+def test_dump_equals_that_of_redis(requests: list[Any], payload: str) -> None:
+    with LocalServer(*DEBUG) as server:
+        client = server.connect()
+        for request in requests:
+            client(*request)
+        assert run(client, "DUMP k")[:-10].hex() == payload
 
 
 def test_a_filter_of_an_early_release_keeps_its_hashes_and_rounding(client: LocalClient) -> None:
@@ -180,14 +214,17 @@ def test_items_beyond_the_size_limit_are_not_logged(
     replica("RESTORE", "k", 0, run(master, "DUMP k"))
     log = follow_log(pair[0])
     master(f"{family}.INSERT", "k", "ITEMS", *range(500))
-    assert "Raise bf-max-bytes" in repr(run(master, f"{family}.ADD k last"))
+    assert "Raise bf-max-bytes" in repr(run(master, f"{family}.ADD k more"))
     (argv,) = read_log(log)
     replica(*argv)
     assert replica("DUMP", "k") == master("DUMP", "k")
 
 
 def test_a_failed_addition_in_the_log_of_redis_is_no_error(server: LocalServer) -> None:
-    assert run(connect_as_master(server), "BF.RESERVE k 0.001 1 NONSCALING; BF.MADD k a; BF.ADD k b") == 0
+    assert (
+        run(connect_as_master(server), "BF.RESERVE k 0.001 1 NONSCALING; BF.MADD k a; BF.ADD k b")
+        == 0
+    )
 
 
 def test_changes_to_large_values_are_logged_briefly(
