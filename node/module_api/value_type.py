@@ -81,7 +81,7 @@ class TypeMethods:
                     f"`save` of {self.name} must return a list of bytes, floats and unsigned "
                     "64-bit integers"
                 )
-            return data
+            return list(data)  # the module may have returned its own, mutable list
         if not isinstance(data, bytes):
             raise TypeError(f"`save` of {self.name} must return bytes, not {type(data).__name__}")
         return [data]

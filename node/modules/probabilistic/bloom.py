@@ -156,9 +156,10 @@ class BloomFilter:
         first = murmur32(item, SEED_32)
         return first, murmur32(item, first)
 
-    def _find(self, first: int, second: int) -> bool:
-        at = len(self.layers)
-        while at:  # the last layer is the largest, so it is the most likely to have the item
+    def _find(self, first: int, second: int, layer_count: int) -> bool:
+        """Return whether one of the first ``layer_count`` layers has all bits of an item."""
+        at = layer_count
+        while at:  # later layers are larger, so they are more likely to have the item
             at -= 1
             if self.layers[at].probe(first, second, False, None):
                 return True
@@ -167,18 +168,19 @@ class BloomFilter:
     def contains(self, item: bytes) -> bool:
         """Return False if the item has never been added, and True if it probably has."""
         first, second = self._hash(item)
-        return self._find(first, second)
+        return self._find(first, second, len(self.layers))
 
     def add(self, item: bytes, journal: CellJournal | None) -> bool | None:
         """Add an item, and return whether it is new. Return None if the filter must grow first."""
         first, second = self._hash(item)
-        if self._find(first, second):
+        last = len(self.layers) - 1
+        layer = self.layers[last]
+        has_room = self.counts[last] < layer.capacity
+        if self._find(first, second, last) or layer.probe(first, second, has_room, journal):
             return False
-        last = self.layers[-1]
-        if self.counts[-1] >= last.capacity:
+        if not has_room:
             return None
-        last.probe(first, second, True, journal)
-        self.counts[-1] += 1
+        self.counts[last] += 1
         return True
 
     def grow(self, reserve: Callable[[int], None]) -> None:

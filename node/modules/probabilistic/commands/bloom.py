@@ -161,11 +161,13 @@ def _set_number(settings: _BloomSettings, option: bytes, word: bytes) -> None:
 
 def add(ctx: Context, key: bytes, item: bytes) -> Reply:
     """Execute BF.ADD."""
-    bloom = ctx.get(key, BLOOM)
-    if bloom is not None and not ctx.may_roll_back:  # a shortcut for the most common case
-        is_new = ctx.edit(key, BLOOM).add(item, None)
-        if is_new is not None:
-            return is_new
+    # Take a shortcut if the filter exists and has room, and no rollback is possible.
+    try:
+        is_new = None if ctx.may_roll_back else ctx.edit(key, BLOOM).add(item, None)
+    except ReplyError:
+        is_new = None
+    if is_new is not None:
+        return is_new
     (result,) = add_many(ctx, key, [item])
     # Redis also logs a BF.ADD that has failed, and its log must load.
     return False if isinstance(result, ReplyError) and ctx.is_replaying else result

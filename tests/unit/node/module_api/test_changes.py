@@ -170,6 +170,7 @@ def test_watchers_and_subscribers_notice_a_change() -> None:
         assert subscriber.read() == [b"message", b"__keyspace@0__:votes", b"tally.add"]
 
 
+@pytest.mark.provokes_bug
 def test_a_value_with_fields_is_logged_by_value_or_as_other_requests() -> None:
     def load(fields: SavedFields) -> list[int]:
         return [fields.take_unsigned() for _ in range(fields.remaining())]

@@ -144,6 +144,14 @@ def test_dump_equals_that_of_redis(requests: list[Any], payload: str) -> None:
         assert run(client, "DUMP k")[:-10].hex() == payload
 
 
+def test_a_sketch_chooses_the_counters_of_redis(client: LocalClient) -> None:
+    """The positions are those in a published DUMP of a real Redis."""
+    counters = [int(at in (155, 1382, 2131, 3002, 4026)) for at in range(5000)]
+    payload = make_payload("CMSk-TYPE", 0, [1000, 5, 1, pack("<5000I", *counters)])
+    assert client("RESTORE", "k", 0, payload) == OK
+    assert run(client, "CMS.QUERY k hello world") == [1, 0]
+
+
 def test_a_filter_of_an_early_release_keeps_its_hashes_and_rounding(client: LocalClient) -> None:
     fields = [0, 1, 0, 2, 10, 0.05, 5, BITS_PER_ITEM, 64, 6, bytes(8), 0]
     assert client("RESTORE", "k", 0, make_payload("MBbloom--", 4, fields)) == OK
