@@ -89,6 +89,13 @@ def test_copies_in_a_cuckoo_filter(client: LocalClient) -> None:
     assert [client(f"CF.{name}", "k", "a") for name in requests] == [1, 0, 1, 2, 1, 1, 1, 0, 0]
 
 
+def test_cuckoo_info(client: LocalClient) -> None:
+    run(client, "CF.RESERVE k 1000")
+    facts = run(client, "CF.INFO k")
+    assert isinstance(facts, list)
+    assert facts[1::2] == [1080, 512, 1, 0, 0, 2, 1, 20]
+
+
 def test_sketches(client: LocalClient) -> None:
     for key in "abc":
         assert run(client, f"CMS.INITBYPROB {key} 0.001 0.01") == OK
