@@ -81,13 +81,13 @@ class TypeMethods:
                     f"`save` of {self.name} must return a list of bytes, floats and unsigned "
                     "64-bit integers"
                 )
-            return data
+            return list(data)  # the module may have returned its own, mutable list
         if not isinstance(data, bytes):
             raise TypeError(f"`save` of {self.name} must return bytes, not {type(data).__name__}")
         return [data]
 
     def load(self, saved: list[SavedField]) -> Any:
-        """Return the content that :meth:`save` has serialized. The module's exceptions propagate."""
+        """Return the content that :meth:`save` has serialized. Raises what the module raises."""
         return self._parse(self._load, saved)
 
     def _parse(self, load: Callable[[Any], Any], saved: list[SavedField]) -> Any:
