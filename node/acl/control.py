@@ -54,4 +54,6 @@ def is_reserved(command: Command) -> bool:
         return True
     if command.subcommands is not None or "admin" not in command.spec.categories:
         return False
+    if command.spec.module:
+        return False  # the module API offers no control over a deployment
     return UNRESERVED.isdisjoint((command.name, command.name.partition(b"|")[0]))

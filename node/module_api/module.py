@@ -92,6 +92,7 @@ class Module:
         deterministic: bool = False,
         allow_oom: bool = False,
         fast: bool = False,
+        categories: str | None = None,
         complexity: str = "",
         since: str = "1.0.0",
         syntax: str = "",
@@ -108,14 +109,16 @@ class Module:
                         can repeat the request instead of receiving whole values
         allow_oom       it may write even if `maxmemory` is exceeded, because it frees memory
         fast            it takes O(1) or O(log N), and gets the ACL category ``@fast``
+        categories      its ACL categories besides the module's, such as ``"write dangerous"``.
+                        They replace those that ``write`` and ``fast`` imply
         complexity      the time complexity that COMMAND DOCS shows
         since           the version that COMMAND DOCS shows as the first with this command
         syntax, arity   replace what is derived from the type hints. Use them for a function that
                         parses its own `Arguments`
 
-        Raises ValueError if the name is invalid or already declared. Raises TypeError if a type
-        hint is unsupported, if an async command has keys, or if a deterministic command has no
-        keys.
+        Raises ValueError if the name is invalid or already declared, or if a category is unknown.
+        Raises TypeError if a type hint is unsupported, if an async command has keys, or if a
+        deterministic command has no keys.
 
         Example::
 
@@ -153,6 +156,7 @@ class Module:
                 complexity=complexity,
                 summary=(function.__doc__ or "").strip().partition("\n")[0],
                 syntax=syntax or describe_syntax(parser),
+                categories="" if categories is None else f"-read -write -fast -slow {categories}",
             )(Handler(function, parser, deterministic, is_async).execute)
             return function
 
