@@ -4,9 +4,13 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Iterator
 from typing import Any, TypeAlias
 
+from pyroaring import BitMap
 from sortedcontainers import SortedList
+
+from sentrio.node.modules.search.records import Record, RecordReader
 
 Container: TypeAlias = "list[Any] | dict[Any, Any] | SortedList[Any]"
 
@@ -30,6 +34,21 @@ class FieldIndex(ABC):
     def list_containers(self) -> list[Container]:
         """Return the containers that may be too large to free at once without stalling clients."""
         return []
+
+    def save(self) -> Iterator[Record]:
+        """Return the records to store in a snapshot. By default there are none.
+
+        After a snapshot is loaded, :meth:`put` is called for every document before any query runs.
+        Saving therefore pays only if `put` is slow for a new value, and fast for an unchanged one.
+        """
+        return iter([])
+
+    def restore(self, reader: RecordReader, docs: BitMap) -> Iterator[None]:
+        """Read the records of :meth:`save` into this empty index, and yield after each short step.
+
+        Raises ValueError if the records are inconsistent, or have a document outside ``docs``.
+        """
+        return iter([])
 
 
 def require_string(value: object) -> bytes:
