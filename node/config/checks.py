@@ -3,6 +3,7 @@
 Each function raises ConfigError for an invalid value.
 """
 
+import re
 from typing import Final
 
 from sentrio.node.client.url import parse_address_or_url
@@ -127,6 +128,13 @@ def check_zone(name: str) -> None:
     """Check that `availability-zone` has no line break, because INFO prints it on one line."""
     if "\r" in name or "\n" in name:
         raise ConfigError("availability-zone must not contain a line break")
+
+
+def check_version(text: str) -> None:
+    """Check that `redis-version` has three numbers that fit into a script's REDIS_VERSION_NUM."""
+    match = re.fullmatch(r"(\d{1,3})\.(\d{1,3})\.(\d{1,3})", text, re.ASCII)
+    if match is None or max(map(int, match.groups())) > 255:
+        raise ConfigError("redis-version must be three numbers up to 255, such as 7.4.0")
 
 
 def check_import_mode(enabled: bool) -> None:

@@ -7,7 +7,12 @@ own. Defaults and bounds are those of Redis 7.4.
 from typing import Final
 
 from sentrio.node.config import cluster, durability, replication, router, telemetry, tls
-from sentrio.node.config.checks import check_shutdown_flags, check_title_template, check_zone
+from sentrio.node.config.checks import (
+    check_shutdown_flags,
+    check_title_template,
+    check_version,
+    check_zone,
+)
 from sentrio.node.config.directive import (
     INT_MAX,
     INT_MIN,
@@ -32,6 +37,7 @@ from sentrio.node.config.special import (
 from sentrio.node.config.syntax import INT64_MAX, UINT64_MAX
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.structures.collection import MAX_IDMP_DURATION_SECONDS, MAX_IDMP_SIZE, Limits
+from sentrio.node.system.version import REDIS_VERSION
 
 PERMISSIONS: Final = ("no", "yes", "local")
 LOG_LEVELS: Final = ("debug", "verbose", "notice", "warning", "nothing")
@@ -97,6 +103,14 @@ NETWORK: Final[list[Directive]] = [
         "Zone that INFO and HELLO report, so that clients can prefer replicas near them.",
         absent_if_empty=True,
         check=check_zone,
+    ),
+    Text(
+        "redis-version",
+        REDIS_VERSION,
+        "Redis version that INFO, HELLO and scripts report. Libraries choose features by it. It "
+        "changes nothing else.",
+        mutable=False,
+        check=check_version,
     ),
     Integer(
         "tcp-backlog",

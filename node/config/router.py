@@ -61,5 +61,5 @@ SECTIONS: Final[list[tuple[str, list[Directive]]]] = [("Router", ROUTER)]
 
 
 def concerns_routing(name: str) -> bool:
-    """Return whether a directive is one of the `router-` settings for handling requests."""
-    return name.lower().startswith("router-")
+    """Return whether a directive is one that each router needs to handle requests."""
+    return name.lower().startswith(("router-", "redis-version"))

@@ -212,8 +212,8 @@ NO_SWAPDB: Final = (
     b"other database instead, or move keys with MOVE."
 )
 ROUTER_NOT_CONFIGURABLE: Final = (
-    b"REFUSED CONFIG SET reaches only the nodes, and the directives router-* are each router's "
-    b"own. Restart the router with them."
+    b"REFUSED CONFIG SET reaches only the nodes, and the directives router-* and redis-version are "
+    b"each router's own. Restart the router with them."
 )
 CATALOG_HAS_NO_QUORUM: Final = (
     b"REFUSED Users, settings, functions and indexes cannot be changed, because no majority of "

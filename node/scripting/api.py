@@ -12,17 +12,11 @@ from typing import TYPE_CHECKING, Any, Final
 from sentrio.node.engine.command import Command
 from sentrio.node.lua.conversion import PLAIN, RAISING, SILENT, Function, Value, make_request
 from sentrio.node.scripting.runner import TO_ALL, TO_FILE, TO_REPLICAS, Runner
-from sentrio.node.system.version import REDIS_VERSION
 
 if TYPE_CHECKING:
     from sentrio.node.lua.interpreter import Interpreter
 
-_MAJOR, _MINOR, _PATCH = (int(part) for part in REDIS_VERSION.split("."))
-
-VERSION: Final = {
-    b"REDIS_VERSION": REDIS_VERSION.encode(),
-    b"REDIS_VERSION_NUM": _MAJOR << 16 | _MINOR << 8 | _PATCH,
-}
+VERSION_NAMES: Final = (b"REDIS_VERSION", b"REDIS_VERSION_NUM")
 LEVELS: Final = (b"LOG_DEBUG", b"LOG_VERBOSE", b"LOG_NOTICE", b"LOG_WARNING")
 TARGETS: Final = {
     b"REPL_NONE": 0,
@@ -61,12 +55,15 @@ class Api:
             b"log": (self.log, RAISING | SILENT),
         }
         levels = {name: number for number, name in enumerate(LEVELS)}
+        version = runner.engine.config.raw_bytes("redis-version")
+        packed = int.from_bytes(bytes([int(part) for part in version.split(b".")]), "big")
+        versions: dict[bytes, object] = {VERSION_NAMES[0]: version, VERSION_NAMES[1]: packed}
         # Lua takes time and memory to load, so it is imported when the first script needs it.
         from sentrio.node.lua.interpreter import Interpreter
 
         return Interpreter(
             own | functions,
-            VERSION | levels | constants,
+            versions | levels | constants,
             runner.pause,
             runner.make_reply,
             library=library,

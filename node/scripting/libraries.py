@@ -11,7 +11,7 @@ from sentrio.node.engine.observers import NEVER_NS
 from sentrio.node.lua.conversion import RAISING, REGISTERING, SILENT, CompileError, Value
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.protocol.words import split_words
-from sentrio.node.scripting.api import LEVELS, TARGETS, VERSION, Api, as_text
+from sentrio.node.scripting.api import LEVELS, TARGETS, VERSION_NAMES, Api, as_text
 from sentrio.node.scripting.flags import FLAGS
 from sentrio.node.scripting.runner import Runner, Script
 
@@ -23,7 +23,7 @@ NAME_RULE: Final = (
     b"can only contain letters, numbers, or underscores(_) and must be at least one character long"
 )
 # The only names in the `redis` table that are available while a library is being loaded.
-LOADING_NAMES: Final = (b"register_function", b"log", *LEVELS, *VERSION)
+LOADING_NAMES: Final = (b"register_function", b"log", *LEVELS, *VERSION_NAMES)
 # How long a library's code may run during FUNCTION LOAD, in nanoseconds.
 LOAD_TIMEOUT_NS: Final = 500_000_000
 

@@ -6,10 +6,10 @@ from typing import Final
 SENTRIO_VERSION: Final = "0.1.0"
 """Sentrio's version: `sentrio_version` in INFO, and the version of the distribution."""
 
-REDIS_VERSION: Final = "7.4.0"
-"""The Redis whose semantics a node follows: `redis_version` in INFO, and the version in HELLO.
+REDIS_VERSION: Final = "8.8.0"
+"""The newest Redis whose commands a node has, and the default of the directive `redis-version`.
 
-Some client libraries (redis-py, Jedis) disable client-side caching for older versions.
+Client libraries choose features by this number. docs/reference/differences.md lists which ones.
 """
 
 MAX_PYTHON_VERSION: Final = (3, 14)

@@ -40,7 +40,7 @@ OWN = {
     *("cluster-recovery-timeout", "cluster-rollback-window"),
     *("cluster-announce-for", "cluster-transaction-chunk-size", "cluster-open-slot-timeout"),
     *("cluster-secret", "cluster-previous-secret", "cluster-secret-optional"),
-    "protected-control",
+    *("protected-control", "redis-version"),
     *("cluster", "router-timeout", "router-drain-timeout", "router-order"),
     *("router-colocation", "router-colocation-threshold"),
     *(

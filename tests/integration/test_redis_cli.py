@@ -113,7 +113,7 @@ def test_one_command_per_call(program: str, node: ServerProcess) -> None:
     assert run(program, node, "GET", "key") == "from standard input\n"
     assert run(program, node, "-n", "2", "DBSIZE") == "0\n"
     assert run(program, node, "-r", "3", "INCR", "counter") == "1\n2\n3\n"
-    assert "redis_version:7" in run(program, node, "INFO", "server")
+    assert "redis_version:8" in run(program, node, "INFO", "server")
     assert "unknown command 'NOSUCH'" in run(program, node, "NOSUCH")
 
 

@@ -176,7 +176,7 @@ def test_server_calls(db: Redis, protocol: int) -> None:
     assert db.ping() is True
     assert db.echo("hello") == "hello"
     info = db.info()
-    assert info["redis_version"].startswith("7.")
+    assert info["redis_version"].startswith("8.")
     assert info["redis_mode"] == "standalone"
     assert info["role"] == "master"
     assert db.config_get("maxmemory-policy") == {"maxmemory-policy": "noeviction"}

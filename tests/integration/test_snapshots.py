@@ -108,7 +108,7 @@ def test_start_lines(start_node: StartServer) -> None:
     assert re.fullmatch(r"\* DB loaded from disk: \d+\.\d{3} seconds", lines[5])
     assert [*lines[:2], lines[4], lines[6]] == [
         "* Server initialized",
-        "* Loading RDB produced by version 7.4.0",
+        "* Loading RDB produced by version 8.8.0",
         f"* Done loading RDB, keys loaded: {keys}, keys expired: 0.",
         "* Ready to accept connections tcp",
     ]

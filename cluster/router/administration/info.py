@@ -170,6 +170,8 @@ def _describe_router(fields: dict[str, list[str]], own: dict[str, list[str]]) ->
     for name, values in fields.items():
         if name == "redis_mode":
             merged[name] = "standalone"
+        elif name == "redis_version":  # the router's own `redis-version` counts too
+            merged[name] = min([*values, *own[name]], key=_parse_version)
         elif name.startswith("total_blocking_"):
             merged[name] = _add(values)
         elif SOFTWARE.fullmatch(name):

@@ -15,7 +15,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, Verbatim
 from sentrio.node.server.server import SHUTDOWN_FAILED, ShutdownRefused, ShutdownRequest
 from sentrio.node.services.admin.lolwut import MAX_HEIGHT, MAX_WIDTH, draw_hills, draw_maze
-from sentrio.node.system.version import REDIS_VERSION, SENTRIO_VERSION
+from sentrio.node.system.version import SENTRIO_VERSION
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -71,7 +71,8 @@ class ServerCommands(Component):
                 picture = draw_hills(random, *_size(sizes, 80, 20))
         else:
             picture = draw_hills(random, 80, 20)
-        footer = f"Redis ver. {REDIS_VERSION} (Sentrio {SENTRIO_VERSION})\n"
+        reported = self.engine.config.text("redis-version")
+        footer = f"Redis ver. {reported} (Sentrio {SENTRIO_VERSION})\n"
         return Verbatim((picture + footer).encode())
 
     @GROUP.command(

@@ -39,7 +39,6 @@ from sentrio.node.protocol.resp import (
     encode,
     encode_error,
 )
-from sentrio.node.system.version import REDIS_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -82,13 +81,13 @@ def is_valid_name(text: bytes) -> bool:
 
 
 def _make_greeting(
-    protocol: int, mode: bytes, role: bytes, zone: bytes, modules: list[Reply]
+    version: bytes, protocol: int, mode: bytes, role: bytes, zone: bytes, modules: list[Reply]
 ) -> list[bytes]:
     """Return HELLO's encoded reply as two parts. The client's ID goes between them."""
     gap = b"\0"
     items: list[Reply] = [
         *(b"server", b"redis"),
-        *(b"version", REDIS_VERSION.encode()),
+        *(b"version", version),
         *(b"proto", protocol),
         *(b"id", Encoded(gap)),
         *(b"mode", mode),
@@ -338,8 +337,9 @@ class Connections(Component):
         cache_key = (protocol, self._mode, role, self._zone)
         greeting = self._greetings.get(cache_key)
         if greeting is None:
+            version = self.engine.config.raw_bytes("redis-version")
             greeting = self._greetings[cache_key] = _make_greeting(
-                protocol, self._mode, role, self._zone, self.engine.modules
+                version, protocol, self._mode, role, self._zone, self.engine.modules
             )
         return Encoded(b"%b:%d\r\n%b" % (greeting[0], ctx.id, greeting[1]))
 

@@ -33,7 +33,7 @@ from sentrio.node.system.usage import (
     thread_times,
     total_memory,
 )
-from sentrio.node.system.version import REDIS_VERSION, SENTRIO_VERSION
+from sentrio.node.system.version import SENTRIO_VERSION
 
 if TYPE_CHECKING:
     from sentrio.node.config import Config
@@ -191,7 +191,7 @@ class CoreStats:
         compiler = re.match(r"GCC (\d+\.\d+\.\d+)", platform.python_compiler())
         versions = f"{SENTRIO_VERSION} {platform.python_version()} {platform.python_compiler()}"
         self._head = [
-            ("redis_version", REDIS_VERSION),
+            ("redis_version", config.text("redis-version")),
             ("redis_git_sha1", "00000000"),
             ("redis_git_dirty", 0),
             ("redis_build_id", f"{crc64(versions.encode()):016x}"),

@@ -52,7 +52,7 @@ def test_modules_of_an_app_are_not_taken_for_ours(tmp_path: Path, program: str) 
 def test_version(option: str) -> None:
     result = run("node", option)
     assert result.exit_code == 0
-    assert re.match(r"Sentrio server v=\S+ redis_version=7\.4\.0 ", result.stdout)
+    assert re.match(r"Sentrio server v=\S+ redis_version=8\.8\.0 ", result.stdout)
 
 
 @pytest.mark.parametrize("option", ["-h", "--help"])
@@ -156,7 +156,7 @@ def test_symlink_name_selects_the_program(tmp_path: Path, name: str, program: st
 
 
 def test_a_sentinels_version_and_help() -> None:
-    assert re.match(r"Sentrio sentinel v=\S+ redis_version=7\.4\.0 ", run("sentinel", "-v").stdout)
+    assert re.match(r"Sentrio sentinel v=\S+ redis_version=8\.8\.0 ", run("sentinel", "-v").stdout)
     assert run("sentinel", "--help").stdout.startswith("Usage: sentrio sentinel /path/to/")
 
 
