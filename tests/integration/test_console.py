@@ -127,6 +127,17 @@ def test_a_document_is_indented_and_paged(cluster: Cluster, visitor: Visitor) ->
     assert "298, 299 ]" in visitor.read("/keys/value", name="order", at="200")
 
 
+def test_indexes_are_listed_with_the_figures_of_all_shards(
+    cluster: Cluster, visitor: Visitor
+) -> None:
+    visitor.wait_for("/keys/indexes", "No indexes")
+    cluster.masters[0].call("FT.CREATE", "books", "PREFIX", 1, "book:", "SCHEMA", "n", "NUMERIC")
+    for number in [*range(20), "many"]:
+        cluster.master_of(f"book:{number}").call("HSET", f"book:{number}", "n", number)
+    visitor.wait_for("/keys/indexes", "books ready Documents 20")
+    visitor.wait_for("/keys/indexes", "book:* n NUMERIC 1 indexing failure. book:many: Invalid")
+
+
 def test_huge_elements_are_not_read(cluster: Cluster, visitor: Visitor) -> None:
     client, huge = cluster.client(), b"x" * (10 << 20)
     client.hset("{a}hash", mapping={"huge": huge, "small": "visible"})

@@ -16,8 +16,9 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 import trio
 
 from sentrio.cluster.operator.cli.display import EventDisplay
+from sentrio.cluster.operator.console.indexes import IndexListing, read_indexes
 from sentrio.cluster.operator.console.jobs import describe_failure
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.prompt.command_docs import CommandHelp, read_command_docs
 from sentrio.cluster.operator.tool.inspection import CheckRequest, examine
@@ -100,7 +101,7 @@ class Reports:
     """The reports of one user. ``open_pool`` returns connections with that user's rights.
 
     ``ignored`` has the kinds of warnings to omit from ``findings``. The ``key_patterns`` report is
-    fetched from the addresses in ``routers``.
+    fetched from the addresses in ``routers``, and ``indexes`` from the first of ``masters``.
     """
 
     def __init__(
@@ -118,6 +119,13 @@ class Reports:
         self.commands = CachedReport(_read_commands, 600.0, self)
         self.routers: list[Address] = []
         self.key_patterns = CachedReport(self._read_key_patterns, MIN_AGE_SECONDS, self)
+        self.masters: list[Address] = []
+        self.indexes = CachedReport(self._read_indexes, MIN_AGE_SECONDS, self)
+
+    async def _read_indexes(self, pool: NodePool) -> IndexListing:
+        if not self.masters:
+            raise Failed("No master answers at the moment. The overview shows why.")
+        return await read_indexes(pool, self.masters[0])
 
     async def _read_key_patterns(self, pool: NodePool) -> list[KeyPattern]:
         counts: Counter[tuple[str, str]] = Counter()

@@ -23,6 +23,7 @@ ROUTES: Final = (
     Route("/keys/value", keys.show_value),
     Route("/keys/analysis", keys.show_analysis),
     Route("/keys/analysis", keys.analyze, methods=["POST"]),
+    Route("/keys/indexes", keys.show_indexes),
     Route("/servers/{address}", servers.show_server),
     Route("/prompt", prompt.show_prompt),
     Route("/prompt", prompt.execute, methods=["POST"]),

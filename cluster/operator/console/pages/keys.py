@@ -1,4 +1,4 @@
-"""The pages for searching keys, viewing a key, and analyzing the keyspace."""
+"""The pages for searching keys, viewing a key, analyzing the keyspace, and listing indexes."""
 
 from __future__ import annotations
 
@@ -101,3 +101,11 @@ async def analyze(visit: Visit) -> Response:
     else:
         analysis.slot.stop()
     return RedirectResponse("/keys/analysis", 303)
+
+
+@page
+async def show_indexes(visit: Visit) -> Response:
+    """Show the search indexes, with the progress of those that are being built."""
+    reports = visit.account.reports
+    reports.masters = [each.address for each in visit.account.keyspace.masters if each.is_reachable]
+    return visit.render("indexes.html", report=reports.indexes.request())
