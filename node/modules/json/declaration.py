@@ -51,8 +51,10 @@ DOCUMENT: Final[ValueType[Document]] = module.data_type(
 )
 
 COMPLEXITY: Final = "O(N), where N is the size of the document or, if it is hot, of the values used"
-read: Final = partial(module.command, complexity=COMPLEXITY)
-write: Final = partial(module.command, complexity=COMPLEXITY, write=True, deterministic=True)
+read: Final = partial(module.command, complexity=COMPLEXITY, categories="read")
+write: Final = partial(
+    module.command, complexity=COMPLEXITY, categories="write", write=True, deterministic=True
+)
 
 
 # Commands for values of any type.

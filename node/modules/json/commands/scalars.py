@@ -12,7 +12,7 @@ from sentrio.node.module_api import Context, Reply, ReplyError
 from sentrio.node.modules.json.commands.targets import WRONG_TYPE, PathUpdate
 from sentrio.node.modules.json.editor import check_copies
 from sentrio.node.modules.json.text import parse, serialize
-from sentrio.node.modules.json.tree import MAX_SIGNED, MIN_SIGNED, Json, is_number
+from sentrio.node.modules.json.tree import MAX_SIGNED, MAX_UNSIGNED, MIN_SIGNED, Json, is_number
 
 OVERFLOW: Final = "ERR numeric overflow"
 NOT_A_NUMBER: Final = "result is not a number"
@@ -49,10 +49,14 @@ def calculate(
 
 
 def _apply(operation: Callable[[Json, Json], Json], left: Json, right: Json) -> Json:
-    """Use integer arithmetic if both numbers are signed 64-bit integers, and floats otherwise."""
-    if isinstance(left, int) and isinstance(right, int) and max(left, right) <= MAX_SIGNED:
+    """Use exact arithmetic if both numbers are integers, and floats otherwise.
+
+    A result must fit into 64 bits. It may be unsigned only if one of the numbers is.
+    """
+    if isinstance(left, int) and isinstance(right, int):
         result = operation(left, right)
-        if not MIN_SIGNED <= result <= MAX_SIGNED:
+        maximum = MAX_SIGNED if max(left, right) <= MAX_SIGNED else MAX_UNSIGNED
+        if not MIN_SIGNED <= result <= maximum:
             raise ReplyError(OVERFLOW)
         return result
     try:

@@ -96,6 +96,9 @@ JSON.NUMPOWBY k a[0] 2                -> '64' -> [64]
 JSON.NUMPOWBY k a[0] 999999999999     -> -ERR numeric overflow
 JSON.NUMMULTBY k $..* 1e307           -> -result is not a number
 JSON.NUMINCRBY k n 9223372036854775807 -> -ERR numeric overflow
+JSON.SET u $ [12345678901234567890]   -> +OK
+JSON.NUMINCRBY u [0] 1                -> '12345678901234567891' -> [(12345678901234567891]
+JSON.NUMMULTBY u [0] 2                -> -ERR numeric overflow
 JSON.NUMINCRBY k n true               -> -bad input number
 JSON.NUMINCRBY k s 1                  -> -ERR Path does not exist or does not contains a number -> [_]
 
