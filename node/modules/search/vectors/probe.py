@@ -11,11 +11,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 from sentrio.node.module_api import ReplyError, parse_float, parse_integer
-from sentrio.node.modules.search.vectors.options import Floats, VectorOptions
+from sentrio.node.modules.search.vectors.options import VAMANA, Floats, VectorOptions
 
 # The maximum norm of a vector in a graph. Graphs compute in FLOAT32, where the distances between
 # larger vectors could overflow.
 MAX_GRAPH_NORM: Final = 1e18
+VAMANA_ATTRIBUTES: Final = ("search_window_size", "search_buffer_capacity", "use_search_history")
 
 
 def prepare(vector: Floats, metric: bytes) -> tuple[Floats, bool]:
@@ -62,9 +63,11 @@ class Probe:
 
     def apply(self, attributes: Mapping[str, bytes]) -> None:
         """Apply runtime attributes, whose names are in lower case. Raises ReplyError."""
-        is_graph, is_knn = self.options.algorithm == b"HNSW", self.radius is None
+        is_graph, is_knn = self.options.algorithm != b"FLAT", self.radius is None
         for name, value in attributes.items():
-            if name == "ef_runtime" and is_graph and is_knn:
+            if self.options.algorithm == VAMANA and name in VAMANA_ATTRIBUTES:
+                self._apply_vamana(name, value)
+            elif name == "ef_runtime" and self.options.algorithm == b"HNSW" and is_knn:
                 self.ef = int(_require_positive(parse_integer(value)))
             elif name == "epsilon" and is_knn:
                 raise _reject("range query attributes were sent for a non-range query")
@@ -80,6 +83,15 @@ class Probe:
                 _require_positive(parse_float(value), 1)
             else:
                 raise _reject(f"Invalid option {name.upper()}")
+
+    def _apply_vamana(self, name: str, value: bytes) -> None:
+        """Apply an attribute of SVS-VAMANA. Only the search window has a counterpart in HNSW."""
+        if name == "search_window_size":
+            self.ef = int(_require_positive(parse_integer(value)))
+        elif name == "search_buffer_capacity":
+            _require_positive(parse_integer(value))
+        elif value.lower() not in (b"on", b"off", b"auto"):
+            raise _reject("Invalid value was given")
 
     def _apply_policy(self, policy: bytes, attributes: Mapping[str, bytes]) -> None:
         if policy == b"adhoc_bf":

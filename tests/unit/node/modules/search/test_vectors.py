@@ -213,7 +213,9 @@ def test_element_types(kind: str, number: float, blob: str, value: float) -> Non
     ("text", "error"),
     [
         ("", "algorithm: Expected an argument"),
-        ("SVS-VAMANA 0", "SVS-VAMANA is not supported"),
+        ("SVS-VAMANA 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2", "Expected: FLOAT16, FLOAT32"),
+        ("SVS-VAMANA 8 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2 REDUCE 1", "REDUCE is irrelevant"),
+        ("HNSW 2 COMPRESSION LVQ8", "algorithm HNSW: COMPRESSION"),
         ("FLAT 1 DIM", "even number"),
         ("FLAT 4 DIM 1", "Expected 4 parameters"),
         ("FLAT 2 DIM 1", "without specifying TYPE"),
@@ -226,6 +228,15 @@ def test_element_types(kind: str, number: float, blob: str, value: float) -> Non
 def test_invalid_definitions(text: str, error: str) -> None:
     with pytest.raises(ReplyError, match=error):
         parse(text)
+
+
+def test_vamana_gets_an_equivalent_graph() -> None:
+    options = parse(
+        "SVS-VAMANA 12 TYPE FLOAT16 DIM 8 DISTANCE_METRIC IP GRAPH_MAX_DEGREE 64 "
+        "SEARCH_WINDOW_SIZE 40 COMPRESSION leanvec4x8"
+    )
+    assert (options.m, options.ef_runtime) == (32, 40)
+    assert list(options.describe().values())[4:] == [64, 200, b"LeanVec4x8", 10240, 4]
 
 
 @pytest.mark.parametrize("attribute", ["ef_runtime 0", "epsilon 1", "hybrid_policy x", "x 1"])
