@@ -10,6 +10,8 @@ from sentrio.node.module_api import OK, Arguments, Context, Reply, ReplyError
 from sentrio.node.modules.search import declaration
 from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.catalog import (
+    UNKNOWN_INDEX,
+    UNKNOWN_TO_DELETE,
     IndexCatalog,
     check_rights,
     decode_statements,
@@ -41,7 +43,7 @@ async def create(ctx: Context, name: bytes, words: list[bytes]) -> Reply:
 
 async def alter(ctx: Context, name: bytes, args: Arguments) -> Reply:
     """Execute FT.ALTER."""
-    indexer = find_indexer(ctx, name)
+    indexer = find_indexer(ctx, name, UNKNOWN_INDEX)
     if args.accept(b"skipinitialscan"):
         raise refuse(b"FT.ALTER SKIPINITIALSCAN")
     args.expect(b"schema", b"ALTER must be followed by SCHEMA")
@@ -62,7 +64,7 @@ async def drop(ctx: Context, name: bytes, option: bytes) -> Reply:
     The index is deleted after its documents, so that a client can retry the command after a
     failure.
     """
-    name = find_index(ctx, name).name
+    name = find_index(ctx, name, UNKNOWN_TO_DELETE).name
     if option.lower() == b"dd":
         if ctx.db != 0:
             raise ReplyError("REFUSED The documents of an index are in database 0: select it")

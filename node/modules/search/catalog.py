@@ -28,6 +28,10 @@ from sentrio.node.modules.search.schema import Schema, parse_schema
 # written since the last step. This applies backpressure to the writers.
 MAX_BACKLOG_KEYS: Final = 1000
 NO_PERMISSION: Final = "NOPERM User does not have the required permissions to query the index"
+# Redis Stack's errors for a missing index in commands other than queries. They differ only in
+# case, but clients compare the whole text.
+UNKNOWN_INDEX: Final = b"Unknown index name"
+UNKNOWN_TO_DELETE: Final = b"Unknown Index name"
 
 
 def decode_statements(definition: bytes) -> list[list[bytes]]:
@@ -140,17 +144,17 @@ class IndexCatalog(Observer):
             self._is_working = False
 
 
-def find_indexer(ctx: Context, name: bytes) -> Indexer:
+def find_indexer(ctx: Context, name: bytes, error: bytes = b"") -> Indexer:
     """Return the indexer for the name or alias of an index.
 
     Raises ReplyError if there is no such index, or if the user may not read all of its keys.
+    ``error`` replaces the text with which a query reports a missing index.
     """
     server = ctx.server
     indexers = server.state(IndexCatalog).indexers
     indexer = indexers.get(name) or indexers.get(server.metadata.get(ALIAS_PREFIX + name, name))
     if indexer is None:
-        # Redis has used both "Unknown index name" and "no such index", and clients look for either.
-        raise ReplyError(b"Unknown index name %b: no such index" % name)
+        raise ReplyError(error or b"%b: no such index" % name)
     check_rights(ctx, indexer.index.schema)
     return indexer
 
@@ -161,9 +165,9 @@ def check_rights(ctx: Context, schema: Schema) -> None:
         raise ReplyError(NO_PERMISSION)
 
 
-def find_index(ctx: Context, name: bytes) -> Index:
+def find_index(ctx: Context, name: bytes, error: bytes = b"") -> Index:
     """Return an index without bringing it up to date. Use only its definition, not its data."""
-    return find_indexer(ctx, name).index
+    return find_indexer(ctx, name, error).index
 
 
 async def open_index(

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.module_api import Arguments, Context, Module, Reply, ReplyError, Server
+from sentrio.node.module_api import Arguments, Context, Key, Module, Reply, ReplyError, Server
 
 module = Module("search", version=80800)
 
@@ -28,7 +28,7 @@ BUILD_TIMEOUT: Final = module.directive(
     minimum=0,
 )
 DEFAULT_DIALECT: Final = module.directive(
-    "search-default-dialect", 1, "The dialect of queries that state none.", minimum=1, maximum=2
+    "search-default-dialect", 1, "The dialect of queries that state none.", minimum=1, maximum=4
 )
 MAX_RESULTS: Final = module.directive(
     "search-max-search-results", 1_000_000, "The highest LIMIT of FT.SEARCH.", minimum=0
@@ -80,13 +80,14 @@ def report_indexes(server: Server) -> dict[str, object]:
 
 @module.command(
     "ft.create",
+    categories="",
     write=True,
     arity=-5,
     complexity="O(K) for K fields. Existing keys are indexed in the background",
     syntax="index:string [ON <HASH | JSON>] [PREFIX count prefix [prefix ...]] [FILTER filter] "
     "[LANGUAGE language] [LANGUAGE_FIELD language-field] [SCORE score] [SCORE_FIELD score-field] "
     "[PAYLOAD_FIELD payload-field] [MAXTEXTFIELDS] [NOHL] [STOPWORDS count [word [word ...]]] "
-    "[SKIPINITIALSCAN] SCHEMA definition [definition ...]",
+    "[SKIPINITIALSCAN] [INDEXALL <ENABLE | DISABLE>] SCHEMA definition [definition ...]",
 )
 async def create(ctx: Context, index: bytes, args: Arguments) -> Reply:
     """Creates an index of hashes or JSON documents."""
@@ -97,6 +98,7 @@ async def create(ctx: Context, index: bytes, args: Arguments) -> Reply:
 
 @module.command(
     "ft.alter",
+    categories="",
     complexity="O(K) for K fields. Existing keys are indexed in the background",
     write=True,
     arity=-5,
@@ -111,6 +113,7 @@ async def alter(ctx: Context, index: bytes, args: Arguments) -> Reply:
 
 @module.command(
     "ft.dropindex",
+    categories="write slow dangerous",
     complexity="O(N) for N documents",
     write=True,
     allow_oom=True,
@@ -124,6 +127,15 @@ async def drop_index(ctx: Context, index: bytes, option: bytes = b"") -> Reply:
     return await administration.drop(ctx, index, option)
 
 
+@module.command("ft.del", categories="write", write=True, allow_oom=True, complexity="O(1)")
+def delete_document(ctx: Context, index: bytes, key: Key, *, dd: bool = False) -> Reply:
+    """Deletes a document's key, with or without DD. Deprecated in favor of DEL."""
+    from sentrio.node.modules.search import catalog
+
+    catalog.find_index(ctx, index, catalog.UNKNOWN_TO_DELETE)
+    return int(ctx.delete(key, b"del"))
+
+
 @module.shard_function(write=True, unchanged_since=1)
 def delete_documents(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search import administration
@@ -131,7 +143,7 @@ def delete_documents(ctx: Context, request: bytes) -> bytes:
     return administration.delete_documents(ctx, request)
 
 
-@module.command("ft.aliasadd", write=True, complexity="O(1)")
+@module.command("ft.aliasadd", categories="", write=True, complexity="O(1)")
 async def add_alias(ctx: Context, alias: bytes, index: bytes) -> Reply:
     """Adds an alias to an index."""
     from sentrio.node.modules.search import administration
@@ -139,7 +151,7 @@ async def add_alias(ctx: Context, alias: bytes, index: bytes) -> Reply:
     return await administration.set_alias(ctx, alias, index, may_exist=False)
 
 
-@module.command("ft.aliasupdate", write=True, complexity="O(1)")
+@module.command("ft.aliasupdate", categories="", write=True, complexity="O(1)")
 async def update_alias(ctx: Context, alias: bytes, index: bytes) -> Reply:
     """Adds an alias to an index, or moves it there."""
     from sentrio.node.modules.search import administration
@@ -147,7 +159,7 @@ async def update_alias(ctx: Context, alias: bytes, index: bytes) -> Reply:
     return await administration.set_alias(ctx, alias, index, may_exist=True)
 
 
-@module.command("ft.aliasdel", write=True, allow_oom=True, complexity="O(1)")
+@module.command("ft.aliasdel", categories="", write=True, allow_oom=True, complexity="O(1)")
 async def delete_alias(ctx: Context, alias: bytes) -> Reply:
     """Deletes an alias."""
     from sentrio.node.modules.search import administration
@@ -158,13 +170,13 @@ async def delete_alias(ctx: Context, alias: bytes) -> Reply:
 # Commands that inspect indexes, queries and settings.
 
 
-@module.command("ft._list", complexity="O(N) for N indexes", since="2.0.0")
+@module.command("ft._list", categories="admin slow", complexity="O(N) for N indexes", since="2.0.0")
 def list_indexes(ctx: Context) -> Reply:
     """Returns the names of all indexes."""
     return _list_names(ctx.server) if ctx.may_use_database(INDEXED_DB) else []
 
 
-@module.command("ft.info", complexity="O(1)")
+@module.command("ft.info", categories="", complexity="O(1)")
 async def describe_index(ctx: Context, index: bytes) -> Reply:
     """Returns the definition and the statistics of an index."""
     from sentrio.node.modules.search import inspection
@@ -179,7 +191,7 @@ async def describe_shard(ctx: Context, request: bytes) -> bytes:
     return await inspection.describe_shard(ctx, request)
 
 
-@module.command("ft.tagvals", complexity="O(N) for N tags")
+@module.command("ft.tagvals", categories="read slow dangerous", complexity="O(N) for N tags")
 async def list_tags(ctx: Context, index: bytes, field: bytes) -> Reply:
     """Returns the distinct values of a TAG field."""
     from sentrio.node.modules.search import inspection
@@ -196,6 +208,7 @@ async def list_shard_tags(ctx: Context, request: bytes) -> bytes:
 
 @module.command(
     "ft.explain",
+    categories="",
     complexity="O(N) for N tokens",
     syntax="index:string query [DIALECT dialect:integer]",
 )
@@ -208,6 +221,7 @@ def explain(ctx: Context, index: bytes, query: bytes, args: Arguments) -> Reply:
 
 @module.command(
     "ft.explaincli",
+    categories="",
     complexity="O(N) for N tokens",
     syntax="index:string query [DIALECT dialect:integer]",
 )
@@ -218,7 +232,7 @@ def explain_lines(ctx: Context, index: bytes, query: bytes, args: Arguments) -> 
     return inspection.explain_query(ctx, index, query, args)
 
 
-@module.command("ft.config get", complexity="O(1)")
+@module.command("ft.config get", categories="admin", complexity="O(1)")
 def get_options(ctx: Context, option: bytes) -> Reply:
     """Returns directives of search by their former names."""
     from sentrio.node.modules.search import administration
@@ -226,7 +240,7 @@ def get_options(ctx: Context, option: bytes) -> Reply:
     return administration.get_options(ctx, option)
 
 
-@module.command("ft.config set", complexity="O(1)")
+@module.command("ft.config set", categories="admin", complexity="O(1)")
 def set_option(ctx: Context, option: bytes, value: bytes) -> Reply:
     """Fails, and names the CONFIG SET that replaces it."""
     from sentrio.node.modules.search import administration
@@ -239,6 +253,7 @@ def set_option(ctx: Context, option: bytes, value: bytes) -> Reply:
 
 @module.command(
     "ft.search",
+    categories="read",
     complexity="O(N) for N matching documents",
     syntax="index:string query [NOCONTENT] [VERBATIM] [NOSTOPWORDS] [WITHSCORES] [WITHPAYLOADS] "
     "[WITHSORTKEYS] [FILTER field min max] [GEOFILTER field longitude latitude radius unit] "
@@ -281,6 +296,7 @@ _STEPS_SYNTAX: Final = (
 
 @module.command(
     "ft.aggregate",
+    categories="read",
     since="1.1.0",
     complexity="O(N) for N matching documents",
     syntax=f"index:string query [VERBATIM] [SCORER scorer] [ADDSCORES] {_STEPS_SYNTAX} "
@@ -300,7 +316,7 @@ async def aggregate_shard(ctx: Context, request: bytes) -> bytes:
     return await aggregation.aggregate_shard(ctx, request)
 
 
-@module.command("ft.cursor read", since="1.1.0", complexity="O(N) for N rows")
+@module.command("ft.cursor read", categories="read", since="1.1.0", complexity="O(N) for N rows")
 async def read_cursor(ctx: Context, index: bytes, cursor_id: int, *, count: int = 0) -> Reply:
     """Returns the next rows of a cursor."""
     from sentrio.node.modules.search.aggregation import cursors
@@ -308,7 +324,7 @@ async def read_cursor(ctx: Context, index: bytes, cursor_id: int, *, count: int 
     return await cursors.read(ctx, index, cursor_id, count)
 
 
-@module.command("ft.cursor del", since="1.1.0", complexity="O(N) for N unread rows")
+@module.command("ft.cursor del", categories="read", since="1.1.0", complexity="O(N) for N unread rows")
 async def delete_cursor(ctx: Context, index: bytes, cursor_id: int) -> Reply:
     """Deletes a cursor."""
     from sentrio.node.modules.search.aggregation import cursors
@@ -325,6 +341,7 @@ def advance_cursor(ctx: Context, request: bytes) -> bytes:
 
 @module.command(
     "ft.hybrid",
+    categories="read",
     since="8.4.0",
     arity=-7,
     complexity="That of the text search plus that of the vector search",

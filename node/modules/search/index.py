@@ -16,6 +16,7 @@ from sentrio.node.modules.search.fields.base import Container, FieldIndex
 from sentrio.node.modules.search.fields.columns import Column
 from sentrio.node.modules.search.fields.geo import GeoIndex
 from sentrio.node.modules.search.fields.numeric import NumericIndex
+from sentrio.node.modules.search.fields.shape import ShapeIndex
 from sentrio.node.modules.search.fields.sortable import SortKeys
 from sentrio.node.modules.search.fields.tag import TagIndex
 from sentrio.node.modules.search.fields.text import TextIndex
@@ -55,6 +56,7 @@ class Index:
         self.tags: dict[bytes, TagIndex] = {}
         self.numbers: dict[bytes, NumericIndex] = {}
         self.points: dict[bytes, GeoIndex] = {}
+        self.shapes: dict[bytes, ShapeIndex] = {}
         self.vectors: dict[bytes, VectorField] = {}
         self.sort_keys: dict[bytes, SortKeys] = {}
         self.missing: dict[bytes, BitMap] = {}
@@ -94,6 +96,8 @@ class Index:
             return self.tags.setdefault(field.name, TagIndex(field))
         if field.type == "GEO":
             return self.points.setdefault(field.name, GeoIndex())
+        if field.type == "GEOSHAPE":
+            return self.shapes.setdefault(field.name, ShapeIndex(field.is_flat))
         return self.numbers.setdefault(field.name, NumericIndex())
 
     def put(self, key: bytes, source: Source) -> None:

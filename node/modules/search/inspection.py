@@ -10,7 +10,7 @@ from msgspec import Struct, msgpack
 from sentrio.node.module_api import Arguments, Context, Reply, ReplyError
 from sentrio.node.modules.search import declaration
 from sentrio.node.modules.search.budget import Budget
-from sentrio.node.modules.search.catalog import catch_up, find_index, open_index
+from sentrio.node.modules.search.catalog import UNKNOWN_INDEX, catch_up, find_index, open_index
 from sentrio.node.modules.search.indexer import Indexer
 from sentrio.node.modules.search.query.explanation import explain
 from sentrio.node.modules.search.query.matching import find_visible
@@ -36,7 +36,7 @@ class _Report(Struct):
 
 async def describe_index(ctx: Context, name: bytes) -> Reply:
     """Execute FT.INFO."""
-    index = find_index(ctx, name)
+    index = find_index(ctx, name, UNKNOWN_INDEX)
     schema = index.schema
     replies = await ctx.gather(declaration.describe_shard, index.name)
     info = {
@@ -61,7 +61,7 @@ def _describe_definition(schema: Schema) -> Reply:
         "default_score": schema.score,
         "score_field": schema.score_field,
         "payload_field": schema.payload_field,
-        "indexes_all": "false",
+        "indexes_all": "true" if schema.indexes_all else "false",
     }
     return {name: value for name, value in definition.items() if value != b""}
 
@@ -76,6 +76,8 @@ def _describe_field(field: Field, protocol: int) -> Reply:
         pairs["WEIGHT"] = field.weight
     elif field.type == "TAG":
         pairs["SEPARATOR"] = field.separator
+    elif field.type == "GEOSHAPE":
+        pairs["coord_system"] = "FLAT" if field.is_flat else "SPHERICAL"
     elif field.vector is not None:
         pairs.update(field.vector.describe())
     flags = [flag for flag in FLAGS[field.type] if flag in field.flags]
@@ -138,6 +140,7 @@ def _measure(indexer: Indexer) -> dict[str, int]:
         "doc_table_size_mb": indexer.memory - index.memory + index.scores.memory,
         "sortable_values_size_mb": sum(keys.memory for keys in index.sort_keys.values()),
         "key_table_size_mb": index.key_memory,
+        "geoshapes_sz_mb": sum(shapes.memory for shapes in index.shapes.values()),
     }
     rest = indexer.memory - sum(sizes.values())
     return {"inverted_sz_mb": rest, **sizes, "total_index_memory_sz_mb": indexer.memory}

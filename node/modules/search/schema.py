@@ -20,9 +20,10 @@ FLAGS: Final = {
     "TAG": b"CASESENSITIVE SORTABLE UNF NOINDEX WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING".split(),
     "NUMERIC": b"SORTABLE UNF NOINDEX INDEXMISSING".split(),
     "GEO": b"SORTABLE UNF NOINDEX INDEXMISSING".split(),
+    "GEOSHAPE": b"SORTABLE UNF NOINDEX INDEXMISSING".split(),
     "VECTOR": [b"INDEXMISSING"],
 }
-_UNSUPPORTED: Final = (b"temporary", b"nooffsets", b"nofields", b"nofreqs", b"async", b"indexall")
+_UNSUPPORTED: Final = (b"temporary", b"nooffsets", b"nofields", b"nofreqs", b"async")
 
 
 @dataclass(slots=True, eq=False)
@@ -36,6 +37,7 @@ class Field:
     separator: bytes  # the separator between tags; empty if a whole string is one tag
     flags: set[bytes] = field(default_factory=set)
     weight: float = 1.0
+    is_flat: bool = False  # whether the shapes of a GEOSHAPE field lie in a plane
     vector: VectorOptions | None = None
 
     @property
@@ -56,6 +58,7 @@ class Schema:
     score: float = 1.0
     score_field: bytes = b""
     payload_field: bytes = b""
+    indexes_all: bool = False  # INDEXALL. Only FT.INFO reads it: every index has that bitmap
     stopwords: frozenset[bytes] = DEFAULT_STOPWORDS
     flags: set[bytes] = field(default_factory=set)
     fields: dict[bytes, Field] = field(default_factory=dict)  # by name
@@ -101,6 +104,9 @@ def _take_option(schema: Schema, option: bytes, args: Arguments) -> None:
             schema.score = take_float(args, option, 0, 1)
         case b"language_field" | b"score_field" | b"payload_field":
             setattr(schema, option.decode(), take_value(args, option))
+        case b"indexall":
+            error = b"Invalid argument for `INDEXALL`, use ENABLE/DISABLE"
+            schema.indexes_all = args.take_choice({b"enable": True, b"disable": False}, error)
         case b"stopwords":
             schema.stopwords = frozenset(map(fold_case, take_list(args, option)))
         case b"maxtextfields" | b"nohl" | b"skipinitialscan":
@@ -126,14 +132,14 @@ def _take_field(args: Arguments, is_json: bool) -> Field:
     identifier = args.take()
     name = args.take(b"AS requires an argument") if args.accept(b"as") else identifier
     kind = args.take(b"Field `%b` does not have a type" % name).upper().decode("latin-1")
-    if kind == "GEOSHAPE":
-        raise refuse(b"GEOSHAPE")
     if kind not in FLAGS:
         raise ReplyError(b"Invalid field type for field `%b`" % name)
     path = compile_path(identifier) if is_json else None
     new = Field(identifier, name, kind, path, b"" if is_json else b",")
     if kind == "VECTOR":
         new.vector = parse_vector_options(args)
+    elif kind == "GEOSHAPE":
+        new.is_flat = not args.accept(b"spherical") and args.accept(b"flat")
     while _take_field_option(new, args):
         pass
     if new.flags >= {b"NOINDEX", b"INDEXMISSING"}:

@@ -49,14 +49,19 @@ class HashSource:
 
 
 class JsonSource:
-    """A JSON document, which is parsed only if a part of it is needed."""
+    """A JSON document, which is parsed only if a part of it is needed.
 
-    __slots__ = ("_document", "_schema", "_tree")
+    If ``lists_matches`` is set, values are loaded as dialect 3 returns them: as a JSON array of all
+    matches of their path.
+    """
+
+    __slots__ = ("_document", "_schema", "_tree", "lists_matches")
 
     def __init__(self, schema: Schema, document: Any) -> None:
         self._schema = schema
         self._document = document
         self._tree: Any = None
+        self.lists_matches = False
 
     def _parse(self) -> Any:
         if self._tree is None:
@@ -79,8 +84,10 @@ class JsonSource:
         Strings are returned without quotes, booleans as 1 or 0, and other values as JSON.
         """
         if name == ROOT:
-            return to_text(self._document)
+            return self._load_root()
         values = self._find(name)
+        if self.lists_matches and values and not self._is_sort_key(name, values):
+            return None if values[0] == [] else serialize(values)
         if not values or values[0] is None:
             return None
         value = values[0]
@@ -89,6 +96,16 @@ class JsonSource:
         if isinstance(value, bool):
             return b"%d" % value
         return serialize(value).removesuffix(b".0")
+
+    def _load_root(self) -> bytes:
+        text = to_text(self._document)
+        return b"[%b]" % text if self.lists_matches else text
+
+    def _is_sort_key(self, name: bytes, values: list[Any]) -> bool:
+        """Return whether a SORTABLE field has one scalar, which Redis returns as it is."""
+        field = self._schema.fields.get(name)
+        is_scalar = len(values) == 1 and type(values[0]) is not list
+        return is_scalar and field is not None and field.is_sortable
 
     def is_number(self, name: bytes) -> bool:
         """Return whether the value that :meth:`load` has found is a JSON number."""
@@ -108,7 +125,7 @@ class JsonSource:
 
     def load_all(self) -> dict[bytes, bytes]:
         """Return the text of the document, under the name ``$``."""
-        return {ROOT: to_text(self._document)}
+        return {ROOT: self._load_root()}
 
 
 Source: TypeAlias = HashSource | JsonSource

@@ -1,4 +1,4 @@
-"""Parses the conditions on single fields: tags, ranges, circles and vectors."""
+"""Parses the conditions on single fields: tags, ranges, circles, shapes and vectors."""
 
 # Compiled by mypyc.
 from __future__ import annotations
@@ -8,6 +8,7 @@ from typing import Final
 
 from sentrio.node.module_api import ReplyError, parse_integer
 from sentrio.node.modules.search.fields.geo import MAX_LONGITUDE, METERS_PER_UNIT
+from sentrio.node.modules.search.fields.geometry import RELATIONS
 from sentrio.node.modules.search.query.attributes import set_attribute
 from sentrio.node.modules.search.query.lexer import Tokens, parse_bound
 from sentrio.node.modules.search.query.nodes import (
@@ -17,6 +18,7 @@ from sentrio.node.modules.search.query.nodes import (
     Nothing,
     Pattern,
     Range,
+    ShapeMatch,
     Tags,
     Union,
     VectorRange,
@@ -51,7 +53,7 @@ def take_pattern(tokens: Tokens) -> Pattern:
     """Parse a pattern for words or tags: ``a*``, ``*a``, ``*a*`` or ``w'a?b*'``."""
     if tokens.kind == "wildcard":
         text = tokens.take("wildcard")[2:-1]
-        return Pattern("WILDCARD", tokens.resolve(text) if text.startswith(b"$") else text)
+        return Pattern("WILDCARD", tokens.substitute(text) if text.startswith(b"$") else text)
     text = tokens.take("affix")
     if not text.startswith(b"*"):
         return Pattern("PREFIX", tokens.resolve(text[:-1]))
@@ -86,7 +88,7 @@ def _take_tag(tokens: Tokens, field: Field) -> bytes | Pattern:
 
 
 def take_brackets(tokens: Tokens, field: Field) -> Node:
-    """Parse the numeric, geo or vector range in brackets that follows ``@field:``."""
+    """Parse the numeric, geo, shape or vector condition in brackets that follows ``@field:``."""
     tokens.take("[")
     node: Node
     if field.type == "NUMERIC":
@@ -97,6 +99,8 @@ def take_brackets(tokens: Tokens, field: Field) -> Node:
     elif field.type == "GEO":
         numbers = [tokens.take_bound()[0] for _ in range(3)]
         node = _make_circle(field, numbers, tokens.take_value())
+    elif field.type == "GEOSHAPE":
+        node = _take_shape(tokens, field)
     elif tokens.accept_keyword(b"vector_range"):
         node = _take_vector_range(tokens, field)
     else:
@@ -130,6 +134,13 @@ def _make_circle(field: Field, numbers: list[float], unit: bytes) -> Circle:
     if radius <= 0:
         raise ReplyError("Invalid GeoFilter radius")
     return Circle(field.name, (longitude, latitude), radius, unit.lower())
+
+
+def _take_shape(tokens: Tokens, field: Field) -> ShapeMatch:
+    relation = tokens.take("word").upper()
+    if tokens.dialect == 1 or relation not in RELATIONS:
+        raise tokens.fail(back=1)
+    return ShapeMatch(field.name, relation, tokens.substitute(tokens.take("parameter")))
 
 
 def _take_vector_range(tokens: Tokens, field: Field) -> VectorRange:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from sentrio.node.modules.search.fields.geometry import RELATIONS
 from sentrio.node.modules.search.query.nodes import (
     Circle,
     Combination,
@@ -18,6 +19,7 @@ from sentrio.node.modules.search.query.nodes import (
     Query,
     Range,
     Scope,
+    ShapeMatch,
     Similarity,
     Tags,
     TextMatch,
@@ -95,6 +97,8 @@ def _describe_condition(node: Node) -> bytes:
         return b"NUMERIC {%f %b @%b %b %f}" % (node.low, left, node.field, right, node.high)
     if isinstance(node, Circle):
         return b"GEO %b:{%f,%f --> %f %b}" % (node.field, *node.center, node.radius, node.unit)
+    if isinstance(node, ShapeMatch):
+        return b"GEOSHAPE{%d %b}" % (RELATIONS.index(node.relation) + 1, node.text)
     if isinstance(node, VectorRange):
         goal = b"Vectors that are within %g distance radius from" % node.radius
         return b"VECTOR " + _describe_vectors(goal, node)

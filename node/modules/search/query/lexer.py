@@ -170,9 +170,16 @@ class Tokens:
         return unescape(self.take("word"))
 
     def resolve(self, text: bytes) -> bytes:
-        """Return the value of a word, a quoted string or a parameter. Raises ReplyError."""
-        if not text.startswith(b"$"):
-            return unescape(text[1:-1] if text.startswith((b'"', b"'")) else text)
+        """Return the unescaped value of a word, a quoted string or a parameter.
+
+        Raises ReplyError.
+        """
+        if text.startswith(b"$"):
+            return unescape(self.substitute(text))
+        return unescape(text[1:-1] if text.startswith((b'"', b"'")) else text)
+
+    def substitute(self, text: bytes) -> bytes:
+        """Return the value of the parameter ``$name`` as it was sent. Raises ReplyError."""
         if self.dialect == 1:
             raise self.fail(back=1)
         value = self.used[text[1:]] = get_parameter(self._params, text[1:])
@@ -191,7 +198,7 @@ class Tokens:
             return bound[0], is_exclusive
         sign = -1 if self.accept("-") else 1
         name = self.take("parameter")
-        value = self.resolve(name)
+        value = self.substitute(name)
         bound = parse_bound(value)
         if bound is None:
             raise ReplyError(b"Invalid numeric value (%b) for parameter `%b`" % (value, name[1:]))

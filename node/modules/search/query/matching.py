@@ -26,6 +26,7 @@ from sentrio.node.modules.search.query.nodes import (
     Optional,
     Query,
     Range,
+    ShapeMatch,
     Tags,
     TextMatch,
     Union,
@@ -151,6 +152,8 @@ class Matches:
         if isinstance(node, Circle):
             meters = node.radius * METERS_PER_UNIT[node.unit]
             return index.points[node.field].find(node.center, meters, within, budget)
+        if isinstance(node, ShapeMatch):
+            return index.shapes[node.field].find(node.relation, node.text, within, budget)
         if isinstance(node, VectorRange):
             return self._match_vectors(node, within)
         return index.missing[node.field] & within if isinstance(node, Missing) else BitMap()

@@ -86,6 +86,15 @@ class Circle(Node):
         self.unit = unit
 
 
+class ShapeMatch(Node):
+    """A condition on a GEOSHAPE field: ``@field:[WITHIN $shape]``. ``text`` is the shape's WKT."""
+
+    def __init__(self, field: bytes, relation: bytes, text: bytes) -> None:
+        self.field = field
+        self.relation = relation
+        self.text = text
+
+
 class Missing(Node):
     """The condition that a document lacks a field: ``ismissing(@field)``."""
 

@@ -78,8 +78,6 @@ def _take_dialect(args: Arguments) -> int:
     dialect = parse_integer(args.take(b"Need an argument for DIALECT"))
     if dialect is None or not 1 <= dialect <= 4:
         raise ReplyError("DIALECT requires a non negative integer >=1 and <= 4")
-    if dialect > 2:
-        raise refuse(b"DIALECT %d" % dialect)
     return dialect
 
 

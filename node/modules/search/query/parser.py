@@ -14,7 +14,7 @@ from typing import Final
 from sentrio.node.module_api import ReplyError
 from sentrio.node.modules.search.query import conditions
 from sentrio.node.modules.search.query.attributes import take_attributes
-from sentrio.node.modules.search.query.lexer import MAX_TOKENS, Tokens
+from sentrio.node.modules.search.query.lexer import MAX_TOKENS, Tokens, parse_bound
 from sentrio.node.modules.search.query.nodes import (
     Combination,
     Everything,
@@ -73,9 +73,10 @@ class QueryParser:
     def __init__(self, schema: Schema, text: bytes, options: QueryOptions) -> None:
         self._schema = schema
         self._options = options
-        self._tokens = Tokens(text, options.dialect, options.params)
-        self._left_powers = _LEFT_POWERS[options.dialect]
-        self._right_powers = _RIGHT_POWERS[options.dialect]
+        dialect = min(options.dialect, 2)  # the later dialects change only the replies
+        self._tokens = Tokens(text, dialect, options.params)
+        self._left_powers = _LEFT_POWERS[dialect]
+        self._right_powers = _RIGHT_POWERS[dialect]
         self._scope: Scope = options.fields
         self._is_in_field = False
         self._depth = 0
@@ -257,7 +258,12 @@ class QueryParser:
             pattern = self._take_fuzzy() if tokens.kind == "%" else conditions.take_pattern(tokens)
             pattern.text = fold_case(pattern.text)
             return TextMatch(self._scope, pattern)
-        node = self._make_word(tokens.take_value())
+        is_parameter, text = tokens.kind == "parameter", tokens.take_value()
+        node = self._make_word(text)
+        if node is None and is_parameter:
+            return TextMatch(self._scope, fold_case(text))  # Redis drops only literal stop words
+        if tokens.dialect > 1 and isinstance(node, TextMatch) and parse_bound(text) is not None:
+            node.stem = None  # numbers have no stems
         while tokens.dialect == 1 and tokens.kind == "word":
             node = self._intersect(node, self._make_word(tokens.take_value()))
         return node

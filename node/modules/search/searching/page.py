@@ -19,6 +19,7 @@ from sentrio.node.modules.search.searching.ranking import (
     sort_rows,
 )
 from sentrio.node.modules.search.searching.request import SearchRequest
+from sentrio.node.modules.search.source import JsonSource
 
 FIELD_NS: Final = 2000
 HITS_PER_CHECK: Final = 64
@@ -106,9 +107,13 @@ def _add_fields(matches: Matches, request: SearchRequest, hits: list[Hit]) -> No
         return
     for hit in hits:
         source = matches.index.read(hit.doc)
+        if request.options.dialect >= 3 and isinstance(source, JsonSource):
+            source.lists_matches = True
         for name, origin in fields:
             if (value := source.load(origin)) is not None:
                 hit.content[name] = value
+            elif origin == b"__key":
+                hit.content[name] = hit.key
         if is_whole:
             first = hit.content
             hit.content = {**first, **source.load_all(), **first} if first else source.load_all()

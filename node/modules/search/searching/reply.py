@@ -10,6 +10,8 @@ from sentrio.node.modules.search.searching.request import SearchRequest
 
 def format_page(page: Page, request: SearchRequest, protocol: int) -> Reply:
     """Return a map for RESP3, and for RESP2 a flat array that begins with the total."""
+    if not request.reports_total:
+        page = Page(len(page.hits), page.hits)
     return _format_map(page, request) if protocol == 3 else _format_array(page, request)
 
 

@@ -21,7 +21,7 @@ _FLAGS: Final = {
 }
 _FILTER_ARITIES: Final = {b"filter": 3, b"geofilter": 5}
 _UNSUPPORTED: Final = (
-    b"summarize highlight expander explainscore payload format withcursor withoutcount".split()
+    b"summarize highlight expander explainscore payload format withcursor".split()
 )
 
 
@@ -42,6 +42,12 @@ class SearchRequest(Struct):
     with_payloads: bool = False
     with_sort_keys: bool = False
     statistics: Statistics | None = None
+    with_count: bool | None = None  # WITHCOUNT, WITHOUTCOUNT, or None to let the dialect decide
+
+    @property
+    def reports_total(self) -> bool:
+        """Whether the reply counts all matches, and not only those that it lists."""
+        return self.options.dialect < 4 if self.with_count is None else self.with_count
 
     def list_fields(self, index: Index) -> set[bytes]:
         """Return the names of the indexed fields that the search reads. Raises ReplyError."""
@@ -66,7 +72,9 @@ def parse_request(ctx: Context, index: bytes, text: bytes, args: Arguments) -> S
             arity = _FILTER_ARITIES[keyword]
             words = args.take_many(arity, b"%b requires %d arguments" % (keyword.upper(), arity))
             request.options.filters += (tuple(words),)
-        elif not take_option(request.options, keyword, args) and keyword != b"withcount":
+        elif keyword in (b"withcount", b"withoutcount"):
+            request.with_count = keyword == b"withcount"
+        elif not take_option(request.options, keyword, args):
             raise _reject_option(args)
     return request
 

@@ -209,7 +209,7 @@ def test_explain(server: LocalServer) -> None:
         ("*=>[KNN 1 @v $v AS cost]", "", "already exists"),
         ("*", "SORTBY none", "not loaded nor in schema"),
         ("*", "HIGHLIGHT", "HIGHLIGHT is not supported"),
-        ("*", "DIALECT 3", "DIALECT 3 is not supported"),
+        ("*", "DIALECT 5", ">=1 and <= 4"),
         pytest.param("(" * 5000, "", "stack overflow", id="deep"),
         pytest.param("a|" * 20_000, "", "too long", id="long"),
     ],

@@ -1,0 +1,138 @@
+"""Details on which clients depend: error texts, ACL categories, parameters and dialects."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from tests.support.clients.wire import OK, render
+from tests.support.engine.inprocess import LocalClient, LocalServer
+
+DOCUMENT = '{"name":"Oak","price":7,"sizes":[3,1],"parts":[{"id":"a"},{"id":"b"}],"none":[]}'
+SCHEMA = (
+    "$.name AS name TEXT $.price AS price NUMERIC SORTABLE $.sizes AS sizes NUMERIC SORTABLE "
+    "$.parts[*].id AS parts TAG"
+)
+
+
+@pytest.fixture
+def client() -> Iterator[LocalClient]:
+    with LocalServer("--slow-read-threshold", "-1") as server:
+        client = server.connect()
+        assert run(client, "FT.CREATE i INDEXALL enable SCHEMA t TEXT g TAG") == OK
+        assert run(client, f"FT.CREATE j ON JSON SCHEMA {SCHEMA}") == OK
+        client("HSET", "h", "t", r"oak\ table", "g", r"a-b,c\d")
+        client("JSON.SET", "d", "$", DOCUMENT)
+        yield client
+        assert server.engine.statistics.unexpected == 0
+
+
+def run(client: LocalClient, line: str) -> Any:
+    return client(*shlex.split(line))
+
+
+@pytest.mark.parametrize(
+    ("line", "text"),
+    [
+        ("FT.DROPINDEX x", "Unknown Index name"),
+        ("FT.INFO x", "Unknown index name"),
+        ("FT.ALTER x SCHEMA ADD a TAG", "Unknown index name"),
+        ("FT.SEARCH x *", "x: no such index"),
+        ("FT.AGGREGATE x *", "x: no such index"),
+    ],
+)
+def test_a_missing_index_is_reported_as_by_redis_stack(
+    client: LocalClient, line: str, text: str
+) -> None:
+    assert render(run(client, line)) == f"-{text}"
+
+
+@pytest.mark.parametrize(
+    ("command", "categories"),
+    [
+        ("ft._list", "@admin @slow @search"),
+        ("ft.info", "@search"),
+        ("ft.create", "@search"),
+        ("ft.search", "@read @search"),
+        ("ft.dropindex", "@write @slow @dangerous @search"),
+        ("json.get", "@read @json"),
+        ("json.set", "@write @json"),
+    ],
+)
+def test_acl_categories(client: LocalClient, command: str, categories: str) -> None:
+    listed = client("COMMAND", "INFO", command)[0][6]
+    assert [each.text.decode() for each in listed] == categories.split()
+
+
+def test_listing_indexes_needs_no_cluster_secret() -> None:
+    with LocalServer("--protected-control", "yes", "--cluster-secret", "s" * 32) as server:
+        assert server.connect()("FT._LIST") == []
+
+
+@pytest.mark.parametrize(
+    ("query", "value", "total"),
+    [
+        ("@t:($p)", r"oak\ table", 1),
+        ("@t:($p*)", r"oak\ t", 1),
+        ("%$p%", r"oak\ tablet", 1),
+        ("@g:{$p}", r"a\-b", 1),
+        ("@g:{$p}", r"c\d", 1),
+        ("@g:{w'$p'}", "a*", 1),
+        ("@g:{w'$p'}", r"a\*", 0),
+        (r"@g:{c\d} $p", "the", 0),
+    ],
+)
+def test_parameters(client: LocalClient, query: str, value: str, total: int) -> None:
+    assert client("FT.SEARCH", "i", query, "PARAMS", 2, "p", value, "DIALECT", 2)[0] == total
+
+
+def test_numbers_have_no_stems(client: LocalClient) -> None:
+    assert run(client, "FT.EXPLAIN i 705 DIALECT 2") == b"705\n"
+
+
+def test_the_key_can_be_returned(client: LocalClient) -> None:
+    assert run(client, "FT.SEARCH i * RETURN 1 __key") == [1, b"h", [b"__key", b"h"]]
+    assert run(client, "FT.SEARCH j * RETURN 3 __key AS id DIALECT 3") == [1, b"d", [b"id", b"d"]]
+
+
+def test_indexall_is_reported(client: LocalClient) -> None:
+    assert [run(client, f"FT.INFO {name}")[5][-1] for name in "ij"] == [b"true", b"false"]
+
+
+def test_deleting_a_document(client: LocalClient) -> None:
+    assert [run(client, "FT.DEL i h"), run(client, "FT.DEL i h DD")] == [1, 0]
+    assert run(client, "FT.SEARCH i *") == [0]
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("name", '["Oak"]'),
+        ("parts", '["a","b"]'),
+        ("price", "7"),
+        ("$.price", "[7]"),
+        ("sizes", "[[3,1]]"),
+        ("$", f"[{DOCUMENT}]"),
+        ("$.none", None),
+        ("$.missing", None),
+    ],
+)
+def test_dialect_3_returns_all_matches(client: LocalClient, name: str, value: str | None) -> None:
+    fields = [] if value is None else [name.encode(), value.encode()]
+    assert run(client, f"FT.SEARCH j oak RETURN 1 {name} DIALECT 3") == [1, b"d", fields]
+
+
+def test_dialect_3_wraps_documents_but_not_hashes(client: LocalClient) -> None:
+    assert run(client, "FT.SEARCH j * DIALECT 3")[2] == [b"$", f"[{DOCUMENT}]".encode()]
+    assert run(client, "FT.SEARCH i * DIALECT 3") == run(client, "FT.SEARCH i *")
+
+
+@pytest.mark.parametrize(
+    ("options", "total"), [("DIALECT 4", 1), ("WITHOUTCOUNT", 1), ("DIALECT 4 WITHCOUNT", 2)]
+)
+def test_dialect_4_counts_only_the_page(client: LocalClient, options: str, total: int) -> None:
+    run(client, "HSET other t x")
+    assert run(client, f"FT.SEARCH i * LIMIT 0 1 {options}")[0] == total
