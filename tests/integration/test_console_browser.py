@@ -178,6 +178,7 @@ def test_every_page_is_accessible(page: Page, deployment: Deployment, axe: str) 
         "/keys?pattern=a-*": "a-rather-long-name",
         f"/keys/value?name={'a-rather-long-name' * 5}": "valuevalue",
         "/keys/analysis": "Biggest keys",
+        "/keys/indexes": "No indexes",
         server: "Last command",
         f"{server}?tab=slow-log": "Slow log",
         f"{server}?tab=configuration": "maxmemory-policy",

@@ -19,12 +19,20 @@ ALL_NAMES: Final[tuple[Word, ...]] = ("NOCONTENT", "LIMIT", 0, 10_000, "TIMEOUT"
 def make_definition(name: bytes, kind: bytes) -> list[Word]:
     """Return the request that creates an index of the documents of one kind."""
     prefixes = [tag + kind for tag in TAGS]
-    field = ("$.price" if kind == b"JSON" else "price", "AS", "price", "NUMERIC")
-    return ["FT.CREATE", name, "ON", kind, "PREFIX", len(prefixes), *prefixes, "SCHEMA", *field]
+    root = "$." if kind == b"JSON" else ""
+    fields = f"{root}price AS price NUMERIC {root}place AS place GEOSHAPE FLAT".split()
+    return ["FT.CREATE", name, "ON", kind, "PREFIX", len(prefixes), *prefixes, "SCHEMA", *fields]
 
 
 def make_query(index: bytes, min_price: int) -> list[Word]:
-    """Return the request for the documents that cost at least so much."""
+    """Return the request for the documents that cost at least so much.
+
+    A document's place is a point at the height of its price. Odd prices are queried by place.
+    """
+    if min_price % 2:
+        low = min_price - 0.5
+        area = ("PARAMS", 2, "area", f"POLYGON((-1 {low}, 1 {low}, 0 99, -1 {low}))", "DIALECT", 3)
+        return ["FT.SEARCH", index, "@place:[WITHIN $area]", *area, *ALL_NAMES]
     return ["FT.SEARCH", index, f"@price:[{min_price} +inf]", *ALL_NAMES]
 
 
@@ -61,11 +69,12 @@ class SearchClient(Client):
         self._serial += 1
         new = b"%b%b:%b:%d" % (tag, kind, self.name.encode(), self._serial)
         key = self._draw.choice([new, *(k for k in self._prices if k.startswith(tag + kind))])
-        request: tuple[Word, ...] = ("HSET", key, "price", price)
+        place = f"POINT(0 {price})"
+        request: tuple[Word, ...] = ("HSET", key, "price", price, "place", place)
         if price < 0:
             request = ("DEL", key)
         elif kind == b"JSON":
-            request = ("JSON.SET", key, "$", f'{{"price":{price}}}')
+            request = ("JSON.SET", key, "$", f'{{"price":{price},"place":"{place}"}}')
         old = self._prices.pop(key, -1)
         (reply,) = await self._exchange(link, tag, [request])
         if not isinstance(reply, ErrorReply):

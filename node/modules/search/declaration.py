@@ -136,6 +136,21 @@ def delete_document(ctx: Context, index: bytes, key: Key, *, dd: bool = False) -
     return int(ctx.delete(key, b"del"))
 
 
+@module.command("ft.mget", categories="read", complexity="O(N) for N documents")
+async def get_documents(ctx: Context, index: bytes, documents: list[bytes]) -> Reply:
+    """Returns the hashes with these keys, if they are in an index. Deprecated."""
+    from sentrio.node.modules.search.documents import get_documents
+
+    return await get_documents(ctx, index, documents)
+
+
+@module.shard_function(unchanged_since=1)
+async def read_documents(ctx: Context, request: bytes) -> bytes:
+    from sentrio.node.modules.search import documents
+
+    return await documents.read_documents(ctx, request)
+
+
 @module.shard_function(write=True, unchanged_since=1)
 def delete_documents(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search import administration
@@ -259,7 +274,8 @@ def set_option(ctx: Context, option: bytes, value: bytes) -> Reply:
     "[WITHSORTKEYS] [FILTER field min max] [GEOFILTER field longitude latitude radius unit] "
     "[INKEYS count name [name ...]] [INFIELDS count field [field ...]] "
     "[RETURN count identifier [identifier ...]] [SLOP slop:integer] [TIMEOUT milliseconds] "
-    "[INORDER] [LANGUAGE language] [SCORER scorer] [SORTBY field [ASC | DESC]] "
+    "[INORDER] [LANGUAGE language] [SCORER scorer] [PAYLOAD payload] "
+    "[SORTBY field [ASC | DESC]] [WITHCOUNT | WITHOUTCOUNT] "
     "[LIMIT offset count] [PARAMS count name value [name value ...]] [DIALECT dialect:integer]",
 )
 async def search(ctx: Context, index: bytes, query: bytes, args: Arguments) -> Reply:

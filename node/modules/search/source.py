@@ -13,6 +13,10 @@ from sentrio.node.modules.json.text import serialize
 from sentrio.node.modules.search.schema import Field, Schema
 
 ROOT: Final = b"$"
+# Prefixes that make `JsonSource.load` return the two values that a path has in dialect 3: a JSON
+# array of all matches, and the first match or, if that is an array, its first element.
+ALL_MATCHES: Final = b"\0all "
+FIRST_MATCH: Final = b"\0first "
 
 
 class HashSource:
@@ -49,19 +53,14 @@ class HashSource:
 
 
 class JsonSource:
-    """A JSON document, which is parsed only if a part of it is needed.
+    """A JSON document, which is parsed only if a part of it is needed."""
 
-    If ``lists_matches`` is set, values are loaded as dialect 3 returns them: as a JSON array of all
-    matches of their path.
-    """
-
-    __slots__ = ("_document", "_schema", "_tree", "lists_matches")
+    __slots__ = ("_document", "_schema", "_tree")
 
     def __init__(self, schema: Schema, document: Any) -> None:
         self._schema = schema
         self._document = document
         self._tree: Any = None
-        self.lists_matches = False
 
     def _parse(self) -> Any:
         if self._tree is None:
@@ -81,13 +80,14 @@ class JsonSource:
     def load(self, name: bytes) -> bytes | None:
         """Return the first value of a field or a JSONPath, or None.
 
-        Strings are returned without quotes, booleans as 1 or 0, and other values as JSON.
+        Strings are returned without quotes, booleans as 1 or 0, and other values as JSON. The name
+        may have the prefix ALL_MATCHES or FIRST_MATCH.
         """
         if name == ROOT:
-            return self._load_root()
+            return to_text(self._document)
+        if name.startswith(ALL_MATCHES):
+            return self._load_matches(name.removeprefix(ALL_MATCHES))
         values = self._find(name)
-        if self.lists_matches and values and not self._is_sort_key(name, values):
-            return None if values[0] == [] else serialize(values)
         if not values or values[0] is None:
             return None
         value = values[0]
@@ -97,21 +97,30 @@ class JsonSource:
             return b"%d" % value
         return serialize(value).removesuffix(b".0")
 
-    def _load_root(self) -> bytes:
-        text = to_text(self._document)
-        return b"[%b]" % text if self.lists_matches else text
-
-    def _is_sort_key(self, name: bytes, values: list[Any]) -> bool:
-        """Return whether a SORTABLE field has one scalar, which Redis returns as it is."""
-        field = self._schema.fields.get(name)
+    def _load_matches(self, name: bytes) -> bytes | None:
+        if name == ROOT:
+            return b"[%b]" % to_text(self._document)
+        values, field = self._match(name), self._schema.fields.get(name)
+        if not values or values[0] == []:
+            return None
         is_scalar = len(values) == 1 and type(values[0]) is not list
-        return is_scalar and field is not None and field.is_sortable
+        if is_scalar and field is not None and field.is_sortable:
+            return self.load(name)  # Redis returns the value by which it sorts
+        return serialize(values)
 
     def is_number(self, name: bytes) -> bool:
         """Return whether the value that :meth:`load` has found is a JSON number."""
-        return name != ROOT and type(self._find(name)[0]) in (int, float)
+        if name == ROOT or name.startswith(ALL_MATCHES):
+            return False
+        return type(self._find(name)[0]) in (int, float)
 
     def _find(self, name: bytes) -> list[Any]:
+        values = self._match(name.removeprefix(FIRST_MATCH))
+        if values and type(values[0]) is list and name.startswith(FIRST_MATCH):
+            return values[0][:1]
+        return values
+
+    def _match(self, name: bytes) -> list[Any]:
         field = self._schema.fields.get(name)
         if field is not None and field.path is not None:
             return field.path.find_values(self._parse())
@@ -125,7 +134,7 @@ class JsonSource:
 
     def load_all(self) -> dict[bytes, bytes]:
         """Return the text of the document, under the name ``$``."""
-        return {ROOT: self._load_root()}
+        return {ROOT: to_text(self._document)}
 
 
 Source: TypeAlias = HashSource | JsonSource

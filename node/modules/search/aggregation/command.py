@@ -19,6 +19,7 @@ from sentrio.node.modules.search.aggregation.cursors import (
     take_cursor_options,
 )
 from sentrio.node.modules.search.aggregation.loader import SCORE
+from sentrio.node.modules.search.aggregation.multivalue import carry_matches
 from sentrio.node.modules.search.aggregation.plan import Plan
 from sentrio.node.modules.search.aggregation.rows import Result, collect, decode_row, format_result
 from sentrio.node.modules.search.aggregation.steps import (
@@ -58,6 +59,7 @@ async def aggregate(ctx: Context, name: bytes, text: bytes, args: Arguments) -> 
     """Execute FT.AGGREGATE."""
     index = find_index(ctx, name)
     request = _take_request(AggregateRequest(index.name, text, make_options(ctx)), args)
+    request.clauses = carry_matches(request.clauses, index.schema, request.options)
     if ctx.is_sharded:
         result = await _aggregate_cluster(ctx, index, request)
     else:

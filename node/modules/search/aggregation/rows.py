@@ -8,6 +8,7 @@ from typing import Any, Final, TypeAlias
 from msgspec import Struct, msgpack
 
 from sentrio.node.module_api import Context, Reply, ReplyError
+from sentrio.node.modules.search.aggregation.multivalue import show_matches
 from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.expressions.values import Value, format_number
 
@@ -65,7 +66,8 @@ async def format_rows(ctx: Context, rows: list[bytes]) -> list[dict[bytes, objec
     """Return encoded rows as maps in which numbers are strings."""
     formatted = []
     for row in rows:
-        formatted.append({name: _format(value) for name, value in msgpack.decode(row).items()})
+        values = {name: _format(value) for name, value in msgpack.decode(row).items()}
+        formatted.append(show_matches(values))
         await ctx.checkpoint()
     return formatted
 

@@ -11,7 +11,7 @@ from sentrio.node.modules.search.declaration import DEFAULT_DIALECT, TIMEOUT
 from sentrio.node.modules.search.errors import refuse, take_integer, take_list, take_value
 from sentrio.node.modules.search.schema import take_language
 
-SCORERS: Final = b"BM25STD BM25STD.TANH BM25 TFIDF TFIDF.DOCNORM DISMAX DOCSCORE".split()
+SCORERS: Final = b"BM25STD BM25STD.TANH BM25 TFIDF TFIDF.DOCNORM DISMAX DOCSCORE HAMMING".split()
 
 
 class QueryOptions(Struct):
@@ -22,6 +22,7 @@ class QueryOptions(Struct):
     params: dict[bytes, bytes] = field(default_factory=dict)
     scorer: bytes = b"BM25STD"
     scores_tags: bool = True
+    payload: bytes = b""  # what the scorer HAMMING compares with the documents' payloads
     verbatim: bool = False
     keeps_stopwords: bool = False
     language: bytes = b""  # empty for the language of the index
@@ -48,6 +49,8 @@ def take_option(options: QueryOptions, keyword: bytes, args: Arguments) -> bool:
             options.timeout_ms = take_integer(args, keyword)
         case b"scorer":
             options.scorer = _take_scorer(args)
+        case b"payload":
+            options.payload = take_value(args, keyword)
         case b"inkeys":
             options.keys = take_list(args, keyword)
         case _:
@@ -95,7 +98,7 @@ def _take_params(params: dict[bytes, bytes], args: Arguments) -> None:
 
 def _take_scorer(args: Arguments) -> bytes:
     scorer = take_value(args, b"scorer")
-    if scorer in (b"HAMMING", b"BM25STD.NORM"):
+    if scorer == b"BM25STD.NORM":
         raise refuse(b"SCORER " + scorer)
     if scorer not in SCORERS:
         raise ReplyError(b"No such scorer %b" % scorer)

@@ -262,8 +262,8 @@ class QueryParser:
         node = self._make_word(text)
         if node is None and is_parameter:
             return TextMatch(self._scope, fold_case(text))  # Redis drops only literal stop words
-        if tokens.dialect > 1 and isinstance(node, TextMatch) and parse_bound(text) is not None:
-            node.stem = None  # numbers have no stems
+        if node is not None and tokens.dialect > 1 and parse_bound(text) is not None:
+            return TextMatch(self._scope, fold_case(text))  # a number is not expanded
         while tokens.dialect == 1 and tokens.kind == "word":
             node = self._intersect(node, self._make_word(tokens.take_value()))
         return node

@@ -12,6 +12,7 @@ from pyroaring import BitMap
 
 from sentrio.node.modules.search.fields.columns import Floats, Ids, to_ids
 from sentrio.node.modules.search.index import Index
+from sentrio.node.modules.search.query.hamming import compare_payloads
 from sentrio.node.modules.search.query.matching import Matches
 from sentrio.node.modules.search.query.nodes import (
     Combination,
@@ -58,6 +59,8 @@ def compute_scores(matches: Matches, statistics: Statistics | None) -> Floats:
 
     If ``statistics`` is None, they are computed from this server's documents.
     """
+    if matches.options.scorer == b"HAMMING":
+        return compare_payloads(matches)
     index = matches.index
     scorer = _Scorer(matches, statistics or measure(index, index.docs, matches.terms))
     with np.errstate(all="ignore"):  # nested weights can overflow

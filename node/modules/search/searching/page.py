@@ -19,7 +19,7 @@ from sentrio.node.modules.search.searching.ranking import (
     sort_rows,
 )
 from sentrio.node.modules.search.searching.request import SearchRequest
-from sentrio.node.modules.search.source import JsonSource
+from sentrio.node.modules.search.source import ALL_MATCHES, ROOT
 
 FIELD_NS: Final = 2000
 HITS_PER_CHECK: Final = 64
@@ -105,12 +105,14 @@ def _add_fields(matches: Matches, request: SearchRequest, hits: list[Hit]) -> No
     is_whole = not request.returned
     if not (is_whole or fields):
         return
+    lists_matches = request.options.dialect >= 3 and matches.index.schema.is_json
+    prefix = ALL_MATCHES if lists_matches else b""
+    if is_whole and lists_matches:
+        fields, is_whole = [*fields, (ROOT, ROOT)], False
     for hit in hits:
         source = matches.index.read(hit.doc)
-        if request.options.dialect >= 3 and isinstance(source, JsonSource):
-            source.lists_matches = True
         for name, origin in fields:
-            if (value := source.load(origin)) is not None:
+            if (value := source.load(prefix + origin)) is not None:
                 hit.content[name] = value
             elif origin == b"__key":
                 hit.content[name] = hit.key

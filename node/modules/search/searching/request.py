@@ -21,7 +21,7 @@ _FLAGS: Final = {
 }
 _FILTER_ARITIES: Final = {b"filter": 3, b"geofilter": 5}
 _UNSUPPORTED: Final = (
-    b"summarize highlight expander explainscore payload format withcursor".split()
+    b"summarize highlight expander explainscore format withcursor".split()
 )
 
 

@@ -102,7 +102,9 @@ def test_indexall_is_reported(client: LocalClient) -> None:
     assert [run(client, f"FT.INFO {name}")[5][-1] for name in "ij"] == [b"true", b"false"]
 
 
-def test_deleting_a_document(client: LocalClient) -> None:
+def test_getting_and_deleting_a_document(client: LocalClient) -> None:
+    assert run(client, "FT.MGET i d h")[1] == client("HGETALL", "h")
+    assert render(run(client, "FT.MGET i d")) == "[$-1]"
     assert [run(client, "FT.DEL i h"), run(client, "FT.DEL i h DD")] == [1, 0]
     assert run(client, "FT.SEARCH i *") == [0]
 
@@ -136,3 +138,29 @@ def test_dialect_3_wraps_documents_but_not_hashes(client: LocalClient) -> None:
 def test_dialect_4_counts_only_the_page(client: LocalClient, options: str, total: int) -> None:
     run(client, "HSET other t x")
     assert run(client, f"FT.SEARCH i * LIMIT 0 1 {options}")[0] == total
+
+
+@pytest.mark.parametrize(
+    ("steps", "row"),
+    [
+        ("LOAD *", f"$ '[{DOCUMENT}]'"),
+        ("LOAD 4 $.sizes AS s __key APPLY @s+1 AS t", "s [[3,1]] __key d t 4"),
+        ("FILTER \"@parts=='a'\" SORTBY 1 @price", """parts '["a","b"]' price 7"""),
+        ("LOAD 1 name APPLY upper(@name) AS name", "name OAK"),
+        (
+            "GROUPBY 1 @name REDUCE SUM 1 @sizes AS sum REDUCE FIRST_VALUE 1 @sizes AS first",
+            """name '["Oak"]' sum 3 first [[3,1]]""",
+        ),
+    ],
+)
+def test_dialect_3_aggregates_the_first_match(client: LocalClient, steps: str, row: str) -> None:
+    expected = [word.encode() for word in shlex.split(row)]
+    assert run(client, f"FT.AGGREGATE j * {steps} DIALECT 3") == [1, expected]
+
+
+def test_hamming_scores(client: LocalClient) -> None:
+    run(client, "FT.CREATE p PREFIX 1 p PAYLOAD_FIELD bits SCHEMA g TAG")
+    for key, bits in (("p1", "ab"), ("p2", "aa"), ("p3", "a")):
+        client("HSET", key, "bits", bits)
+    reply = run(client, "FT.SEARCH p * PAYLOAD aa SCORER HAMMING WITHSCORES NOCONTENT")
+    assert (reply[1::2], list(map(float, reply[2::2]))) == ([b"p2", b"p1", b"p3"], [1, 1 / 3, 0])
