@@ -75,6 +75,16 @@ def cluster(secured: Cluster) -> Cluster:
     return secured
 
 
+def test_scores_are_normalized_by_the_best_of_all_shards(cluster: Cluster) -> None:
+    call = cluster.router.call
+    call("FT.CREATE", "notes", "PREFIX", 1, "note:", "SCORE_FIELD", "rank", "SCHEMA", "t", "TEXT")
+    for number in range(1, 9):
+        call("HSET", f"note:{number}", "t", "word", "rank", number / 16)
+    options = ("SCORER", "BM25STD.NORM", "WITHSCORES", "NOCONTENT", "TIMEOUT", 0)
+    scores = call("FT.SEARCH", "notes", "word", *options)[2::2]
+    assert list(map(float, scores)) == pytest.approx([number / 8 for number in range(8, 0, -1)])
+
+
 def test_every_node_and_the_router_cover_all_shards(cluster: Cluster) -> None:
     wait_for_indexes(cluster, "books")
     count = ("FT.AGGREGATE", *QUERY, "GROUPBY", 0, "REDUCE", "COUNT", 0, "AS", "count")

@@ -299,6 +299,13 @@ async def measure_shard(ctx: Context, request: bytes) -> bytes:
     return await statistics.measure_shard(ctx, request)
 
 
+@module.shard_function(unchanged_since=1)
+async def find_top_score(ctx: Context, request: bytes) -> bytes:
+    from sentrio.node.modules.search.query import normalization
+
+    return await normalization.find_top_score(ctx, request)
+
+
 # Aggregation.
 
 _STEPS_SYNTAX: Final = (

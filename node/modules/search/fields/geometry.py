@@ -19,11 +19,12 @@ Vertices: TypeAlias = NDArray[np.float64]  # one row of x and y for each vertex
 RELATIONS: Final = (b"CONTAINS", b"WITHIN", b"DISJOINT", b"INTERSECTS")  # as FT.EXPLAIN counts them
 # These limits bound the time of validating a polygon, during which no client is served.
 MAX_WKT_BYTES: Final = 1 << 20
-MAX_VERTICES: Final = 32_768
+MAX_VERTICES: Final = 16_384
 MAX_HOLES: Final = 512
 MAX_COORDINATE: Final = 1e100  # products of coordinates must not overflow
 MAX_DEVIATION_DEGREES: Final = 1e-5  # of an edge from its great circle; about 1 m
 MAX_EDGE_DEGREES: Final = 1.0  # of longitude
+MAX_SMALL_DEGREES: Final = 0.03  # no edge of a polygon of this size deviates too much
 FULL_TURN_DEGREES: Final = 360.0
 
 
@@ -88,7 +89,9 @@ def parse_shape(text: bytes, is_flat: bool) -> Shape:
     if shapely.get_num_interior_rings(geometry) > MAX_HOLES:
         raise ValueError(f"the polygon has more than {MAX_HOLES} holes: simplify or split it")
     if len(vertices) > 1:
-        geometry = geometry if is_flat else _draw_polygon(geometry)
+        is_small = np.ptp(vertices, axis=0).max() <= MAX_SMALL_DEGREES
+        if not (is_flat or (is_small and abs(vertices[:, 1]).max() < 90)):
+            geometry = _draw_polygon(geometry)
         if not shapely.is_valid(geometry):
             raise ValueError(f"invalid geometry: {shapely.is_valid_reason(geometry)}")
     return Shape(geometry)

@@ -8,10 +8,12 @@ from msgspec import Struct, field
 
 from sentrio.node.module_api import Arguments, Context, ReplyError, parse_integer
 from sentrio.node.modules.search.declaration import DEFAULT_DIALECT, TIMEOUT
-from sentrio.node.modules.search.errors import refuse, take_integer, take_list, take_value
+from sentrio.node.modules.search.errors import take_integer, take_list, take_value
 from sentrio.node.modules.search.schema import take_language
 
-SCORERS: Final = b"BM25STD BM25STD.TANH BM25 TFIDF TFIDF.DOCNORM DISMAX DOCSCORE HAMMING".split()
+SCORERS: Final = (
+    b"BM25STD BM25STD.NORM BM25STD.TANH BM25 TFIDF TFIDF.DOCNORM DISMAX DOCSCORE HAMMING".split()
+)
 
 
 class QueryOptions(Struct):
@@ -98,8 +100,6 @@ def _take_params(params: dict[bytes, bytes], args: Arguments) -> None:
 
 def _take_scorer(args: Arguments) -> bytes:
     scorer = take_value(args, b"scorer")
-    if scorer == b"BM25STD.NORM":
-        raise refuse(b"SCORER " + scorer)
     if scorer not in SCORERS:
         raise ReplyError(b"No such scorer %b" % scorer)
     return scorer

@@ -86,6 +86,9 @@ class _Scorer:
         if name == b"DISMAX":
             return scores
         scores *= factors
+        if name == b"BM25STD.NORM":
+            top_score = max(self._statistics.top_score, float(scores.max(initial=0)))
+            return scores / (top_score or 1.0)
         if self._is_standard:
             return scores if name == b"BM25STD" else np.tanh(scores / TANH_FACTOR)
         if name != b"BM25":

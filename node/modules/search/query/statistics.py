@@ -27,6 +27,7 @@ class Statistics(Struct):
     length: float  # the total word count of all documents, weighted by field
     # The number of documents that contain each term, keyed by :func:`name_term`.
     frequencies: dict[bytes, int]
+    top_score: float = 0.0  # the highest score on any shard; gathered only for BM25STD.NORM
 
 
 def name_term(node: Node, term: bytes) -> bytes:
@@ -67,7 +68,12 @@ async def gather_statistics(
     for part in parts:
         frequencies.update(part.frequencies)
     doc_count = sum(part.doc_count for part in parts)
-    return Statistics(doc_count, sum(part.length for part in parts), dict(frequencies))
+    totals = Statistics(doc_count, sum(part.length for part in parts), dict(frequencies))
+    if options.scorer == b"BM25STD.NORM":
+        request = msgpack.encode((name, text, options, totals))
+        replies = await ctx.gather(declaration.find_top_score, request)
+        totals.top_score = max(map(msgpack.decode, replies))
+    return totals
 
 
 async def measure_shard(ctx: Context, request: bytes) -> bytes:

@@ -155,6 +155,7 @@ def test_replies(server: LocalServer) -> None:
         # One of 4 documents has the word, with weight 2. Its length is 6, of 23 in all.
         ("BM25STD", log(1 + 3.5 / 1.5) * 2 * 2.2 / (2 + 1.2 * (0.25 + 0.75 * 6 / 5.75))),
         ("BM25", 2 * 2 / (2 + 1.2 * (0.5 + 0.5 * 5.75))),
+        ("BM25STD.NORM", 1),
         ("TFIDF", 2),
         ("TFIDF.DOCNORM", 4 / 6),
         ("DISMAX", 2),

@@ -123,7 +123,7 @@ def test_neighbors_keep_their_common_border(client: LocalClient) -> None:
         ("earth", "POINT(0 91)", "out of range"),
         ("earth", "POLYGON((0 0, 1 1, 0 0))", "Too few points"),
         ("earth", "POLYGON((0 80, 120 80, -120 80, 0 80))", "pole is not supported"),
-        ("earth", f"POLYGON(({'0 40, 170 40, ' * 50}0 40))", "more than 32768 vertices"),
+        ("earth", f"POLYGON(({'0 40, 170 40, ' * 50}0 40))", "more than 16384 vertices"),
     ],
     ids=lambda text: text[:20],
 )
