@@ -28,7 +28,7 @@ MAX_SMALL_DEGREES: Final = 0.03  # no edge of a polygon of this size deviates to
 FULL_TURN_DEGREES: Final = 360.0
 
 
-class Shape:
+class PlanarShape:
     """A valid point or polygon in the plane."""
 
     def __init__(self, geometry: Any) -> None:
@@ -40,9 +40,9 @@ class Shape:
         encoded: bytes = shapely.to_wkb(self._geometry)
         return encoded
 
-    def shift(self, offset: float) -> Shape:
+    def shift(self, offset: float) -> PlanarShape:
         """Return the shape moved to the right by ``offset``."""
-        return Shape(shapely.transform(self._geometry, lambda xy: np.add(xy, (offset, 0))))
+        return PlanarShape(shapely.transform(self._geometry, lambda xy: np.add(xy, (offset, 0))))
 
     def test(self, relation: bytes, encoded: list[bytes]) -> NDArray[np.bool_]:
         """Return whether each encoded shape CONTAINS this one, is WITHIN it, or INTERSECTS it.
@@ -62,7 +62,7 @@ class Shape:
 
 
 @np.errstate(all="ignore")
-def parse_shape(text: bytes, is_flat: bool) -> Shape:
+def parse_shape(text: bytes, is_flat: bool) -> PlanarShape:
     """Parse a POINT or a POLYGON in WKT (well-known text), and close open rings.
 
     Raises ValueError if the text or the shape is invalid, or too large.
@@ -94,7 +94,7 @@ def parse_shape(text: bytes, is_flat: bool) -> Shape:
             geometry = _draw_polygon(geometry)
         if not shapely.is_valid(geometry):
             raise ValueError(f"invalid geometry: {shapely.is_valid_reason(geometry)}")
-    return Shape(geometry)
+    return PlanarShape(geometry)
 
 
 def _check_count(vertices: int) -> None:

@@ -15,7 +15,7 @@ from sentrio.node.module_api import ReplyError
 from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.fields.base import Container, FieldIndex, require_string
 from sentrio.node.modules.search.fields.columns import Column, ObjectColumn, to_bitmap, to_ids
-from sentrio.node.modules.search.fields.geometry import FULL_TURN_DEGREES, Shape, parse_shape
+from sentrio.node.modules.search.fields.geometry import FULL_TURN_DEGREES, PlanarShape, parse_shape
 from sentrio.node.modules.search.fields.numeric import NumericIndex
 from sentrio.node.modules.search.records import Record, RecordReader, require
 
@@ -87,7 +87,7 @@ class ShapeIndex(FieldIndex):
                 found |= self._match(relation, shape.shift(offset), within, budget)
         return found
 
-    def _match(self, relation: bytes, shape: Shape, within: BitMap, budget: Budget) -> BitMap:
+    def _match(self, relation: bytes, shape: PlanarShape, within: BitMap, budget: Budget) -> BitMap:
         for side, (low, high) in zip(self._sides, _list_intervals(relation, shape), strict=True):
             within = side.find(low, high, within, budget)
         ids, found = to_ids(within), BitMap()
@@ -130,7 +130,7 @@ class ShapeIndex(FieldIndex):
             yield
 
 
-def _list_intervals(relation: bytes, shape: Shape) -> list[tuple[float, float]]:
+def _list_intervals(relation: bytes, shape: PlanarShape) -> list[tuple[float, float]]:
     """Return the intervals for the left, bottom, right and top of the boxes that can match."""
     left, bottom, right, top = shape.bounds
     if relation == b"WITHIN":
