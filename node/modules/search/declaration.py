@@ -347,7 +347,9 @@ async def read_cursor(ctx: Context, index: bytes, cursor_id: int, *, count: int 
     return await cursors.read(ctx, index, cursor_id, count)
 
 
-@module.command("ft.cursor del", categories="read", since="1.1.0", complexity="O(N) for N unread rows")
+@module.command(
+    "ft.cursor del", categories="read", since="1.1.0", complexity="O(N) for N unread rows"
+)
 async def delete_cursor(ctx: Context, index: bytes, cursor_id: int) -> Reply:
     """Deletes a cursor."""
     from sentrio.node.modules.search.aggregation import cursors

@@ -20,9 +20,7 @@ _FLAGS: Final = {
     b"withsortkeys": "with_sort_keys",
 }
 _FILTER_ARITIES: Final = {b"filter": 3, b"geofilter": 5}
-_UNSUPPORTED: Final = (
-    b"summarize highlight expander explainscore format withcursor".split()
-)
+_UNSUPPORTED: Final = b"summarize highlight expander explainscore format withcursor".split()
 
 
 class SearchRequest(Struct):
