@@ -79,7 +79,7 @@ def test_scores_are_normalized_by_the_best_of_all_shards(cluster: Cluster) -> No
     call = cluster.router.call
     call("FT.CREATE", "notes", "PREFIX", 1, "note:", "SCORE_FIELD", "rank", "SCHEMA", "t", "TEXT")
     for number in range(1, 9):
-        call("HSET", f"note:{number}", "t", "word", "rank", number / 16)
+        call("HSET", f"note:{number}", "t", "word", "rank", str(number / 16))
     options = ("SCORER", "BM25STD.NORM", "WITHSCORES", "NOCONTENT", "TIMEOUT", 0)
     scores = call("FT.SEARCH", "notes", "word", *options)[2::2]
     assert list(map(float, scores)) == pytest.approx([number / 8 for number in range(8, 0, -1)])

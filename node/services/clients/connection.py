@@ -337,9 +337,9 @@ class Connections(Component):
         cache_key = (protocol, self._mode, role, self._zone)
         greeting = self._greetings.get(cache_key)
         if greeting is None:
-            version = self.engine.config.raw_bytes("redis-version")
+            reported = self.engine.config.raw_bytes("redis-version")
             greeting = self._greetings[cache_key] = _make_greeting(
-                version, protocol, self._mode, role, self._zone, self.engine.modules
+                reported, protocol, self._mode, role, self._zone, self.engine.modules
             )
         return Encoded(b"%b:%d\r\n%b" % (greeting[0], ctx.id, greeting[1]))
 

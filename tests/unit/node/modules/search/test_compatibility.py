@@ -63,7 +63,7 @@ def test_a_missing_index_is_reported_as_by_redis_stack(
     ],
 )
 def test_acl_categories(client: LocalClient, command: str, categories: str) -> None:
-    listed = client("COMMAND", "INFO", command)[0][6]
+    listed = run(client, f"COMMAND INFO '{command}'")[0][6]
     assert [each.text.decode() for each in listed] == categories.split()
 
 
@@ -86,7 +86,8 @@ def test_listing_indexes_needs_no_cluster_secret() -> None:
     ],
 )
 def test_parameters(client: LocalClient, query: str, value: str, total: int) -> None:
-    assert client("FT.SEARCH", "i", query, "PARAMS", 2, "p", value, "DIALECT", 2)[0] == total
+    reply: Any = client("FT.SEARCH", "i", query, "PARAMS", 2, "p", value, "DIALECT", 2)
+    assert reply[0] == total
 
 
 def test_numbers_have_no_stems(client: LocalClient) -> None:

@@ -100,6 +100,7 @@ def test_spherical_edges_are_great_circles(client: LocalClient, center: tuple[in
 def test_the_antimeridian_is_no_border(client: LocalClient) -> None:
     ring = "POLYGON((-170 0, 170 0, 170 20, -170 20, -170 0), (-175 5, -173 5, -173 8, -175 5))"
     client("HSET", "ring", "earth", ring)
+    longitude: float
     for longitude in (180, -180, 175, -171):
         assert find(client, "earth", "CONTAINS", f"POINT({longitude} 6)") == {"ring"}
     for longitude in (0, -173.5):
@@ -141,7 +142,8 @@ def test_syntax(client: LocalClient) -> None:
     assert plan == f"GEOSHAPE{{2 {SQUARE}}}\n".encode()
     for query in ("@flat:[near $s]", "@flat:[within s]"):
         assert "Syntax error" in repr(ask(client, query, SQUARE))
-    assert client("FT.INFO", "i")[7][0][5:] == b"GEOSHAPE coord_system FLAT INDEXMISSING".split()
+    info: Any = client("FT.INFO", "i")
+    assert info[7][0][5:] == b"GEOSHAPE coord_system FLAT INDEXMISSING".split()
 
 
 def test_restored_shapes_are_not_parsed_again(monkeypatch: pytest.MonkeyPatch) -> None:
