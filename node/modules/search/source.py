@@ -13,6 +13,10 @@ from sentrio.node.modules.json.text import serialize
 from sentrio.node.modules.search.schema import Field, Schema
 
 ROOT: Final = b"$"
+# Prefixes that make `JsonSource.load` return the two values that a path has in dialect 3: a JSON
+# array of all matches, and the first match or, if that is an array, its first element.
+ALL_MATCHES: Final = b"\0all "
+FIRST_MATCH: Final = b"\0first "
 
 
 class HashSource:
@@ -76,10 +80,13 @@ class JsonSource:
     def load(self, name: bytes) -> bytes | None:
         """Return the first value of a field or a JSONPath, or None.
 
-        Strings are returned without quotes, booleans as 1 or 0, and other values as JSON.
+        Strings are returned without quotes, booleans as 1 or 0, and other values as JSON. The name
+        may have the prefix ALL_MATCHES or FIRST_MATCH.
         """
         if name == ROOT:
             return to_text(self._document)
+        if name.startswith(ALL_MATCHES):
+            return self._load_matches(name.removeprefix(ALL_MATCHES))
         values = self._find(name)
         if not values or values[0] is None:
             return None
@@ -90,11 +97,30 @@ class JsonSource:
             return b"%d" % value
         return serialize(value).removesuffix(b".0")
 
+    def _load_matches(self, name: bytes) -> bytes | None:
+        if name == ROOT:
+            return b"[%b]" % to_text(self._document)
+        values, field = self._match(name), self._schema.fields.get(name)
+        if not values or values[0] == []:
+            return None
+        is_scalar = len(values) == 1 and type(values[0]) is not list
+        if is_scalar and field is not None and field.is_sortable:
+            return self.load(name)  # Redis returns the value by which it sorts
+        return serialize(values)
+
     def is_number(self, name: bytes) -> bool:
         """Return whether the value that :meth:`load` has found is a JSON number."""
-        return name != ROOT and type(self._find(name)[0]) in (int, float)
+        if name == ROOT or name.startswith(ALL_MATCHES):
+            return False
+        return type(self._find(name)[0]) in (int, float)
 
     def _find(self, name: bytes) -> list[Any]:
+        values = self._match(name.removeprefix(FIRST_MATCH))
+        if values and type(values[0]) is list and name.startswith(FIRST_MATCH):
+            return values[0][:1]
+        return values
+
+    def _match(self, name: bytes) -> list[Any]:
         field = self._schema.fields.get(name)
         if field is not None and field.path is not None:
             return field.path.find_values(self._parse())

@@ -8,10 +8,12 @@ from msgspec import Struct, field
 
 from sentrio.node.module_api import Arguments, Context, ReplyError, parse_integer
 from sentrio.node.modules.search.declaration import DEFAULT_DIALECT, TIMEOUT
-from sentrio.node.modules.search.errors import refuse, take_integer, take_list, take_value
+from sentrio.node.modules.search.errors import take_integer, take_list, take_value
 from sentrio.node.modules.search.schema import take_language
 
-SCORERS: Final = b"BM25STD BM25STD.TANH BM25 TFIDF TFIDF.DOCNORM DISMAX DOCSCORE".split()
+SCORERS: Final = (
+    b"BM25STD BM25STD.NORM BM25STD.TANH BM25 TFIDF TFIDF.DOCNORM DISMAX DOCSCORE HAMMING".split()
+)
 # The default expander does the work of all others: stems, synonyms and phonetic codes.
 EXPANDERS: Final = (b"DEFAULT", b"SBSTEM", b"SYNONYM", b"PHONETIC")
 
@@ -24,6 +26,7 @@ class QueryOptions(Struct):
     params: dict[bytes, bytes] = field(default_factory=dict)
     scorer: bytes = b"BM25STD"
     scores_tags: bool = True
+    payload: bytes = b""  # what the scorer HAMMING compares with the documents' payloads
     verbatim: bool = False
     expander: bytes = b"DEFAULT"  # one of EXPANDERS
     keeps_stopwords: bool = False
@@ -51,6 +54,8 @@ def take_option(options: QueryOptions, keyword: bytes, args: Arguments) -> bool:
             options.timeout_ms = take_integer(args, keyword)
         case b"scorer":
             options.scorer = _take_scorer(args)
+        case b"payload":
+            options.payload = take_value(args, keyword)
         case b"inkeys":
             options.keys = take_list(args, keyword)
         case _:
@@ -85,8 +90,6 @@ def _take_dialect(args: Arguments) -> int:
     dialect = parse_integer(args.take(b"Need an argument for DIALECT"))
     if dialect is None or not 1 <= dialect <= 4:
         raise ReplyError("DIALECT requires a non negative integer >=1 and <= 4")
-    if dialect > 2:
-        raise refuse(b"DIALECT %d" % dialect)
     return dialect
 
 
@@ -104,8 +107,6 @@ def _take_params(params: dict[bytes, bytes], args: Arguments) -> None:
 
 def _take_scorer(args: Arguments) -> bytes:
     scorer = take_value(args, b"scorer")
-    if scorer in (b"HAMMING", b"BM25STD.NORM"):
-        raise refuse(b"SCORER " + scorer)
     if scorer not in SCORERS:
         raise ReplyError(b"No such scorer %b" % scorer)
     return scorer

@@ -12,6 +12,7 @@ from pyroaring import BitMap
 
 from sentrio.node.modules.search.fields.columns import Floats, Ids, to_ids
 from sentrio.node.modules.search.index import Index
+from sentrio.node.modules.search.query.hamming import compare_payloads
 from sentrio.node.modules.search.query.matching import Matches
 from sentrio.node.modules.search.query.nodes import (
     Combination,
@@ -59,6 +60,8 @@ def compute_scores(matches: Matches, statistics: Statistics | None) -> Floats:
 
     If ``statistics`` is None, they are computed from this server's documents.
     """
+    if matches.options.scorer == b"HAMMING":
+        return compare_payloads(matches)
     index = matches.index
     scorer = _Scorer(matches, statistics or measure(index, index.docs, matches.terms))
     with np.errstate(all="ignore"):  # nested weights can overflow
@@ -84,6 +87,9 @@ class _Scorer:
         if name == b"DISMAX":
             return scores
         scores *= factors
+        if name == b"BM25STD.NORM":
+            top_score = max(self._statistics.top_score, float(scores.max(initial=0)))
+            return scores / (top_score or 1.0)
         if self._is_standard:
             return scores if name == b"BM25STD" else np.tanh(scores / TANH_FACTOR)
         if name != b"BM25":
