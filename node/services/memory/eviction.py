@@ -241,6 +241,7 @@ class Eviction(Component):
     def _evict(self, excess: int) -> int:
         """Evict keys to free ``excess`` bytes. Return the same results as :meth:`make_room`."""
         engine = self._engine
+        keyspace = engine.keyspace
         evicted = freed = 0
         result = WITHIN_LIMIT
         while freed < excess:
@@ -249,9 +250,10 @@ class Eviction(Component):
                 result = UNFINISHED if self._should_retry() else NOTHING_EVICTABLE
                 break
             self._misses = 0
-            freed += found.db.memory
+            # Evicting a key can also free memory in a module, such as the key's index entries.
+            freed += found.db.memory + keyspace.module_memory
             found.db.evict(found.key)
-            freed -= found.db.memory
+            freed -= found.db.memory + keyspace.module_memory
             evicted += 1
             if freed < excess and evicted % KEYS_PER_CLOCK_READ == 0:
                 if engine.clock.monotonic_ns() - engine.ended_ns > self._time_limit:
