@@ -187,7 +187,7 @@ class Context:
         function makes in the child are lost.
 
         This method has no effect in a write, a transaction or a script. An async command can use it
-        only in its shard functions.
+        only in its shard functions, and in :meth:`call_offloadable`.
 
         Example::
 
@@ -246,6 +246,23 @@ class Context:
             total = sum(map(int, await ctx.gather(count_here, b"")))
         """
         return shards.gather(self, function, request)
+
+    def call_offloadable(self, function: Callable[[], bytes]) -> Awaitable[bytes]:
+        """Call a function on this server, and return its result.
+
+        The function may use :meth:`offload`, for example to merge large results of :meth:`gather`.
+        Its errors are raised here. Raises RuntimeError outside an async command, and inside a
+        shard function.
+
+        Example::
+
+            def merge() -> bytes:
+                ctx.offload(50 * sum(map(len, results)))
+                return b" ".join(sorted(b" ".join(results).split()))
+
+            words = await ctx.call_offloadable(merge)
+        """
+        return shards.call_offloadable(self, function)
 
     def update_metadata(self, changes: Mapping[bytes, bytes | None]) -> Awaitable[None]:
         """Change entries of :attr:`Server.metadata` on all shards. None deletes an entry.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
@@ -48,6 +49,12 @@ async def gather(ctx: Context, function: ShardFunction, request: bytes) -> list[
             return [result]
     _check_can_wait(execution)
     return await suspend(partial(shards.gather, execution, ctx.server.name, function, request))
+
+
+async def call_offloadable(ctx: Context, function: Callable[[], bytes]) -> bytes:
+    """Implement :meth:`Context.call_offloadable`. Raises ReplyError, RuntimeError and TypeError."""
+    execution = _find_coordinator(ctx.server._coroutines, ctx._invocation, False)
+    return await call_here(execution, function)
 
 
 async def update_metadata(coroutines: Coroutines, invocation: Invocation, changes: Changes) -> None:

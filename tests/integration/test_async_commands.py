@@ -100,6 +100,12 @@ def test_slow_shard_functions_queue_for_a_child_process(node: ServerProcess) -> 
     assert int(node.info("stats")["total_slow_reads"]) == 4
 
 
+def test_a_slow_function_of_the_coordinator_runs_in_a_child(node: ServerProcess) -> None:
+    for cost, children in ((0, 0), (SLOW, 1)):
+        assert node.call("SPAN.UPPER", "a", cost) == "A"
+        assert int(node.info("stats")["total_slow_reads"]) == children
+
+
 def test_module_metadata_persists_until_a_flush(node: ServerProcess) -> None:
     node.call("SAVE")
     node.call("SPAN.DEFINE", "a", 1)

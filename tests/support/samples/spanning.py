@@ -37,6 +37,17 @@ async def list_keys(ctx: Context, cost: int = 0) -> Reply:
     return sorted(b" ".join(await ctx.gather(read_keys, b"%d" % cost)).split())
 
 
+@module.command("span.upper")
+async def to_upper(ctx: Context, text: bytes, cost: int) -> Reply:
+    """Returns a text in upper case, which this server computes."""
+
+    def compute() -> bytes:
+        ctx.offload(cost)
+        return text.upper()
+
+    return await ctx.call_offloadable(compute)
+
+
 @module.command("span.clear", write=True)
 async def clear(ctx: Context) -> Reply:
     """Deletes the keys of all shards."""
