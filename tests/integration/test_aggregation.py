@@ -6,18 +6,21 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from redis.commands.search.aggregation import AggregateRequest
+from redis.commands.search.query import Query
+from redis.utils import str_if_bytes
 
 from sentrio.testing import Cluster
 from tests.support.clients.wire import OK, Client, Error
 from tests.support.engine.inprocess import LocalServer
 from tests.support.samples.products import PRODUCTS, QUERIES, list_setup, to_words
 
-SLOW_STEPS = f"APPLY {'+'.join(['sqrt(@n)'] * 200)} AS x " * 2
+SLOW_STEPS = f"APPLY {'+'.join(['strlen(timefmt(@n))'] * 100)} AS x " * 2
 
 
 @pytest.fixture(scope="module")
 def shop() -> Iterator[Cluster]:
-    with Cluster(shards=2, replicas=0) as cluster:
+    with Cluster(shards=2, replicas=0, directives={"search-timeout": 0}) as cluster:
         with Client(cluster.router) as client:
             client.send_all(list_setup())
         yield cluster
@@ -45,6 +48,44 @@ def test_any_node_can_read_and_delete_a_cursor(shop: Cluster) -> None:
             assert client("FT.CURSOR", "READ", "shop", cursor) == [page, cursor]
         assert second("FT.CURSOR", "DEL", "shop", cursor) == OK
         assert isinstance(first("FT.CURSOR", "READ", "shop", cursor), Error)
+
+
+def test_any_node_can_continue_a_cursor_without_sorting(shop: Cluster) -> None:
+    request = to_words("FT.AGGREGATE shop * FILTER @n%3 WITHCURSOR COUNT 150 TIMEOUT 0")
+    with Client(shop.masters[0]) as first, Client(shop.masters[1]) as second:
+        replies: list[Any] = [first(*request)]
+        for client in (second, first):
+            replies.append(client("FT.CURSOR", "READ", "shop", replies[0][1]))
+    assert [(len(page) - 1, bool(cursor)) for page, cursor in replies] == [
+        (150, True),
+        (150, True),
+        (100, False),
+    ]
+    numbers = sorted(int(n) for page, _ in replies for _, n in page[1:])
+    assert numbers == [each.n for each in PRODUCTS if each.n % 3]
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_redis_py_reads_the_profiles_of_all_shards(shop: Cluster, protocol: int) -> None:
+    with shop.router.client(protocol=protocol, legacy_responses=False) as client:
+        index: Any = client.ft("shop")
+        found, search = index.profile(Query("@n:[0 99]").no_content())
+        grouped, aggregation = index.profile(AggregateRequest("@n:[0 99]").group_by("@color"))
+    assert (found.total, len(grouped.rows)) == (100, 4)
+
+    def to_dict(reply: Any) -> Any:
+        if protocol == 3:
+            return reply
+        return dict(zip(map(str_if_bytes, reply[::2]), reply[1::2], strict=True))
+
+    for report in (search.info, aggregation.info):
+        shards = list(map(to_dict, report["Shards"]))
+        roots = [to_dict(shard["Iterators profile"]) for shard in shards]
+        assert len(roots) == 2
+        assert sum(root["Number of reading operations"] for root in roots) == 100
+        total_ms = float(to_dict(report["Coordinator"])["Total profile time"])
+        for shard, root in zip(shards, roots, strict=True):
+            assert 0 < float(root["Time"]) < float(shard["Total profile time"]) < total_ms
 
 
 @pytest.mark.parametrize("before", ["", "GROUPBY 1 @n"], ids=["on the shards", "in the merge"])

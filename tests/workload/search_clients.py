@@ -36,6 +36,23 @@ def read_hits(reply: Reply) -> set[bytes]:
     return set(keys)
 
 
+def make_aggregations(index: bytes, min_price: int) -> list[list[Word]]:
+    """Return requests for the same documents as groups, and as the only page of a cursor."""
+    start: list[Word] = ["FT.AGGREGATE", index, f"@price:[{min_price} +inf]", "TIMEOUT", 0]
+    start += ["LOAD", 1, "@__key"]
+    return [
+        [*start, "GROUPBY", 1, "@__key", "REDUCE", "COUNT", 0],
+        [*start, "WITHCURSOR", "COUNT", 10_000],
+    ]
+
+
+def read_rows(reply: Reply) -> set[bytes]:
+    """Return the keys in a reply to :func:`make_aggregations`. Raises Broken for a duplicate."""
+    _, *rows = reply[0] if isinstance(reply[0], list) else reply
+    keys = [row[1] for row in rows for _ in range(int(row[3]) if row[2:] else 1)]
+    return read_hits([len(keys), *keys])
+
+
 class SearchClient(Client):
     """The only writer of its documents, so it knows what its queries should find."""
 
@@ -75,14 +92,16 @@ class SearchClient(Client):
 
     async def _query(self, link: Link, tag: bytes) -> None:
         kind, min_price = self._draw.choice(KINDS), self._draw.randint(0, MAX_PRICE // 2)
-        (reply,) = await self._exchange(link, tag, [make_query(kind, min_price)])
+        requests = [make_query(kind, min_price), *make_aggregations(kind, min_price)]
+        request = requests[self.queries % len(requests)]
+        (reply,) = await self._exchange(link, tag, [request])
         if isinstance(reply, ErrorReply):
             # A replica that has restarted empty knows no index.
             if self._router is not None and not reply.text.startswith((*REFUSALS, "UNCONFIRMED")):
                 self.surprises.append(f"{self.name} gets {reply.text}")
             return
         self.queries += 1
-        hits = read_hits(reply)
+        hits = read_hits(reply) if request[0] == "FT.SEARCH" else read_rows(reply)
         for key, price in self._prices.items():
             if (key in hits) != (kind in key and price >= min_price):
                 fault = f"{'finds' if key in hits else 'misses'} {key!r}, which costs {price}"

@@ -7,6 +7,7 @@ from math import inf
 from typing import Final
 
 from sentrio.node.module_api import Context, ReplyError
+from sentrio.node.modules.search.stopwatch import Stopwatch
 
 TIMED_OUT: Final = b"Timeout limit was reached"
 # Tests lower these constants. They are not Final, because mypyc would then inline them.
@@ -24,10 +25,11 @@ class TooSlow(Exception):
 class Budget:
     """Tracks the estimated work and the timeout of one query on one shard.
 
-    A ``timeout_ms`` of 0 disables the timeout.
+    A ``timeout_ms`` of 0 disables the timeout. Only FT.PROFILE sets a ``stopwatch``.
     """
 
     def __init__(self, ctx: Context, timeout_ms: int, is_inline: bool = False) -> None:
+        self.stopwatch: Stopwatch | None = None
         self._ctx = ctx
         self._is_inline = is_inline
         self._deadline = ctx.server.monotonic() + timeout_ms / 1000 if timeout_ms else inf
@@ -58,3 +60,18 @@ class Budget:
         """
         if self._ctx.server.monotonic() > self._deadline:
             raise ReplyError(TIMED_OUT)
+
+    def end_parsing(self) -> None:
+        """Note for FT.PROFILE that the query has been parsed."""
+        if self.stopwatch is not None:
+            self.stopwatch.parsing_ms = self.stopwatch.end_lap()
+
+    def end_planning(self) -> None:
+        """Note for FT.PROFILE that the steps of an aggregation have been planned."""
+        if self.stopwatch is not None:
+            self.stopwatch.planning_ms = self.stopwatch.end_lap()
+
+    def end_stage(self, name: bytes, count: int) -> None:
+        """Note for FT.PROFILE that a stage of the query has ended with ``count`` results."""
+        if self.stopwatch is not None:
+            self.stopwatch.stages.append((name, self.stopwatch.end_lap(), count))

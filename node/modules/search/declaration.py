@@ -293,11 +293,32 @@ async def aggregate(ctx: Context, index: bytes, query: bytes, args: Arguments) -
     return await aggregation.aggregate(ctx, index, query, args)
 
 
-@module.shard_function(unchanged_since=1)
+@module.shard_function(unchanged_since=2)
 async def aggregate_shard(ctx: Context, request: bytes) -> bytes:
-    from sentrio.node.modules.search.aggregation import command as aggregation
+    from sentrio.node.modules.search.aggregation import execution
 
-    return await aggregation.aggregate_shard(ctx, request)
+    return await execution.aggregate_shard(ctx, request)
+
+
+@module.shard_function(unchanged_since=1)
+async def match_for_cursor(ctx: Context, request: bytes) -> bytes:
+    from sentrio.node.modules.search.aggregation import streaming
+
+    return await streaming.match_shard(ctx, request)
+
+
+@module.shard_function(unchanged_since=1)
+def list_cursor_keys(ctx: Context, request: bytes) -> bytes:
+    from sentrio.node.modules.search.aggregation import streaming
+
+    return streaming.list_shard_keys(ctx, request)
+
+
+@module.shard_function(unchanged_since=1)
+def forget_cursor(ctx: Context, request: bytes) -> bytes:
+    from sentrio.node.modules.search.aggregation import streaming
+
+    return streaming.forget_on_shard(ctx, request)
 
 
 @module.command("ft.cursor read", since="1.1.0", complexity="O(N) for N rows")
@@ -316,7 +337,7 @@ async def delete_cursor(ctx: Context, index: bytes, cursor_id: int) -> Reply:
     return await cursors.delete(ctx, index, cursor_id)
 
 
-@module.shard_function(unchanged_since=1)
+@module.shard_function(unchanged_since=2)
 def advance_cursor(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search.aggregation import cursors
 
@@ -339,8 +360,29 @@ async def search_hybrid(ctx: Context, index: bytes, args: Arguments) -> Reply:
     return await hybrid.search(ctx, index, args)
 
 
-@module.shard_function(unchanged_since=1)
+@module.shard_function(unchanged_since=2)
 async def rank_shard(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search.aggregation import hybrid
 
     return await hybrid.rank_shard(ctx, request)
+
+
+@module.command(
+    "ft.profile",
+    since="2.2.0",
+    arity=-5,
+    complexity="That of the query",
+    syntax="index:string <SEARCH | AGGREGATE | HYBRID> [LIMITED] QUERY query [option [option ...]]",
+)
+async def profile(ctx: Context, index: bytes, args: Arguments) -> Reply:
+    """Runs a query, and reports the time and the results of each of its parts."""
+    from sentrio.node.modules.search import profiling
+
+    return await profiling.profile(ctx, index, args)
+
+
+@module.shard_function(unchanged_since=1)
+async def profile_search_shard(ctx: Context, request: bytes) -> bytes:
+    from sentrio.node.modules.search import profiling
+
+    return await profiling.search_shard(ctx, request)

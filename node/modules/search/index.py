@@ -3,26 +3,24 @@
 # Compiled by mypyc.
 from __future__ import annotations
 
-from collections.abc import Sequence
-from math import isfinite, isnan
+from math import isfinite
 from typing import Final
 
-import numpy as np
 from pyroaring import BitMap
 
 from sentrio.node.module_api import DatabaseView, parse_float
-from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.fields.base import Container, FieldIndex
 from sentrio.node.modules.search.fields.columns import Column
 from sentrio.node.modules.search.fields.geo import GeoIndex
 from sentrio.node.modules.search.fields.numeric import NumericIndex
-from sentrio.node.modules.search.fields.sortable import SortKeys
+from sentrio.node.modules.search.fields.sortable import SortKeys, StringColumn
 from sentrio.node.modules.search.fields.tag import TagIndex
 from sentrio.node.modules.search.fields.text import TextIndex
 from sentrio.node.modules.search.fields.vector import VectorField
 from sentrio.node.modules.search.query.cache import QueryCache
 from sentrio.node.modules.search.query.nodes import Query
 from sentrio.node.modules.search.query.options import QueryOptions
+from sentrio.node.modules.search.removals import RemovalLogs
 from sentrio.node.modules.search.schema import Field, Schema
 from sentrio.node.modules.search.source import Source, read_source
 from sentrio.node.modules.search.words import LANGUAGES
@@ -41,6 +39,7 @@ class Index:
     keys      the key of each ID; ``ids`` is the reverse
     scores    the factor by which each document's score is multiplied (SCORE or SCORE_FIELD)
     missing   for each field with INDEXMISSING, the documents that lack it
+    strings   for each TEXT, TAG and GEO field, a copy of its short values as a reply has them
     """
 
     def __init__(self, name: bytes, schema: Schema, db: DatabaseView) -> None:
@@ -57,6 +56,8 @@ class Index:
         self.points: dict[bytes, GeoIndex] = {}
         self.vectors: dict[bytes, VectorField] = {}
         self.sort_keys: dict[bytes, SortKeys] = {}
+        self.strings: dict[bytes, StringColumn] = {}
+        self.removals = RemovalLogs()
         self.missing: dict[bytes, BitMap] = {}
         self._db = db
         self._queries = QueryCache(schema)
@@ -82,6 +83,8 @@ class Index:
             self._parts.append((field, self._add_field_index(field)))
         if field.is_sortable and not is_numeric:
             self._parts.append((field, self.sort_keys.setdefault(field.name, SortKeys(field))))
+        if field.type in ("TEXT", "TAG", "GEO"):
+            self.strings[field.name] = StringColumn()
         if b"INDEXMISSING" in field.flags:
             self.missing[field.name] = BitMap()
 
@@ -110,6 +113,8 @@ class Index:
             part.put(doc, values or [])
             if (missing := self.missing.get(field.name)) is not None:
                 (missing.add if values is None else missing.discard)(doc)
+        for name, column in self.strings.items():
+            column.put_if_short(doc, source.load(name))
 
     def _assign_id(self, key: bytes) -> int:
         if self._free_ids:
@@ -141,6 +146,9 @@ class Index:
             return
         for _, part in self._parts:
             part.put(doc, [])
+        for column in self.strings.values():
+            column.put(doc, None)
+        self.removals.note_removal(doc, key)
         for docs in (self.docs, *self.missing.values()):
             docs.discard(doc)
         self.keys[doc] = b""
@@ -157,31 +165,15 @@ class Index:
         assert source is not None
         return source
 
-    def list_values(
-        self, field: Field, docs: Sequence[int], budget: Budget
-    ) -> list[float | bytes | None]:
-        """Return the value by which each document sorts in a field, or None if it has none."""
-        name = field.name
-        budget.charge(VALUE_NS * len(docs))
-        if name in self.numbers:
-            numbers = self.numbers[name].column.take(np.asarray(docs, np.uint32))
-            return [None if isnan(number) else number for number in numbers.tolist()]
-        if name in self.sort_keys:
-            return list(map(self.sort_keys[name].column.get, docs))
-        budget.charge(READ_NS * len(docs))
-        values: list[float | bytes | None] = []
-        for doc in docs:
-            budget.check_timeout()
-            value = self.read(doc).load(name)
-            values.append(parse_float(value or b"") if field.type == "NUMERIC" else value)
-        return values
-
     def list_containers(self) -> list[Container]:
         """Return the large containers, to be emptied in steps when the index is dropped."""
         parts = [each for _, part in self._parts for each in part.list_containers()]
+        parts += [each for column in self.strings.values() for each in column.list_containers()]
         return [self.keys, self.ids, *parts]
 
     @property
     def memory(self) -> int:
         """The estimated memory of the index in bytes."""
-        return self.key_memory + self.scores.memory + sum([part.memory for _, part in self._parts])
+        parts = sum([part.memory for _, part in self._parts])
+        strings = sum([column.memory for column in self.strings.values()])
+        return self.key_memory + self.scores.memory + parts + strings + self.removals.memory

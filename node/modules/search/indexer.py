@@ -14,7 +14,7 @@ from typing import Final
 
 from sentrio.node.module_api import ReplyError, Server, parse_float
 from sentrio.node.modules.search.deadlines import Deadlines
-from sentrio.node.modules.search.expressions import is_true
+from sentrio.node.modules.search.expressions.admission import admits
 from sentrio.node.modules.search.index import Index
 from sentrio.node.modules.search.schema import Field, Schema
 from sentrio.node.modules.search.source import Source, read_source
@@ -210,7 +210,4 @@ def _passes_filter(schema: Schema, key: bytes, source: Source) -> bool:
         if value is not None:
             field = schema.fields.get(name)
             row[name] = parse_float(value) if field and field.type == "NUMERIC" else value
-    try:
-        return is_true(schema.filter.evaluate(row))
-    except ReplyError:
-        return False  # a field that the filter reads is missing or has the wrong type
+    return admits(schema.filter, row)

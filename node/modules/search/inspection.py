@@ -136,7 +136,8 @@ def _measure(indexer: Indexer) -> dict[str, int]:
         "vector_index_sz_mb": sum(field.memory for field in index.vectors.values()),
         "offset_vectors_sz_mb": sum(text.memory - text.postings.memory for text in texts),
         "doc_table_size_mb": indexer.memory - index.memory + index.scores.memory,
-        "sortable_values_size_mb": sum(keys.memory for keys in index.sort_keys.values()),
+        "sortable_values_size_mb": sum(keys.memory for keys in index.sort_keys.values())
+        + sum(column.memory for column in index.strings.values()),
         "key_table_size_mb": index.key_memory,
     }
     rest = indexer.memory - sum(sizes.values())

@@ -37,6 +37,12 @@ QUERIES: Final = [
         "REDUCE MIN 1 @n REDUCE MAX 1 @n REDUCE STDDEV 1 @n REDUCE QUANTILE 2 @n 0.9 "
         "REDUCE COUNT_DISTINCT 1 @price REDUCE FIRST_VALUE 4 @title BY @n DESC SORTBY 1 @color"
     ),
+    (
+        "FT.AGGREGATE shop * APPLY \"split(@title,' ')\" AS word GROUPBY 2 @word @color "
+        "REDUCE FIRST_VALUE 3 @word BY @n REDUCE COUNT_DISTINCT 1 @word SORTBY 2 @word @color"
+    ),
+    "FT.AGGREGATE shop '@n:[7 7]' LOAD * GROUPBY 1 @color REDUCE TOLIST 1 @title",
+    "FT.AGGREGATE shop * LOAD * SORTBY 3 @title DESC @n MAX 4",
     "FT.AGGREGATE shop 'lamp=>[KNN 9 @v $v AS d]' FILTER @price>50 DIALECT 2",
     "FT.AGGREGATE shop '*=>[KNN 9 @v $v]' GROUPBY 0 REDUCE SUM 1 @n DIALECT 2",
     "FT.AGGREGATE shop '@v:[VECTOR_RANGE 99 $v]=>{$yield_distance_as:d}' SORTBY 1 @d DIALECT 2",

@@ -11,8 +11,10 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 
 from sentrio.node.module_api import Arguments, ReplyError
-from sentrio.node.modules.search.aggregation.ordering import SortKeys
 from sentrio.node.modules.search.errors import take_integer, take_list, take_value
+
+SortKeys: TypeAlias = list[tuple[bytes, bool]]
+"""The properties to sort by, each as (name, is descending)."""
 
 MAX_CLAUSES: Final = 128
 MAX_CLAUSE_WORDS: Final = 4096

@@ -1,4 +1,9 @@
-"""FT.CURSOR. A cursor is a finished result, kept by the node that received the query."""
+"""FT.CURSOR. The node that received the query keeps the cursor.
+
+A cursor has finished rows, and possibly a source of more rows (:mod:`.streaming`). A shard function
+cannot call other shards, so the node that received FT.CURSOR READ computes further rows, and hands
+them to the node that keeps the cursor.
+"""
 
 from __future__ import annotations
 
@@ -7,60 +12,71 @@ from typing import Final
 
 from msgspec import Struct, msgpack
 
-from sentrio.node.module_api import OK, Arguments, Context, Handle, Reply, ReplyError, Server
+from sentrio.node.module_api import OK, Context, Handle, Reply, ReplyError, Server
 from sentrio.node.modules.search import declaration
-from sentrio.node.modules.search.aggregation.rows import ROW_BYTES, Result, format_result
+from sentrio.node.modules.search.aggregation.request import CursorOptions
+from sentrio.node.modules.search.aggregation.rows import Result, format_result, measure_rows
+from sentrio.node.modules.search.aggregation.streaming import (
+    CursorLost,
+    RowSource,
+    close_stream,
+    compute_batch,
+)
 from sentrio.node.modules.search.catalog import IndexCatalog, find_index
-from sentrio.node.modules.search.errors import take_integer
 
 MAX_CURSORS_PER_INDEX: Final = 128
 MAX_TOTAL_BYTES: Final = 1 << 30
 # The share of `maxmemory` that cursors may use. It is limited because their memory counts towards
 # `maxmemory`, and so causes keys to be evicted.
 MAX_MEMORY_SHARE: Final = 0.25
-MAX_IDLE_MS: Final = 300_000
 # Cursor IDs below this limit are exact in JavaScript and Lua. The range is so large that two nodes
 # practically never pick the same random ID.
 MAX_ID: Final = 1 << 53
 SWEEP_SECONDS: Final = 1.0
 
 
-class CursorOptions(Struct):
-    """The arguments of WITHCURSOR."""
+class CursorRead(Struct):
+    """A request for a cursor's next page, possibly with a batch that the reader has computed.
 
-    count: int = 1000
-    max_idle_ms: int = MAX_IDLE_MS
+    A ``count`` of 0 reuses the previous count, and None closes the cursor. A read that
+    ``is_late`` takes the rows that are finished, even if they are fewer than ``count``.
+    """
 
-
-def take_cursor_options(args: Arguments) -> CursorOptions:
-    """Take what follows WITHCURSOR."""
-    options = CursorOptions()
-    while True:
-        if args.accept(b"count"):
-            options.count = take_integer(args, b"count", 1)
-        elif args.accept(b"maxidle"):
-            options.max_idle_ms = min(take_integer(args, b"maxidle", 1), MAX_IDLE_MS)
-        else:
-            return options
+    index: bytes
+    cursor_id: int
+    count: int | None
+    batch: tuple[list[bytes], RowSource] | None = None
+    is_late: bool = False
 
 
 class CursorPage(Struct):
-    """One batch of a cursor's rows, and the cursor's ID, which is 0 after the last batch."""
+    """The answer to a CursorRead.
 
-    result: Result
-    cursor_id: int
+    result     the rows, or None if the reader must first compute a batch from ``source``
+    wanted     the number of rows that the batch should have
+    is_last    whether the cursor is closed now. The reader must then close ``source``
+    """
+
+    result: Result | None
+    source: RowSource | None = None
+    wanted: int = 0
+    is_last: bool = False
 
 
 @dataclass(slots=True)
 class _Cursor:
     index: bytes
-    unread: Result  # the remaining rows, in reverse order
+    total: int
+    rows: list[bytes]  # the finished rows that are not read yet, in reverse order
+    source: RowSource | None
     count: int
-    max_idle_ms: int
+    max_idle_seconds: float
     used_at: float
+    refilled_at: float
+    memory: int = 0
 
     def has_expired(self, now: float) -> bool:
-        return now - self.used_at > self.max_idle_ms / 1000
+        return now - self.used_at > self.max_idle_seconds
 
 
 class Cursors:
@@ -72,61 +88,78 @@ class Cursors:
         self._memory = 0
         self._timer: Handle | None = None
 
-    def open(self, index: bytes, result: Result, options: CursorOptions) -> int:
-        """Open a cursor that takes ownership of a result, and return the cursor's ID.
-
-        Raises ReplyError if the index has too many cursors, or if cursors would use too much
-        memory.
-        """
-        server = self._server
+    def check_count(self, index: bytes) -> None:
+        """Raise ReplyError if an index cannot have another cursor."""
         if sum(each.index == index for each in self._cursors.values()) >= MAX_CURSORS_PER_INDEX:
             raise ReplyError(
                 f"INDEX_CURSOR_LIMIT of {MAX_CURSORS_PER_INDEX} has been reached for an index"
             )
-        limit = min(int(server.max_memory * MAX_MEMORY_SHARE) or MAX_TOTAL_BYTES, MAX_TOTAL_BYTES)
-        if self._memory + result.memory > limit:
-            raise ReplyError(
-                f"The open cursors would hold more than {limit} bytes. Load fewer rows or fields, "
-                "or close others with FT.CURSOR DEL"
-            )
-        result.rows.reverse()
-        cursor_id = server.random.randrange(1, MAX_ID)
-        self._cursors[cursor_id] = _Cursor(
-            index, result, options.count, options.max_idle_ms, server.monotonic()
+
+    def open(
+        self, index: bytes, result: Result, options: CursorOptions, source: RowSource | None = None
+    ) -> int:
+        """Open a cursor for the rows of a result and then those of a source. Return its ID.
+
+        Raises ReplyError if the index has too many cursors, or if cursors would use too much
+        memory.
+        """
+        server, now = self._server, self._server.monotonic()
+        self.check_count(index)
+        cursor = _Cursor(
+            index, result.total, [], None, options.count, options.max_idle_ms / 1000, now, now
         )
-        self._account(result.memory)
+        self._refill(cursor, result.rows, source)
+        cursor_id = server.random.randrange(1, MAX_ID)
+        self._cursors[cursor_id] = cursor
         if self._timer is None:
             self._timer = server.every(SWEEP_SECONDS, self._sweep)
         return cursor_id
 
-    def advance(self, index: bytes, cursor_id: int, count: int | None) -> CursorPage | None:
-        """Return the next rows, or None if there is no such cursor.
+    def _refill(self, cursor: _Cursor, rows: list[bytes], source: RowSource | None) -> None:
+        growth = measure_rows(rows) + _measure_source(source) - _measure_source(cursor.source)
+        share = int(self._server.max_memory * MAX_MEMORY_SHARE)
+        if self._memory + growth > (limit := min(share or MAX_TOTAL_BYTES, MAX_TOTAL_BYTES)):
+            raise ReplyError(
+                f"The open cursors would hold more than {limit} bytes. Load fewer rows or fields, "
+                "or close others with FT.CURSOR DEL"
+            )
+        cursor.rows[:0] = reversed(rows)
+        cursor.source, cursor.refilled_at = source, self._server.monotonic()
+        self._account(cursor, growth)
 
-        A ``count`` of 0 reuses the previous count, and None closes the cursor.
-        """
-        cursor, now = self._cursors.get(cursor_id), self._server.monotonic()
-        if cursor is None or cursor.index != index or cursor.has_expired(now):
+    def advance(self, request: CursorRead) -> CursorPage | None:
+        """Answer a read, or return None if there is no such cursor. Raises ReplyError."""
+        cursor, now = self._cursors.get(request.cursor_id), self._server.monotonic()
+        if cursor is None or cursor.index != request.index:
             return None
-        cursor.count = count or cursor.count
-        cursor.used_at = now
-        rows = [] if count is None else self._take_rows(cursor.unread, cursor.count)
-        if count is None or not cursor.unread.rows:
-            self._close(cursor_id)
-            cursor_id = 0
-        return CursorPage(Result(cursor.unread.total, rows), cursor_id)
-
-    def _take_rows(self, unread: Result, count: int) -> list[bytes]:
-        rows = unread.rows[-count:][::-1]
-        del unread.rows[-count:]
-        freed = ROW_BYTES * len(rows) + sum(map(len, rows))
-        unread.memory -= freed
-        self._account(-freed)
-        return rows
+        if cursor.has_expired(now) and request.batch is None:
+            return None
+        if request.count is None:
+            self._close(request.cursor_id)
+            return CursorPage(Result(), cursor.source, is_last=True)
+        cursor.count, cursor.used_at = request.count or cursor.count, now
+        # Ignore a batch if another reader has been faster, or if the call has been repeated.
+        if request.batch and cursor.source and request.batch[1].batches > cursor.source.batches:
+            self._refill(cursor, *request.batch)
+        has_more = cursor.source is not None and not cursor.source.is_exhausted
+        wanted = 0 if request.is_late else max(cursor.count - len(cursor.rows), 0)
+        # Even an empty batch is needed from time to time, because it renews the shards' leases.
+        if has_more and (wanted or now - cursor.refilled_at > cursor.max_idle_seconds):
+            return CursorPage(None, cursor.source, wanted)
+        result = Result(cursor.total, cursor.rows[-cursor.count :][::-1])
+        del cursor.rows[-cursor.count :]
+        self._account(cursor, -measure_rows(result.rows))
+        if cursor.rows or has_more:
+            return CursorPage(result)
+        self._close(request.cursor_id)
+        return CursorPage(result, cursor.source, is_last=True)
 
     def _close(self, cursor_id: int) -> None:
-        self._account(-self._cursors.pop(cursor_id).unread.memory)
+        cursor = self._cursors.pop(cursor_id)
+        self._account(cursor, -cursor.memory)
 
-    def _account(self, change: int) -> None:
+    def _account(self, cursor: _Cursor, change: int) -> None:
+        cursor.memory += change
         self._memory += change
         self._server.state(IndexCatalog).set_cursor_memory(self._memory)
 
@@ -140,40 +173,65 @@ class Cursors:
             self._timer = None
 
 
+def _measure_source(source: RowSource | None) -> int:
+    return 0 if source is None else len(msgpack.encode(source))
+
+
 async def read(ctx: Context, name: bytes, cursor_id: int, count: int) -> Reply:
     """Execute FT.CURSOR READ."""
     if count < 0:
         raise ReplyError(f"Bad value for COUNT: `{count}`")
-    page = await _advance_anywhere(ctx, name, cursor_id, count)
-    if page is None:
-        raise ReplyError(f"Cursor not found, id: {cursor_id}")
-    return [await format_result(ctx, page.result), page.cursor_id]
+    try:
+        return await read_page(ctx, find_index(ctx, name).name, cursor_id, count)
+    except CursorLost:
+        raise ReplyError(
+            f"Cursor not found, id: {cursor_id}. A shard has been replaced, or has built the index "
+            "again. Repeat the query"
+        ) from None
+
+
+async def read_page(ctx: Context, index: bytes, cursor_id: int, count: int) -> Reply:
+    """Return a cursor's next rows and its ID. Raises ReplyError, or closes it with CursorLost."""
+    request = CursorRead(index, cursor_id, count)
+    started = ctx.server.monotonic()
+    while (page := await _advance_anywhere(ctx, request)) is not None:
+        if page.result is not None:
+            return [await format_result(ctx, page.result), 0 if page.is_last else cursor_id]
+        assert page.source is not None
+        try:
+            request.batch = await compute_batch(ctx, page.source, page.wanted)
+        except CursorLost:
+            await _advance_anywhere(ctx, CursorRead(request.index, cursor_id, None))
+            raise
+        timeout_ms = page.source.request.options.timeout_ms
+        request.is_late = 0 < timeout_ms < (ctx.server.monotonic() - started) * 1000
+        await ctx.checkpoint()
+    raise ReplyError(f"Cursor not found, id: {cursor_id}")
 
 
 async def delete(ctx: Context, name: bytes, cursor_id: int) -> Reply:
     """Execute FT.CURSOR DEL."""
-    if await _advance_anywhere(ctx, name, cursor_id, None) is None:
+    if (
+        await _advance_anywhere(ctx, CursorRead(find_index(ctx, name).name, cursor_id, None))
+        is None
+    ):
         raise ReplyError("Cursor does not exist")
     return OK
 
 
-async def _advance_anywhere(
-    ctx: Context, name: bytes, cursor_id: int, count: int | None
-) -> CursorPage | None:
-    page = _advance_here(ctx, name, cursor_id, count)
-    if page is not None or not ctx.is_sharded:
-        return page
-    replies = await ctx.gather(declaration.advance_cursor, msgpack.encode((name, cursor_id, count)))
-    return next((msgpack.decode(reply, type=CursorPage) for reply in replies if reply), None)
-
-
-def _advance_here(
-    ctx: Context, name: bytes, cursor_id: int, count: int | None
-) -> CursorPage | None:
-    return ctx.server.state(Cursors).advance(find_index(ctx, name).name, cursor_id, count)
+async def _advance_anywhere(ctx: Context, request: CursorRead) -> CursorPage | None:
+    page = ctx.server.state(Cursors).advance(request)
+    if page is None and ctx.is_sharded:
+        replies = await ctx.gather(declaration.advance_cursor, msgpack.encode(request))
+        page = next((msgpack.decode(reply, type=CursorPage) for reply in replies if reply), None)
+    if page is not None and page.is_last and page.source is not None:
+        await close_stream(ctx, request.index, page.source.token)
+    return page
 
 
 def advance_on_shard(ctx: Context, message: bytes) -> bytes:
     """Advance a cursor for another node. Return an encoded CursorPage, or b"" if it is not here."""
-    page = _advance_here(ctx, *msgpack.decode(message, type=tuple[bytes, int, int | None]))
+    request = msgpack.decode(message, type=CursorRead)
+    find_index(ctx, request.index)  # checks the user's rights
+    page = ctx.server.state(Cursors).advance(request)
     return b"" if page is None else msgpack.encode(page)

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator
 from functools import partial
 from itertools import islice
-from typing import TypeAlias
+from typing import Final
 
 import numpy as np
 from msgspec import Struct, msgpack
@@ -16,25 +15,23 @@ from sentrio.node.modules.search import declaration
 from sentrio.node.modules.search.aggregation.cursors import Cursors
 from sentrio.node.modules.search.aggregation.hybrid_request import HybridRequest, take_request
 from sentrio.node.modules.search.aggregation.loader import KEY, SCORE
-from sentrio.node.modules.search.aggregation.ordering import sort_items
 from sentrio.node.modules.search.aggregation.plan import Plan
-from sentrio.node.modules.search.aggregation.rows import (
-    Result,
-    Row,
-    RowStream,
-    collect,
-    decode_row,
-    format_rows,
-)
+from sentrio.node.modules.search.aggregation.rows import Result, encode_rows, format_rows
 from sentrio.node.modules.search.aggregation.steps import run_steps
+from sentrio.node.modules.search.aggregation.table import Row, RowTable, list_rows, make_table
 from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.catalog import find_index, open_index
 from sentrio.node.modules.search.fields.columns import to_ids
 from sentrio.node.modules.search.index import VALUE_NS, Index
+from sentrio.node.modules.search.profiles import Profile, Profiles, make_budget, make_profile
 from sentrio.node.modules.search.query.lexer import get_parameter
 from sentrio.node.modules.search.query.matching import Matches
 from sentrio.node.modules.search.query.scoring import compute_scores
 from sentrio.node.modules.search.query.statistics import gather_statistics
+from sentrio.node.modules.search.stopwatch import Stopwatch
+
+HIT_NS: Final = 10_000
+SIDES: Final = ("SEARCH", "VSIM")
 
 
 class RankedHit(Struct, array_like=True, gc=False):
@@ -46,33 +43,42 @@ class RankedHit(Struct, array_like=True, gc=False):
     row: bytes
 
 
-Rankings: TypeAlias = list[list[RankedHit]]
-"""A shard's two rankings, by text and by vector, each with the best hit first."""
+class _Rankings(Struct):
+    """A shard's two rankings, by text and by vector, each with the best hit first."""
+
+    hits: list[list[RankedHit]]
+    profile: Profile
 
 
 async def search(ctx: Context, name: bytes, args: Arguments) -> Reply:
     """Execute FT.HYBRID."""
-    started = ctx.server.monotonic()
-    index = find_index(ctx, name)
-    request = take_request(ctx, index.name, args)
-    plan = _make_plan(ctx, index, request)
-    rankings = await _gather_rankings(ctx, request)
-    budget = Budget(ctx, request.options.timeout_ms)
-    if request.cursor is not None:
-        cursors = ctx.server.state(Cursors)
-        return {
-            label: cursors.open(index.name, await _list_hits(ctx, hits, budget), request.cursor)
-            for label, hits in zip((b"SEARCH", b"VSIM"), rankings, strict=True)
-        }
-    limit = plan.arrange()
-    stream = run_steps(plan.steps, _fuse(rankings, request, plan))
-    result = await collect(ctx, _omit(stream, _list_hidden(request, plan)), budget)
+    request = take_request(ctx, find_index(ctx, name).name, args)
+    if request.cursor is None:
+        reply, _ = await combine(ctx, request)
+        return reply
+    shards = await _gather_rankings(ctx, request)
+    encoded = await ctx.call_offloadable(partial(_list_hits, ctx, request, shards))
+    cursors = ctx.server.state(Cursors)
     return {
-        b"total_results": limit.total,
+        side: cursors.open(request.index, Result(len(rows), rows), request.cursor)
+        for side, rows in zip(SIDES, msgpack.decode(encoded), strict=True)
+    }
+
+
+async def combine(ctx: Context, request: HybridRequest) -> tuple[dict[bytes, object], Profiles]:
+    """Return the reply to a request without a cursor, and the profiles if it asks for them."""
+    started = ctx.server.monotonic()
+    shards = await _gather_rankings(ctx, request)
+    waited_ms = (ctx.server.monotonic() - started) * 1000
+    encoded = await ctx.call_offloadable(partial(_finish, ctx, request, shards, waited_ms))
+    result, profile = msgpack.decode(encoded, type=tuple[Result, Profile])
+    reply: dict[bytes, object] = {
+        b"total_results": result.total,
         b"results": await format_rows(ctx, result.rows),
         b"warnings": [],
         b"execution_time": (ctx.server.monotonic() - started) * 1000,
     }
+    return reply, Profiles([shard.profile for shard in shards], profile)
 
 
 def _list_scores(request: HybridRequest) -> list[bytes]:
@@ -92,15 +98,21 @@ def _make_plan(ctx: Context, index: Index, request: HybridRequest) -> Plan:
 # The part that runs on the node that received the command.
 
 
-async def _gather_rankings(ctx: Context, request: HybridRequest) -> list[Iterator[RankedHit]]:
+async def _gather_rankings(ctx: Context, request: HybridRequest) -> list[_Rankings]:
     request.statistics = await gather_statistics(ctx, request.index, request.text, request.options)
     replies = await ctx.gather(declaration.rank_shard, msgpack.encode(request))
-    parts = [msgpack.decode(reply, type=Rankings) for reply in replies]
+    return [msgpack.decode(reply, type=_Rankings) for reply in replies]
+
+
+def _merge(
+    request: HybridRequest, shards: list[_Rankings], budget: Budget
+) -> list[list[RankedHit]]:
+    """Return the two rankings of the whole index."""
+    budget.charge(HIT_NS * sum(len(hits) for shard in shards for hits in shard.hits))
+    lengths = (request.fusion.window, _count_neighbors(request))
     return [
-        islice(heapq.merge(*lists, key=lambda hit: (-hit.score, hit.doc, hit.key)), length)
-        for length, *lists in zip(
-            (request.fusion.window, _count_neighbors(request)), *parts, strict=True
-        )
+        list(islice(heapq.merge(*lists, key=lambda hit: (-hit.score, hit.doc, hit.key)), length))
+        for length, *lists in zip(lengths, *(shard.hits for shard in shards), strict=True)
     ]
 
 
@@ -109,11 +121,31 @@ def _count_neighbors(request: HybridRequest) -> int:
     return min(window, request.vector.count) if request.vector.radius is None else window
 
 
-async def _list_hits(ctx: Context, hits: Iterator[RankedHit], budget: Budget) -> Result:
-    rows = ({**decode_row(hit.row), KEY: hit.key, SCORE: hit.score} for hit in hits)
-    result = await collect(ctx, rows, budget)
-    result.total = len(result.rows)
-    return result
+def _list_hits(ctx: Context, request: HybridRequest, shards: list[_Rankings]) -> bytes:
+    """Return the encoded rows of each of the two rankings."""
+    budget = Budget(ctx, request.options.timeout_ms)
+    names = [*_make_plan(ctx, find_index(ctx, request.index), request).loader.names, KEY, SCORE]
+    sides = []
+    for hits in _merge(request, shards, budget):
+        rows = [{**msgpack.decode(hit.row), KEY: hit.key, SCORE: hit.score} for hit in hits]
+        sides.append(encode_rows(make_table(rows, names), budget))
+    return msgpack.encode(sides)
+
+
+def _finish(
+    ctx: Context, request: HybridRequest, shards: list[_Rankings], waited_ms: float
+) -> bytes:
+    """Fuse the rankings and run the steps. Return the encoded result and its profile."""
+    budget = make_budget(ctx, request.options, request.is_profiled, waited_ms)
+    plan = _make_plan(ctx, find_index(ctx, request.index), request)
+    limit = plan.arrange()
+    table = _fuse(_merge(request, shards, budget), request, plan)
+    budget.end_stage(b"Hybrid Merger", table.length)
+    table = run_steps(plan.steps, table, budget)
+    hidden = _list_hidden(request, plan)
+    columns = {name: array for name, array in table.columns.items() if name not in hidden}
+    rows = encode_rows(RowTable(table.length, columns), budget)
+    return msgpack.encode((Result(limit.total, rows), make_profile(budget)))
 
 
 class _Candidate(Struct, gc=False):
@@ -121,8 +153,8 @@ class _Candidate(Struct, gc=False):
     scores: dict[bytes, float]
 
 
-def _fuse(rankings: list[Iterator[RankedHit]], request: HybridRequest, plan: Plan) -> RowStream:
-    """Yield a row for each document of either ranking, in the order of the combined scores."""
+def _fuse(rankings: list[list[RankedHit]], request: HybridRequest, plan: Plan) -> RowTable:
+    """Return a row for each document of either ranking, in the order of the combined scores."""
     fusion = request.fusion
     candidates: dict[bytes, _Candidate] = {}
     for side, alias in enumerate((request.text_alias, request.vector.alias)):
@@ -135,9 +167,9 @@ def _fuse(rankings: list[Iterator[RankedHit]], request: HybridRequest, plan: Pla
             if alias:
                 scores[alias] = hit.score
             scores[fusion.alias or SCORE] = scores[SCORE]
-            yield None
-    for best in sort_items(iter(candidates.values()), _rank_candidate, len(candidates)):
-        yield None if best is None else _make_row(best, plan)
+    rows = [_make_row(each, plan) for each in sorted(candidates.values(), key=_rank_candidate)]
+    scores_order = [SCORE, request.text_alias, request.fusion.alias, request.vector.alias]
+    return make_table(rows, [KEY, *plan.loader.names, *filter(None, scores_order)])
 
 
 def _rank_candidate(candidate: _Candidate) -> tuple[float, int]:
@@ -147,7 +179,7 @@ def _rank_candidate(candidate: _Candidate) -> tuple[float, int]:
 def _make_row(candidate: _Candidate, plan: Plan) -> Row:
     hit, scores = candidate.hit, candidate.scores
     renamed = {name: scores[path] for name, path in plan.loader.fields.items() if path in scores}
-    return {KEY: hit.key, **decode_row(hit.row), **scores, **renamed}
+    return {KEY: hit.key, **msgpack.decode(hit.row), **scores, **renamed}
 
 
 def _list_hidden(request: HybridRequest, plan: Plan) -> set[bytes]:
@@ -160,11 +192,6 @@ def _list_hidden(request: HybridRequest, plan: Plan) -> set[bytes]:
     return {SCORE} - {request.fusion.alias or SCORE}
 
 
-def _omit(stream: RowStream, names: set[bytes]) -> RowStream:
-    for row in stream:
-        yield row and {name: value for name, value in row.items() if name not in names}
-
-
 # The part that runs on each shard.
 
 
@@ -173,18 +200,31 @@ async def rank_shard(ctx: Context, message: bytes) -> bytes:
     request = msgpack.decode(message, type=HybridRequest)
     index = await open_index(ctx, request.index, partial(_list_fields, ctx, request))
     budget = Budget(ctx, request.options.timeout_ms)
-    plan = _make_plan(ctx, index, request)
-    rankings: Rankings = []
-    for text, rank in ((request.text, _rank_texts), (request.vector.filter, _rank_vectors)):
+    loader = _make_plan(ctx, index, request).loader
+    rankings = _Rankings([], {})
+    searches = ((request.text, _rank_texts), (request.vector.filter, _rank_vectors))
+    for side, (text, rank) in zip(SIDES, searches, strict=True):
+        if request.is_profiled:
+            budget.stopwatch = Stopwatch(ctx.server.monotonic, 0.0)
         query = index.parse(text, request.options)
         if query.knn is not None:
             raise ReplyError("Vector expressions are not allowed in FT.HYBRID SEARCH or FILTER")
-        scores = rank(Matches(ctx, index, query, request.options, budget), request)
-        budget.charge(plan.row_ns * len(scores))
-        rows = zip(scores, plan.loader.load(index, list(scores), {}, budget), strict=True)
-        rankings.append(
-            [RankedHit(scores[doc], doc, index.keys[doc], msgpack.encode(row)) for doc, row in rows]
+        budget.end_parsing()
+        matches = Matches(ctx, index, query, request.options, budget)
+        budget.end_stage(b"Index", matches.total)
+        scores = rank(matches, request)
+        budget.end_stage(b"Scorer", len(scores))
+        budget.charge(HIT_NS * len(scores))
+        table = loader.open(index, np.fromiter(scores, np.uint32), {}, budget)
+        rows = map(msgpack.encode, list_rows(table, lambda array: array.to_list()))
+        rankings.hits.append(
+            [
+                RankedHit(score, doc, index.keys[doc], row)
+                for (doc, score), row in zip(scores.items(), rows, strict=True)
+            ]
         )
+        budget.end_stage(b"Loader", len(scores))
+        rankings.profile[side] = make_profile(budget, query)
     return msgpack.encode(rankings)
 
 

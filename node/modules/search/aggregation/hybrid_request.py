@@ -15,7 +15,7 @@ from sentrio.node.modules.search.aggregation.clauses import (
     take_clause,
     take_words,
 )
-from sentrio.node.modules.search.aggregation.cursors import CursorOptions, take_cursor_options
+from sentrio.node.modules.search.aggregation.request import CursorOptions, take_cursor_options
 from sentrio.node.modules.search.errors import refuse, take_float, take_integer, take_value
 from sentrio.node.modules.search.query.options import QueryOptions, make_options, take_option
 from sentrio.node.modules.search.query.statistics import Statistics
@@ -67,6 +67,7 @@ class HybridRequest(Struct):
     clauses: list[Clause] = []
     cursor: CursorOptions | None = None
     statistics: Statistics | None = None
+    is_profiled: bool = False
 
 
 def take_request(ctx: Context, index: bytes, args: Arguments) -> HybridRequest:

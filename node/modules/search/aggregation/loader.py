@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
-from sentrio.node.module_api import parse_float
-from sentrio.node.modules.search.aggregation.rows import Row
+from msgspec import msgpack
+
+from sentrio.node.modules.search.aggregation.table import (
+    ALL_FIELDS,
+    ColumnName,
+    Documents,
+    RowTable,
+)
 from sentrio.node.modules.search.budget import Budget
+from sentrio.node.modules.search.columnar.arrays import ENTRY_NS, ValueArray, make_array
+from sentrio.node.modules.search.columnar.reading import make_reader, read_copy, read_keys
 from sentrio.node.modules.search.expressions.values import Value
-from sentrio.node.modules.search.index import READ_NS, Index
-from sentrio.node.modules.search.source import JsonSource, Source
+from sentrio.node.modules.search.fields.columns import Ids
+from sentrio.node.modules.search.index import Index
+from sentrio.node.modules.search.source import Source
 
 KEY: Final = b"__key"
 SCORE: Final = b"__score"
-BATCH_DOCS: Final = 64
 
 
 class PropertyLoader:
@@ -31,60 +40,42 @@ class PropertyLoader:
         self.implicit: set[bytes] = set()
         self.loads_all = False
 
-    def load(
-        self,
-        index: Index,
-        docs: Sequence[int],
-        computed: Mapping[bytes, Mapping[int, float]],
-        budget: Budget,
-    ) -> Iterator[Row]:
-        """Yield a row for each document. The ``computed`` properties come first in each row."""
-        for start in range(0, len(docs), BATCH_DOCS):
-            yield from self._load_batch(index, docs[start : start + BATCH_DOCS], computed, budget)
+    @property
+    def names(self) -> list[ColumnName]:
+        """The names of the columns that are loaded."""
+        return [*self.fields, ALL_FIELDS] if self.loads_all else [*self.fields]
 
-    def _load_batch(
-        self,
-        index: Index,
-        docs: Sequence[int],
-        computed: Mapping[bytes, Mapping[int, float]],
-        budget: Budget,
-    ) -> list[Row]:
-        sources: list[Source] = []
+    def open(
+        self, index: Index, docs: Ids, computed: Mapping[bytes, ValueArray], budget: Budget
+    ) -> RowTable:
+        """Return a row for each document. The ``computed`` properties come first in each row.
 
-        def read_sources() -> list[Source]:
-            if not sources:
-                budget.charge(READ_NS * len(docs))
-                sources.extend(map(index.read, docs))
-            return sources
-
-        def list_values(name: bytes, path: bytes) -> Sequence[Value]:
-            if path in computed:
-                return list(map(computed[path].get, docs))
-            if path == KEY:
-                return [index.keys[doc] for doc in docs]
-            is_normalized = name in self.implicit and path in index.sort_keys and not self.loads_all
-            if path in index.numbers or is_normalized:
-                return index.list_values(index.schema.fields[path], docs, budget)
-            return [_read_value(index, source, path) for source in read_sources()]
-
-        rows: list[Row] = [{} for _ in docs]
+        The table loads its columns on demand, so it is valid only until the index changes.
+        """
+        columns: dict[ColumnName, ValueArray | None] = dict.fromkeys([*computed, *self.names])
         for name, path in ({name: name for name in computed} | self.fields).items():
-            for row, value in zip(rows, list_values(name, path), strict=True):
-                if value is not None:
-                    row[name] = value
-        if self.loads_all:
-            for row, source in zip(rows, read_sources(), strict=True):
-                for name, value in source.load_all().items():
-                    row.setdefault(name, value)
-        return rows
+            columns[name] = computed.get(path)
+        return RowTable(len(docs), columns, Documents(docs, partial(self._load, index, budget)))
+
+    def _load(
+        self, index: Index, budget: Budget, names: list[ColumnName], docs: Ids
+    ) -> dict[ColumnName, ValueArray]:
+        columns: dict[ColumnName, ValueArray] = {}
+        readers: dict[ColumnName, Callable[[Source], Value]] = {}
+        for name in names:
+            is_normalized = name in self.implicit and not self.loads_all
+            if name is None:
+                readers[name] = _encode_fields
+            elif (path := self.fields[name]) == KEY:
+                budget.charge(ENTRY_NS * len(docs))
+                columns[name] = make_array(list(map(index.keys.__getitem__, docs.tolist())))
+            elif (array := read_copy(index, path, docs, budget, is_normalized)) is not None:
+                columns[name] = array
+            else:
+                readers[name] = make_reader(index, path)
+        arrays = read_keys(index, list(readers.values()), docs, budget)
+        return columns | dict(zip(readers, arrays, strict=True))
 
 
-def _read_value(index: Index, source: Source, path: bytes) -> Value:
-    text = source.load(path)
-    if text is None:
-        return None
-    if (field := index.schema.fields.get(path)) is not None:
-        is_number = field.type == "NUMERIC"
-    else:
-        is_number = isinstance(source, JsonSource) and source.is_number(path)
-    return parse_float(text) if is_number else text
+def _encode_fields(source: Source) -> bytes:
+    return msgpack.encode(source.load_all())

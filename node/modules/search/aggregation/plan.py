@@ -28,8 +28,7 @@ from sentrio.node.modules.search.aggregation.steps import (
 from sentrio.node.modules.search.expressions import compile_expression
 from sentrio.node.modules.search.schema import Schema
 
-OPERATION_NS: Final = 1000
-# The maximum number of operations on one row. No other client is served while a row is processed.
+# The maximum number of operations on each row.
 MAX_OPERATIONS: Final = 8192
 
 
@@ -53,18 +52,13 @@ class Plan:
         self.is_grouped = False
         self._schema = schema
         self._params = params
-        self._draw = ctx.server.random.random
+        self._draw_bits = ctx.server.random.getrandbits
         self._known = set(computed)  # the properties that are available to the next step
         self._operations = len(clauses) + 2
         for clause in clauses:
             self._add(clause)
             if self._operations > MAX_OPERATIONS:
                 raise ReplyError(f"The steps exceed the maximum of {MAX_OPERATIONS} operations")
-
-    @property
-    def row_ns(self) -> int:
-        """The estimated time to process one row, in nanoseconds."""
-        return OPERATION_NS * self._operations
 
     def arrange(self) -> Arrange:
         """Return the step for SORTBY and LIMIT (:class:`Arrange`), and append it if it is missing.
@@ -144,7 +138,7 @@ class Plan:
         for reduction in clause.reductions:
             args = Arguments(reduction.words, 0)
             step.reducers[reduction.name] = take_reducer(
-                reduction.function, args, self._require, self._draw
+                reduction.function, args, self._require, self._draw_bits
             )
             if args.remaining():
                 raise reject_unknown(args.take(), reduction.function)

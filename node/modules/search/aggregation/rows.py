@@ -1,79 +1,83 @@
-"""The rows of an aggregation: their streams, their encoded form, and their form in replies."""
+"""The finished rows of an aggregation: their encoded form, and their form in replies."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Any, Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct, msgpack
 
 from sentrio.node.module_api import Context, Reply, ReplyError
+from sentrio.node.modules.search.aggregation.table import (
+    ALL_FIELDS,
+    RowTable,
+    expand_fields,
+    list_rows,
+)
 from sentrio.node.modules.search.budget import Budget
+from sentrio.node.modules.search.columnar.arrays import ValueArray
 from sentrio.node.modules.search.expressions.values import Value, format_number
-
-Row: TypeAlias = dict[bytes, Value]
-RowStream: TypeAlias = Iterator[Row | None]
-"""The rows that flow between pipeline steps. A step yields None for a row that it drops or holds
-back, so the consumer can always pause.
-"""
 
 MAX_RESULT_BYTES: Final = 512 << 20
 ROW_BYTES: Final = 48  # an encoded row's overhead: its object header and a reference to it
+ROWS_PER_CHECK: Final = 1024
+PROPERTY_NS: Final = 500
+ELEMENT_NS: Final = 300
 
 
 class Result(Struct):
-    """Encoded rows, which are compact and cost the garbage collector nothing."""
+    """Encoded rows, which are compact and cost the garbage collector nothing.
+
+    Each row is a map in MessagePack, in which numbers are already strings.
+    """
 
     total: int = 0  # the number of rows before LIMIT
     rows: list[bytes] = []
-    memory: int = 0
-
-    def append(self, row: Row) -> None:
-        """Add a row. Raises ReplyError if the result gets too large."""
-        self.rows.append(msgpack.encode(row))
-        self.memory += ROW_BYTES + len(self.rows[-1])
-        if self.memory > MAX_RESULT_BYTES:
-            raise ReplyError(
-                f"The result exceeds {MAX_RESULT_BYTES >> 20} MiB. Use LIMIT, or load fewer fields"
-            )
 
 
-def decode_row(encoded: bytes) -> Row:
-    """Decode a row of a Result."""
-    return {name: _freeze(value) for name, value in msgpack.decode(encoded).items()}
+def measure_rows(rows: list[bytes]) -> int:
+    """Return the bytes that encoded rows take in memory."""
+    return ROW_BYTES * len(rows) + sum(map(len, rows))
 
 
-def _freeze(value: Any) -> Value:
-    return tuple(map(_freeze, value)) if isinstance(value, list) else value
+def check_size(size: int) -> None:
+    """Raise ReplyError if ``size`` bytes are too much for a result."""
+    if size > MAX_RESULT_BYTES:
+        raise ReplyError(
+            f"The result exceeds {MAX_RESULT_BYTES >> 20} MiB. Use LIMIT, or load fewer fields"
+        )
 
 
-async def collect(ctx: Context, stream: RowStream, budget: Budget) -> Result:
-    """Collect a stream's rows, and serve other clients meanwhile.
+def encode_rows(table: RowTable, budget: Budget) -> list[bytes]:
+    """Return the rows of a table for a Result. Raises ReplyError if they are too large."""
 
-    Raises ReplyError if the query times out.
-    """
-    result = Result()
-    for row in stream:
-        if row is not None:
-            result.append(row)
+    def format_value(value: Value) -> Value:
+        if isinstance(value, tuple):
+            budget.charge(ELEMENT_NS * len(value))
+            return tuple(map(format_value, value))
+        return format_number(value) if isinstance(value, float) else value
+
+    def format_column(array: ValueArray) -> list[Value]:
+        return list(map(format_value, array.to_list()))
+
+    budget.charge(PROPERTY_NS * table.length * (len(table.columns) + 1))
+    encoded: list[bytes] = []
+    size = 0
+    for part in table.split(ROWS_PER_CHECK):
         budget.check_timeout()
-        await ctx.checkpoint()
-    return result
+        rows = list_rows(part, format_column)
+        for row in map(expand_fields, rows) if ALL_FIELDS in table.columns else rows:
+            encoded.append(data := msgpack.encode(row))
+            check_size(size := size + ROW_BYTES + len(data))
+    return encoded
 
 
 async def format_rows(ctx: Context, rows: list[bytes]) -> list[dict[bytes, object]]:
-    """Return encoded rows as maps in which numbers are strings."""
+    """Return encoded rows as maps, and serve other clients meanwhile."""
     formatted = []
     for row in rows:
-        formatted.append({name: _format(value) for name, value in msgpack.decode(row).items()})
+        formatted.append(msgpack.decode(row))
         await ctx.checkpoint()
     return formatted
-
-
-def _format(value: object) -> object:
-    if isinstance(value, float):
-        return format_number(value)
-    return list(map(_format, value)) if isinstance(value, list) else value
 
 
 async def format_result(ctx: Context, result: Result) -> Reply:

@@ -1,6 +1,11 @@
-"""The language of APPLY and FILTER. The :mod:`.parser` compiles it to closures."""
+"""The language of APPLY and FILTER.
 
-from sentrio.node.modules.search.expressions.parser import Expression, compile_expression
-from sentrio.node.modules.search.expressions.values import is_true
+The :mod:`.parser` builds a :mod:`.tree` of :mod:`.operations`. An aggregation evaluates the tree
+for many rows at once (:mod:`.evaluation`). The FILTER of an index evaluates it for one document,
+with other rules for missing fields (:mod:`.admission`).
+"""
 
-__all__ = ["Expression", "compile_expression", "is_true"]
+from sentrio.node.modules.search.expressions.parser import compile_expression
+from sentrio.node.modules.search.expressions.tree import Expression
+
+__all__ = ["Expression", "compile_expression"]

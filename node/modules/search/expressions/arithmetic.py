@@ -13,25 +13,34 @@ from sentrio.node.modules.search.expressions.values import Value, to_number
 
 EARTH_RADIUS_METERS: Final = 6372797.560856
 MAX_LATITUDE: Final = 85.05112878
+OPERATORS: Final[dict[bytes, np.ufunc]] = {
+    b"+": np.add,
+    b"-": np.subtract,
+    b"*": np.multiply,
+    b"/": np.divide,
+    b"%": np.fmod,
+    b"^": np.float_power,  # calls C's pow on every processor, whereas np.power may approximate it
+}
+FUNCTIONS: Final[dict[bytes, np.ufunc]] = {
+    b"abs": np.abs,
+    b"ceil": np.ceil,
+    b"exp": np.exp,
+    b"floor": np.floor,
+    b"log": np.log,
+    b"log2": np.log2,
+    b"sqrt": np.sqrt,
+}
 
 
-def make_operator(
-    fast: Callable[[float, float], float], total: np.ufunc
-) -> Callable[[Value, Value], Value]:
-    """Return a binary operator that tries ``fast``, and uses ``total`` if ``fast`` raises.
-
-    ``total`` is the numpy equivalent, which returns infinity or NaN instead of raising.
-    """
+def make_operator(function: np.ufunc) -> Callable[[Value, Value], Value]:
+    """Wrap a numpy function of two numbers, so that it raises ReplyError for non-numeric values."""
 
     def apply(left: Value, right: Value) -> Value:
         left, right = to_number(left), to_number(right)
         if left is None or right is None:
             raise ReplyError("Could not convert value to a number")
-        try:
-            return fast(left, right)
-        except (ArithmeticError, ValueError):
-            with np.errstate(all="ignore"):
-                return float(total(left, right))
+        with np.errstate(all="ignore"):
+            return float(function(left, right))
 
     return apply
 

@@ -5,11 +5,19 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from typing import Final
+from math import isnan
+from typing import Any, Final, TypeAlias
+
+import numpy as np
+from numpy.typing import NDArray
 
 from sentrio.node.modules.search.expressions.values import Value, require_string, to_number
+from sentrio.node.modules.search.fields.columns import Floats
+
+_Times: TypeAlias = NDArray[np.datetime64]
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+END_SECONDS: Final = 253_402_300_800  # the end of the year 9999
 MAX_FORMAT_BYTES: Final = 256
 _DIRECTIVE: Final = re.compile("%.")
 # Directives that C's strptime supports and Python's does not, with their replacements.
@@ -21,17 +29,44 @@ _SHORTHANDS: Final = {
     "%e": "%d",
 }
 
-PARTS: Final[dict[bytes, Callable[[datetime], float]]] = {
-    b"minute": lambda date: date.replace(second=0).timestamp(),
-    b"hour": lambda date: date.replace(minute=0, second=0).timestamp(),
-    b"day": lambda date: date.replace(hour=0, minute=0, second=0).timestamp(),
-    b"month": lambda date: date.replace(day=1, hour=0, minute=0, second=0).timestamp(),
-    b"dayofweek": lambda date: date.isoweekday() % 7,
-    b"dayofmonth": lambda date: date.day,
-    b"dayofyear": lambda date: date.timetuple().tm_yday - 1,
-    b"monthofyear": lambda date: date.month - 1,
-    b"year": lambda date: date.year,
+
+def _make_kernel(part: Callable[[_Times], NDArray[Any]]) -> Callable[[Floats], Floats]:
+    """Wrap a function of times to take Unix times, and to return NaN for an invalid time."""
+
+    def apply(seconds: Floats) -> Floats:
+        is_valid = (seconds > -1) & (seconds < END_SECONDS)
+        times = np.where(is_valid, seconds, 0).astype(np.int64).astype("datetime64[s]")
+        return np.where(is_valid, part(times).astype(np.int64), np.nan)
+
+    return apply
+
+
+def _round_down(times: _Times, unit: str) -> _Times:
+    return times.astype(f"datetime64[{unit}]")
+
+
+def _count(times: _Times, unit: str) -> NDArray[np.int64]:
+    """Return the number of whole units since the start of 1970."""
+    return _round_down(times, unit).astype(np.int64)
+
+
+def _count_days(times: _Times, unit: str) -> NDArray[np.int64]:
+    """Return the number of whole days since the start of the month or the year."""
+    return _count(times, "D") - _count(_round_down(times, unit), "D")
+
+
+_PARTS: Final[dict[bytes, Callable[[_Times], NDArray[Any]]]] = {
+    b"minute": lambda times: _count(_round_down(times, "m"), "s"),
+    b"hour": lambda times: _count(_round_down(times, "h"), "s"),
+    b"day": lambda times: _count(_round_down(times, "D"), "s"),
+    b"month": lambda times: _count(_round_down(times, "M"), "s"),
+    b"dayofweek": lambda times: (_count(times, "D") + EPOCH.isoweekday()) % 7,
+    b"dayofmonth": lambda times: _count_days(times, "M") + 1,
+    b"dayofyear": lambda times: _count_days(times, "Y"),
+    b"monthofyear": lambda times: _count(times, "M") % 12,
+    b"year": lambda times: _count(times, "Y") + EPOCH.year,
 }
+PARTS: Final = {name: _make_kernel(part) for name, part in _PARTS.items()}
 
 
 def _to_date(value: Value) -> datetime | None:
@@ -48,12 +83,12 @@ def _expand(pattern: bytes, directives: dict[str, str]) -> str:
     return _DIRECTIVE.sub(lambda match: directives.get(match[0], match[0]), pattern.decode())
 
 
-def make_function(part: Callable[[datetime], float]) -> Callable[[Value], Value]:
-    """Wrap a function from PARTS to take a Unix time, and to return null for an invalid time."""
+def make_function(part: Callable[[Floats], Floats]) -> Callable[[Value], Value]:
+    """Wrap a function from PARTS to take one value, and to return null for an invalid time."""
 
     def apply(value: Value) -> Value:
-        date = _to_date(value)
-        return None if date is None or date < EPOCH else float(part(date))
+        result: float = part(np.array([to_number(value)], np.float64)).item()
+        return None if isnan(result) else result
 
     return apply
 

@@ -1,51 +1,35 @@
-"""The operators and functions by name, and the closures that apply them to a row."""
+"""The operators and functions by name."""
 
 from __future__ import annotations
 
 import inspect
-import math
-import operator
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Any, Final
 
 import numpy as np
+from numpy.typing import NDArray
 
 from sentrio.node.module_api import ReplyError
 from sentrio.node.modules.search.errors import refuse
 from sentrio.node.modules.search.expressions import arithmetic, dates, strings
-from sentrio.node.modules.search.expressions.values import (
-    Properties,
-    Value,
-    are_equal,
-    compare,
-    to_string,
-)
+from sentrio.node.modules.search.expressions.tree import LiteralValue, Property, Term
+from sentrio.node.modules.search.expressions.values import Value, are_equal, compare, to_string
 
-Evaluate: TypeAlias = Callable[[Properties], Value]
-
-_OPERATORS: Final[dict[bytes, Callable[[Value, Value], Value]]] = {
+COMPARISONS: Final[dict[bytes, Callable[[Value, Value], Value]]] = {
     b"==": lambda left, right: float(are_equal(left, right)),
     b"!=": lambda left, right: float(not are_equal(left, right)),
     b"<": lambda left, right: float(compare(left, right) < 0),
     b"<=": lambda left, right: float(compare(left, right) <= 0),
     b">": lambda left, right: float(compare(left, right) > 0),
     b">=": lambda left, right: float(compare(left, right) >= 0),
-    b"+": arithmetic.make_operator(operator.add, np.add),
-    b"-": arithmetic.make_operator(operator.sub, np.subtract),
-    b"*": arithmetic.make_operator(operator.mul, np.multiply),
-    b"/": arithmetic.make_operator(operator.truediv, np.divide),
-    b"%": arithmetic.make_operator(math.fmod, np.fmod),
-    b"^": arithmetic.make_operator(math.pow, np.power),
 }
-_FUNCTIONS: Final[dict[bytes, Callable[..., Value]]] = {
-    b"abs": arithmetic.make_function(np.abs),
-    b"ceil": arithmetic.make_function(np.ceil),
-    b"exp": arithmetic.make_function(np.exp),
-    b"floor": arithmetic.make_function(np.floor),
-    b"log": arithmetic.make_function(np.log),
-    b"log2": arithmetic.make_function(np.log2),
-    b"sqrt": arithmetic.make_function(np.sqrt),
+# The operations that take one value for each operand.
+FUNCTIONS: Final[dict[bytes, Callable[..., Value]]] = {
+    **COMPARISONS,
+    **{name: arithmetic.make_operator(kernel) for name, kernel in arithmetic.OPERATORS.items()},
+    **{name: arithmetic.make_function(kernel) for name, kernel in arithmetic.FUNCTIONS.items()},
+    **{name: dates.make_function(kernel) for name, kernel in dates.PARTS.items()},
+    b"!": lambda value: float(not value),
     b"geodistance": arithmetic.measure_distance,
     b"contains": strings.count_occurrences,
     b"format": strings.format_values,
@@ -59,69 +43,48 @@ _FUNCTIONS: Final[dict[bytes, Callable[..., Value]]] = {
     b"upper": strings.to_upper,
     b"parsetime": dates.parse_time,
     b"timefmt": dates.format_time,
-    **{name: dates.make_function(part) for name, part in dates.PARTS.items()},
 }
-
-
-@dataclass(frozen=True, slots=True)
-class Property:
-    """A reference to a property (``@name``). It raises ReplyError if the row lacks the property."""
-
-    name: bytes
-
-    def __call__(self, row: Properties) -> Value:
-        try:
-            return row[self.name]
-        except KeyError:
-            raise ReplyError(
-                b"Could not find the value for a parameter name, consider using EXISTS if "
-                b"applicable for %b" % self.name
-            ) from None
-
-
-def compile_operator(symbol: bytes, left: Evaluate, right: Evaluate) -> Evaluate:
-    """Return the closure of a binary operator."""
-    if symbol == b"&&":
-        return lambda row: 1.0 if left(row) and right(row) else 0.0
-    if symbol == b"||":
-        return lambda row: 1.0 if left(row) or right(row) else 0.0
-    apply = _OPERATORS[symbol]
-    return lambda row: apply(left(row), right(row))
-
-
-def _compile_case(condition: Evaluate, then: Evaluate, otherwise: Evaluate) -> Evaluate:
-    return lambda row: then(row) if condition(row) else otherwise(row)
-
-
-def _compile_exists(operand: Evaluate) -> Evaluate:
-    if isinstance(operand, Property):
-        return lambda row: float(row.get(operand.name) is not None)
-    return lambda row: float(operand(row) is not None)
-
-
-# Functions that decide for themselves which of their arguments to evaluate.
-_SPECIAL_FORMS: Final[dict[bytes, Callable[..., Evaluate]]] = {
-    b"case": _compile_case,
-    b"exists": _compile_exists,
+# The operations that can also take an array of numbers for each operand.
+KERNELS: Final[dict[bytes, Callable[..., NDArray[Any]]]] = {
+    **arithmetic.OPERATORS,
+    **arithmetic.FUNCTIONS,
+    **dates.PARTS,
+    b"==": np.equal,
+    b"!=": np.not_equal,
+    b"<": np.less,
+    b">": np.greater,
+    # In Redis's order, NaN is neither less nor greater than a number, so these two are true for it.
+    b"<=": lambda left, right: ~(left > right),
+    b">=": lambda left, right: ~(left < right),
 }
 _SIGNATURES: Final = {
-    name: inspect.signature(function)
-    for table in (_FUNCTIONS, _SPECIAL_FORMS)
-    for name, function in table.items()
+    **{name: inspect.signature(each) for name, each in FUNCTIONS.items() if name[:1].isalpha()},
+    # The evaluators implement these two functions, which do not need values for all operands.
+    b"case": inspect.signature(lambda condition, then, otherwise: None),
+    b"exists": inspect.signature(lambda operand: None),
 }
 
 
-def compile_call(name: bytes, arguments: list[Evaluate]) -> Evaluate:
-    """Return the closure of a function call. Raises ReplyError."""
+def describe_term(term: Term) -> bytes:
+    """Name the outermost part of an expression for FT.PROFILE (`RPEvaluator_Reply`)."""
+    if isinstance(term, LiteralValue):
+        return b"Literal " + to_string(term.value)
+    if isinstance(term, Property):
+        return b"Property " + term.name
+    if term.name in _SIGNATURES:
+        return b"Function " + term.name
+    if term.name in arithmetic.OPERATORS:
+        return b"Operator " + term.name
+    return b"Inverted" if term.name == b"!" else b"Predicate " + term.name
+
+
+def check_call(name: bytes, count: int) -> None:
+    """Raise ReplyError unless a function exists and takes ``count`` arguments."""
     if name == b"matched_terms":
         raise refuse(name)
     if name not in _SIGNATURES:
         raise ReplyError(b"Unknown function name '%b'" % name)
     try:
-        _SIGNATURES[name].bind(*arguments)
+        _SIGNATURES[name].bind(*range(count))
     except TypeError:
         raise ReplyError(b"Invalid number of arguments for function '%b'" % name) from None
-    if name in _SPECIAL_FORMS:
-        return _SPECIAL_FORMS[name](*arguments)
-    function = _FUNCTIONS[name]
-    return lambda row: function(*[argument(row) for argument in arguments])

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from typing import Final
 
 from sentrio.node.module_api import ReplyError
-from sentrio.node.modules.search.expressions.operations import (
-    Evaluate,
+from sentrio.node.modules.search.expressions.operations import check_call
+from sentrio.node.modules.search.expressions.tree import (
+    Application,
+    Expression,
+    LiteralValue,
     Property,
-    compile_call,
-    compile_operator,
+    Term,
 )
 from sentrio.node.modules.search.expressions.values import Value
 
@@ -39,16 +41,8 @@ _POWERS: Final = {
 }
 
 
-class Expression(NamedTuple):
-    """A compiled expression: its evaluator, the properties that it reads, and its token count."""
-
-    evaluate: Evaluate
-    properties: tuple[bytes, ...]
-    size: int
-
-
 def compile_expression(text: bytes, params: Mapping[bytes, bytes]) -> Expression:
-    """Compile an expression. Both compiling and evaluating it can raise ReplyError."""
+    """Parse an expression, and check its function calls. Raises ReplyError."""
     if len(text) > MAX_TEXT_BYTES:
         raise ReplyError(f"The expression is longer than {MAX_TEXT_BYTES} bytes")
     return _ExpressionParser(text, params).parse()
@@ -63,10 +57,10 @@ class _ExpressionParser:
         self._advance()
 
     def parse(self) -> Expression:
-        evaluate = self._take_expression(0, 0)
+        root = self._take_expression(0, 0)
         if self._kind != "end":
             raise self._reject()
-        return Expression(evaluate, tuple(self._properties), self._size)
+        return Expression(root, tuple(self._properties), self._size)
 
     def _advance(self) -> None:
         self._size += 1
@@ -90,7 +84,7 @@ class _ExpressionParser:
     def _reject(self) -> ReplyError:
         return ReplyError(b"Syntax error at offset %d near '%b'" % (self._offset, self._token))
 
-    def _take_expression(self, min_power: int, depth: int) -> Evaluate:
+    def _take_expression(self, min_power: int, depth: int) -> Term:
         if depth > MAX_DEPTH:
             raise ReplyError(f"The expression is nested more than {MAX_DEPTH} levels deep")
         left = self._take_operand(depth + 1)
@@ -98,17 +92,16 @@ class _ExpressionParser:
             self._advance()
             is_right_associative = symbol == b"^"
             right = self._take_expression(power - is_right_associative, depth + 1)
-            left = compile_operator(symbol, left, right)
+            left = Application(symbol, [left, right])
         return left
 
-    def _take_operand(self, depth: int) -> Evaluate:
+    def _take_operand(self, depth: int) -> Term:
         if self._accept(b"("):
             inner = self._take_expression(0, depth)
             self._expect(b")")
             return inner
         if self._accept(b"!"):
-            operand = self._take_expression(_POWERS[b"!"], depth)
-            return lambda row: float(not operand(row))
+            return Application(b"!", [self._take_expression(_POWERS[b"!"], depth)])
         if self._kind == "property":
             name = _ESCAPE.sub(rb"\1", self._token[1:])
             self._advance()
@@ -117,7 +110,7 @@ class _ExpressionParser:
             return self._take_call(depth)
         value = self._read_constant()
         self._advance()
-        return lambda _: value
+        return LiteralValue(value)
 
     def _read_constant(self) -> Value:
         token = self._token
@@ -132,16 +125,17 @@ class _ExpressionParser:
             raise self._reject()
         return float(sign + self._token)
 
-    def _take_call(self, depth: int) -> Evaluate:
+    def _take_call(self, depth: int) -> Term:
         name = self._token
         self._advance()
         if name == b"NULL":
-            return lambda _: None
+            return LiteralValue(None)
         if not self._accept(b"("):
             raise ReplyError(b"Unknown symbol '%b'" % name)
-        arguments: list[Evaluate] = []
+        arguments: list[Term] = []
         while not self._accept(b")"):
             if arguments:
                 self._expect(b",")
             arguments.append(self._take_expression(0, depth))
-        return compile_call(name.lower(), arguments)
+        check_call(name.lower(), len(arguments))
+        return Application(name.lower(), arguments)

@@ -13,11 +13,6 @@ Properties: TypeAlias = Mapping[bytes, Value]
 MAX_INTEGER: Final = 2.0**63
 
 
-def is_true(value: Value) -> bool:
-    """Return False for null, zero, and an empty string or array."""
-    return bool(value)
-
-
 def to_number(value: Value) -> float | None:
     """Convert a number or a numeric string to a float. Return None for any other value."""
     if isinstance(value, float):

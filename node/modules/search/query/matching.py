@@ -93,9 +93,9 @@ class Matches:
         if options.keys is not None:
             within = within & BitMap([index.ids[key] for key in options.keys if key in index.ids])
         if query.knn is not None:
-            self.docs = self._match_vectors(query.knn, self._match(query.root, within))
+            self.docs = self._match(query.knn, self._match(query.root, within))
             self.total = len(self.docs)
-        elif limit is None:
+        elif limit is None or budget.stopwatch is not None:
             self.docs = self._match(query.root, within)
             self.total = len(self.docs)
         else:
@@ -123,6 +123,8 @@ class Matches:
     def _match(self, node: Node, within: BitMap) -> BitMap:
         """Return the documents in ``within`` that match a node."""
         self.budget.charge(NODE_NS + len(within) // 8)
+        stopwatch = self.budget.stopwatch
+        started_ms = 0.0 if stopwatch is None else stopwatch.read()
         if isinstance(node, Everything):
             docs = within
         elif isinstance(node, Intersection):
@@ -137,6 +139,8 @@ class Matches:
         else:
             docs = self._match_field(node, within)
         self.found[node] = docs
+        if stopwatch is not None:
+            stopwatch.end_condition(node, started_ms, len(docs), self.terms.get(node))
         return docs
 
     def _match_field(self, node: Node, within: BitMap) -> BitMap:
@@ -151,7 +155,7 @@ class Matches:
         if isinstance(node, Circle):
             meters = node.radius * METERS_PER_UNIT[node.unit]
             return index.points[node.field].find(node.center, meters, within, budget)
-        if isinstance(node, VectorRange):
+        if isinstance(node, (Knn, VectorRange)):
             return self._match_vectors(node, within)
         return index.missing[node.field] & within if isinstance(node, Missing) else BitMap()
 

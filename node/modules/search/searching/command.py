@@ -6,6 +6,8 @@ A fast search on an unsharded server runs directly in the command handler. Any o
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+
 from msgspec import msgpack
 
 from sentrio.node.module_api import Arguments, Context, Reply
@@ -23,7 +25,7 @@ async def search(ctx: Context, name: bytes, text: bytes, args: Arguments) -> Rep
     """Execute FT.SEARCH."""
     request = parse_request(ctx, name, text, args)
     if ctx.is_sharded:
-        page = await _search_cluster(ctx, request)
+        page = await search_cluster(ctx, request, _gather_pages)
     else:
         index = await open_index(ctx, name, request.list_fields)
         try:
@@ -34,13 +36,18 @@ async def search(ctx: Context, name: bytes, text: bytes, args: Arguments) -> Rep
     return format_page(page, request, ctx.protocol)
 
 
-async def _search_cluster(ctx: Context, request: SearchRequest) -> Page:
+async def search_cluster(
+    ctx: Context,
+    request: SearchRequest,
+    gather_pages: Callable[[Context, SearchRequest], Awaitable[list[Page]]],
+) -> Page:
+    """Return the merge of the pages that ``gather_pages`` fetches from all shards."""
     index = find_index(ctx, request.index)
     request.index = index.name  # resolve an alias now, since it could change during the search
     query = index.parse(request.text, request.options)
     if needs_scores(index, query, request):
         request.statistics = await gather_statistics(ctx, index.name, request.text, request.options)
-    return merge_pages(await _gather_pages(ctx, request), query, request)
+    return merge_pages(await gather_pages(ctx, request), query, request)
 
 
 async def _gather_pages(ctx: Context, request: SearchRequest) -> list[Page]:

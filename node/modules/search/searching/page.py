@@ -48,12 +48,18 @@ def find_page(ctx: Context, index: Index, request: SearchRequest, budget: Budget
     is_scored = needs_scores(index, query, request)
     limit = stop if request.sort_by is None and not is_scored else None
     matches = Matches(ctx, index, query, request.options, budget, limit)
+    budget.end_stage(b"Index", matches.total)
     scores = compute_scores(matches, request.statistics) if is_scored else None
+    if is_scored:
+        budget.end_stage(b"Scorer", matches.total)
     if request.sort_by is None:
         docs = rank_by_score(matches, scores, stop)[start:]
     else:
         docs = rank_by_field(matches, request.sort_by, request.is_descending, stop)[start:]
+    budget.end_stage(b"Sorter", len(docs))
     hits = _load_hits(matches, request, docs)
+    if not request.omits_content:
+        budget.end_stage(b"Loader", len(hits))
     if scores is not None:
         for hit in hits:
             hit.score = scores.item(matches.docs.rank(hit.doc) - 1)

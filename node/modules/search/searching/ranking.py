@@ -8,17 +8,17 @@ that lack the field come last. Ties are broken by document ID, in reverse for DE
 from __future__ import annotations
 
 from itertools import islice
-from typing import Any, Final
+from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
 from sentrio.node.module_api import ReplyError
-from sentrio.node.modules.search.fields.columns import Floats, to_ids
+from sentrio.node.modules.search.columnar.arrays import ValueArray, make_partial_array
+from sentrio.node.modules.search.columnar.ordering import find_first, select_lowest
+from sentrio.node.modules.search.columnar.reading import make_reader, read_copy, read_keys
+from sentrio.node.modules.search.fields.columns import Floats, Ids, to_ids
+from sentrio.node.modules.search.index import VALUE_NS
 from sentrio.node.modules.search.query.matching import Matches
-
-SELECT_NS: Final = 30
-SORT_NS: Final = 1500
 
 
 def rank_by_score(matches: Matches, scores: Floats | None, count: int) -> list[int]:
@@ -32,36 +32,35 @@ def rank_by_score(matches: Matches, scores: Floats | None, count: int) -> list[i
         return docs[:count]
     if scores is None:
         return list(islice(matches.docs, count))
-    best: list[int] = to_ids(matches.docs)[_select(-scores, count)].tolist()
+    best: list[int] = to_ids(matches.docs)[select_lowest(-scores, count)].tolist()
     return best
 
 
 def rank_by_field(matches: Matches, name: bytes, is_descending: bool, count: int) -> list[int]:
     """Return the first ``count`` documents, sorted by the field or vector distance ``name``."""
-    numbers = matches.index.numbers.get(name)
-    if numbers is None:
-        matches.budget.charge(SORT_NS * len(matches.docs))
-        docs = list(matches.docs)
-        pairs = zip(list_sort_keys(matches, name, docs), docs, strict=True)
-        return [doc for _, doc in sort_rows(list(pairs), is_descending)[:count]]
-    matches.budget.charge(SELECT_NS * len(matches.docs))
-    sign = -1 if is_descending else 1
-    ids = to_ids(matches.docs)[::sign]
-    first: list[int] = ids[_select(sign * numbers.column.take(ids), count)].tolist()
+    ids = to_ids(matches.docs)[:: -1 if is_descending else 1]
+    keys = [(_read_sort_keys(matches, name, ids), is_descending)]
+    first: list[int] = ids[find_first(keys, count, matches.budget)].tolist()
     return first
 
 
-def list_sort_keys(matches: Matches, name: bytes, docs: list[int]) -> list[float | bytes | None]:
-    """Return each document's value of the field or vector distance ``name``.
+def list_sort_keys(matches: Matches, name: bytes, docs: list[int]) -> list[Any]:
+    """Return each document's value of the field or vector distance ``name``, or None.
 
     Raises ReplyError if the name is unknown.
     """
+    return _read_sort_keys(matches, name, np.array(docs, np.uint32)).to_list()
+
+
+def _read_sort_keys(matches: Matches, name: bytes, ids: Ids) -> ValueArray:
+    index, budget = matches.index, matches.budget
     if name in matches.distances:
-        return list(map(matches.distances[name].get, docs))
-    field = matches.index.schema.fields.get(name)
-    if field is None:
+        budget.charge(VALUE_NS * len(ids))
+        return make_partial_array(list(map(matches.distances[name].get, ids.tolist())))
+    if name not in index.schema.fields:
         raise ReplyError(b"Property `%b` not loaded nor in schema" % name)
-    return matches.index.list_values(field, docs, matches.budget)
+    array = read_copy(index, name, ids, budget, True)
+    return read_keys(index, [make_reader(index, name)], ids, budget)[0] if array is None else array
 
 
 def sort_rows(rows: list[tuple[Any, ...]], is_descending: bool) -> list[tuple[Any, ...]]:
@@ -70,12 +69,3 @@ def sort_rows(rows: list[tuple[Any, ...]], is_descending: bool) -> list[tuple[An
     if len(present) == len(rows):
         return present
     return present + sorted([row for row in rows if row[0] is None], reverse=is_descending)
-
-
-def _select(values: Floats, count: int) -> NDArray[np.intp]:
-    """Return the positions of the ``count`` smallest values, in stable order. NaN sorts last."""
-    if count >= len(values):
-        return values.argsort(kind="stable")
-    limit = np.partition(values, count)[count]
-    candidates = np.flatnonzero(~(values > limit) if np.isnan(limit) else values <= limit)
-    return candidates[values[candidates].argsort(kind="stable")[:count]]

@@ -9,9 +9,12 @@ from typing import Any
 
 import pytest
 
+from sentrio.node.modules.search.expressions import evaluation
 from tests.support.clients.wire import OK, Error, Null
 from tests.support.engine.inprocess import LocalServer
 from tests.support.samples.products import PRODUCTS, QUERIES, list_setup, to_words
+
+DOUBLING = "APPLY \"format('%s%s',@n,@n)\" AS n "
 
 
 @pytest.fixture(scope="module")
@@ -110,11 +113,32 @@ def test_json_numbers_sort_as_numbers(shop: LocalServer) -> None:
         ("SORTBY 1 @n SORTBY 1 @n", b"Multiple SORTBY"),
         pytest.param("GROUPBY 0 REDUCE RANDOM_SAMPLE 2 n 9 AS n " * 3, b"NESTED", id="nesting"),
         pytest.param("FILTER 1 " * 200, b"exceeds maximum", id="steps"),
-        pytest.param("APPLY \"format('%s%s',@n,@n)\" AS n " * 40, b"too long", id="doubling"),
+        pytest.param("LIMIT 9 1 " + DOUBLING * 40, b"too long", id="doubling"),
     ],
 )
 def test_errors(shop: LocalServer, steps: str, error: bytes) -> None:
     assert error in call(shop, f"FT.AGGREGATE shop * {steps}").text
+
+
+def test_computed_values_are_limited(shop: LocalServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(evaluation, "MAX_COMPUTED_BYTES", 1 << 20)
+    assert b"computed values exceed" in call(shop, f"FT.AGGREGATE shop * {DOUBLING * 12}").text
+
+
+def test_only_a_sortable_field_without_load_is_normalized() -> None:
+    with LocalServer() as server:
+        call(server, "FT.CREATE i SCHEMA a TAG SORTABLE b TAG")
+        for value in ("Red", "red"):
+            call(server, f"HSET {value} a {value} b {value}")
+        steps = ("GROUPBY 1 @a", "LOAD 1 @a GROUPBY 1 @a", "GROUPBY 1 @b")
+        assert [call(server, f"FT.AGGREGATE i * {each}")[0] for each in steps] == [1, 2, 2]
+
+
+def test_the_filter_of_an_index_skips_a_missing_field() -> None:
+    with LocalServer() as server:
+        call(server, "HSET guest nights 30")
+        call(server, "FT.CREATE i FILTER '@points>99 || @nights>9' SCHEMA nights NUMERIC")
+        assert call(server, "FT.SEARCH i * NOCONTENT") == [1, b"guest"]
 
 
 def test_the_deepest_plan_fits_the_stack(shop: LocalServer) -> None:
@@ -136,7 +160,9 @@ def test_cursors_are_bounded_accounted_and_expire(shop: LocalServer) -> None:
         return int(shop.info("memory")["used_memory"])
 
     client = shop.connect()
-    request = to_words("FT.AGGREGATE shop * LOAD * LIMIT 0 40 WITHCURSOR COUNT 1 MAXIDLE 5000")
+    request = to_words(
+        "FT.AGGREGATE shop * LOAD * SORTBY 1 @n MAX 40 WITHCURSOR COUNT 1 MAXIDLE 5000"
+    )
     replies: list[Any] = [client(*request) for _ in range(129)]
     assert b"INDEX_CURSOR_LIMIT" in replies[-1].text
     deleted, busy, idle = (cursor for _, cursor in replies[:3])
@@ -175,6 +201,8 @@ def test_hybrid_with_a_range_and_with_cursors(shop: LocalServer) -> None:
         [b"n", b"0", b"s", b"1"],
         [b"n", b"1", b"s", b"0.5"],
     ]
+    (first, _) = to_dicts(call(shop, f"{request} LOAD *")[3])
+    assert (first["title"], first["s"]) == (PRODUCTS[0].title, b"1")
     cursors = call(shop, f"{request} WITHCURSOR")[1::2]
     assert [call(shop, f"FT.CURSOR READ shop {each}")[0][0] for each in cursors] == [0, 2]
 

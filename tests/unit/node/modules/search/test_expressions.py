@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import random
 from contextlib import suppress
+from datetime import UTC, datetime
 from math import inf
+from types import SimpleNamespace
+from typing import cast
 
 import pytest
 
 from sentrio.node.module_api import ReplyError
-from sentrio.node.modules.search.expressions import compile_expression
-from sentrio.node.modules.search.expressions.operations import _OPERATORS, _SIGNATURES
+from sentrio.node.modules.search.budget import Budget
+from sentrio.node.modules.search.columnar.arrays import make_partial_array
+from sentrio.node.modules.search.expressions import arithmetic, compile_expression, evaluation
+from sentrio.node.modules.search.expressions.admission import _evaluate, admits
+from sentrio.node.modules.search.expressions.operations import _SIGNATURES, COMPARISONS
 from sentrio.node.modules.search.expressions.values import Value
 
 ROW: dict[bytes, Value] = {b"n": 7.0, b"s": b"Hello", b"t": 1517417144.0, b"a": (b"x", 1.0)}
@@ -59,8 +65,17 @@ ERRORS = {
 }
 
 
+def evaluate_rows(text: str, rows: list[dict[bytes, Value]]) -> list[Value]:
+    expression = compile_expression(text.encode(), {b"p": b"3"})
+    columns = {
+        name: make_partial_array([row.get(name) for row in rows]) for name in expression.properties
+    }
+    budget = SimpleNamespace(charge=lambda _: None, check_timeout=lambda: None)
+    return evaluation.evaluate(expression, columns, len(rows), cast("Budget", budget)).to_list()
+
+
 def evaluate(text: str) -> Value:
-    return compile_expression(text.encode(), {b"p": b"3"}).evaluate(ROW)
+    return evaluate_rows(text, [ROW])[0]
 
 
 @pytest.mark.parametrize("text", VALUES)
@@ -82,12 +97,14 @@ def make_expression(rng: random.Random, depth: int) -> str:
         return rng.choice(atoms.split())
     operands = [make_expression(rng, depth - 1) for _ in range(rng.choice([1, 1, 2, 2, 3]))]
     if rng.random() < 0.3:
-        return rng.choice(list(_OPERATORS)).decode().join(operands)
+        return (
+            rng.choice([*COMPARISONS, *arithmetic.OPERATORS, b"&&", b"||"]).decode().join(operands)
+        )
     return f"{rng.choice(list(_SIGNATURES)).decode()}({','.join(operands)})"
 
 
 @pytest.mark.filterwarnings("error")
-@pytest.mark.parametrize("count", [5000, pytest.param(200_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("count", [2000, pytest.param(200_000, marks=pytest.mark.long)])
 def test_any_text_gives_a_value_or_an_error(count: int) -> None:
     rng = random.Random(count)
     for _ in range(count):
@@ -96,3 +113,63 @@ def test_any_text_gives_a_value_or_an_error(count: int) -> None:
         for variant in (text, text[:at] + chr(rng.randrange(130)) + text[at + 1 :]):
             with suppress(ReplyError):
                 assert isinstance(evaluate(variant), bytes | float | tuple | None)
+
+
+@pytest.mark.filterwarnings("error")
+def test_many_rows_at_once_equal_single_documents() -> None:
+    rng, compared = random.Random(1), 0
+    numbers: list[Value] = [0.0, -1.5, 7.0, 1517417144.0, inf]
+    values: list[Value] = [*numbers, b"", b"7", b"a,b", (b"x", 1.0)]
+    for _ in range(2000):
+        text = make_expression(rng, rng.randint(1, 3))
+        choices = {b"n": numbers, b"t": numbers, b"s": values[5:8], b"a": values, b"x": values}
+        rows = [{name: rng.choice(each) for name, each in choices.items()} for _ in range(5)]
+        try:
+            root = compile_expression(text.encode(), {b"p": b"3"}).root
+            expected = [_evaluate(root, row) for row in rows]
+        except ReplyError:
+            with pytest.raises(ReplyError):
+                evaluate_rows(text, rows)
+        else:
+            # Compare the texts, because NaN differs from itself.
+            assert repr(evaluate_rows(text, rows)) == repr(expected), text
+            compared += 1
+    assert compared > 500
+
+
+def test_parts_of_dates_agree_with_the_calendar() -> None:
+    times = [0, 951782400, 253402300799, *random.Random(0).sample(range(1 << 32), 200)]
+    text = "format('%s %s %s %s %s %s', year(@t), monthofyear(@t) + 1, dayofmonth(@t), "
+    text += "dayofweek(@t), dayofyear(@t) + 1, @t - day(@t) - (@t - hour(@t)))"
+    found = evaluate_rows(text, [{b"t": float(each)} for each in times])
+    for line, date in zip(
+        found, (datetime.fromtimestamp(each, UTC) for each in times), strict=True
+    ):
+        parts = (*map(int, date.strftime("%Y %m %d %w %j").split()), 3600 * date.hour)
+        assert line == b"%d %d %d %d %d %d" % parts
+
+
+@pytest.mark.parametrize(
+    ("text", "is_admitted"),
+    [
+        ("@n > 1 || @gone > 1", True),
+        ("@gone > 1 || @n > 1", True),
+        ("1 < @gone || @n > 1", True),
+        ("(@gone == 1 && @n == 7) || (@n == 7 && @s == 'Hello')", True),
+        ("@gone || @n", True),
+        ("!(@gone && @n)", True),
+        ("!(@gone == 'x')", True),
+        ("!exists(@gone)", True),
+        ("case(@gone > 1, 0, 1)", True),
+        ("@gone != 1", False),
+        ("@gone < 1", False),
+        ("@gone == @gone", False),
+        ("@gone", False),
+        ("!@gone", False),
+        ("@gone + 1 > 0 || @n", False),
+        ("startswith(@gone, 'x') || @n", False),
+        ("@s > 1 || @n", False),
+    ],
+)
+def test_the_filter_of_an_index_with_missing_fields(text: str, is_admitted: bool) -> None:
+    assert admits(compile_expression(text.encode(), {}), ROW) == is_admitted

@@ -161,7 +161,8 @@ def test_cursors_cannot_evict_all_keys(server: LocalServer, client: LocalClient)
         client("HSET", f"k:{number}", "blob", bytes(10_000))
     limit = int(server.info()["used_memory"]) + 4_000_000
     run(client, f"CONFIG SET maxmemory-policy allkeys-lru maxmemory {limit}")
-    replies = [run(client, "FT.AGGREGATE i * LOAD * WITHCURSOR COUNT 1") for _ in range(12)]
+    request = "FT.AGGREGATE i * LOAD * SORTBY 1 @blob MAX 90 WITHCURSOR COUNT 1"
+    replies = [run(client, request) for _ in range(12)]
     assert isinstance(replies[0], list)
     assert "open cursors would hold more than" in repr(replies[-1])
     assert client("DBSIZE") == 100
@@ -226,7 +227,7 @@ def test_eviction_counts_what_the_index_frees(server: LocalServer, client: Local
     run(client, f"CONFIG SET maxmemory-policy allkeys-random maxmemory {limit}")
     server.advance(0.1)
     (total,) = run(client, "FT.SEARCH i common LIMIT 0 0")
-    assert 300 < total == run(client, "DBSIZE") < 500
+    assert 375 < total == run(client, "DBSIZE") < 500
 
 
 def test_timeouts_are_errors(

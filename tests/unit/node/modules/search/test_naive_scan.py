@@ -11,10 +11,13 @@ from typing import Any
 
 import pytest
 
-from sentrio.node.modules.search.fields import numeric
+from sentrio.node.modules.search.aggregation import steps
+from sentrio.node.modules.search.columnar import ordering
+from sentrio.node.modules.search.fields import numeric, sortable
 from tests.support.clients.wire import OK, info
 from tests.support.engine.inprocess import LocalServer
 from tests.support.samples.modules import finish_tasks
+from tests.unit.node.modules.search.naive_aggregation import is_same, make_aggregation, sort_rows
 
 Document = dict[str, Any]
 Condition = tuple[str, Callable[[Document], bool]]
@@ -66,6 +69,7 @@ class Experiment:
     def create_index(self) -> None:
         kind, root = ("JSON", "$.") if self.is_json else ("HASH", "")
         fields = [f"{root}t AS t TEXT", f"{root}g AS g TAG SEPARATOR ,", f"{root}n AS n NUMERIC"]
+        fields = [field + self.random.choice(["", " SORTABLE"]) for field in fields]
         first, *others = self.random.sample(fields, len(fields))
         assert self.client(*f"FT.CREATE i ON {kind} PREFIX 1 k SCHEMA {first}".split()) == OK
         for field in others:
@@ -137,6 +141,9 @@ class Experiment:
         options += f" NOCONTENT DIALECT {self.random.randint(1, 2)}"
         return self.client("FT.SEARCH", "i", query, "LIMIT", 0, 99, *options.split())
 
+    def aggregate(self, query: str, words: list[str]) -> Any:
+        return self.client("FT.AGGREGATE", "i", query, *words, "DIALECT", 2)
+
     def check(self) -> None:
         # The queries come first, because reading the keys deletes the expired ones.
         query, holds = make_condition(self.random, self.random.randrange(4))
@@ -144,12 +151,27 @@ class Experiment:
         _, *best = self.search(query, "LIMIT 1 3")
         _, *least = self.search(query, "SORTBY n LIMIT 0 5")
         _, *scored = self.search("sun", "WITHSCORES")
+        name, order = self.random.choice("tg"), self.random.choice(["ASC", "DESC"])
+        _, *first = self.search(query, f"SORTBY {name} {order} LIMIT 0 2")
+        _, *listed = self.aggregate(query, ["LOAD", "1", "@__key"])
+        aggregations = [make_aggregation(self.random) for _ in range(3)]
+        results = [self.aggregate(query, words)[1:] for words, _ in aggregations]
         documents = self.scan()
         numbers = {key: float(each.get("n", inf)) for key, each in documents.items() if holds(each)}
         assert (total, sorted(keys), best) == (len(numbers), sorted(numbers), keys[1:4]), query
         assert [numbers[key] for key in least] == sorted(numbers.values())[:5]
         scores = dict(zip(scored[::2], map(float, scored[1::2]), strict=True))
         assert scores == pytest.approx(compute_bm25(documents, "sun"))
+        assert sorted(key for _, key in listed) == sorted(keys)
+        rows = [to_row(documents[key]) for _, key in listed]
+        expected = [row.get(name) for row in sort_rows(rows, name, order == "DESC")]
+        assert [documents[key].get(name) for key in first] == expected[:2]
+        for result, (words, run) in zip(results, aggregations, strict=True):
+            assert is_same(result, run(rows)), (words, result, run(rows))
+
+
+def to_row(document: Document) -> Document:
+    return {name: float(value) if name == "n" else value for name, value in document.items()}
 
 
 def compute_bm25(documents: dict[bytes, Document], word: str) -> dict[bytes, float]:
@@ -170,6 +192,10 @@ def test_queries_equal_a_scan(
 ) -> None:
     for name, value in {"MIN_SPLIT_DOCS": 2, "FEW_DOCS": 2, "MAX_BINS": 8}.items():
         monkeypatch.setattr(numeric, name, value)
+    monkeypatch.setattr(sortable, "MAX_COPIED_BYTES", 20)
+    monkeypatch.setattr(sortable, "MAX_SHARED_STRINGS", 4)
+    monkeypatch.setattr(ordering, "MIN_STRINGS_PER_ROW", 1)
+    monkeypatch.setattr(steps, "MAX_EVALUATED_ROWS", 5)
     monkeypatch.chdir(tmp_path)
     config = b"enable-debug-command yes\nmaxmemory-policy allkeys-random\nslow-read-threshold -1"
     with LocalServer(file=config) as server:

@@ -1,0 +1,37 @@
+"""The parse tree of an expression."""
+
+from __future__ import annotations
+
+from typing import NamedTuple, TypeAlias
+
+from sentrio.node.modules.search.expressions.values import Value
+
+
+class LiteralValue(NamedTuple):
+    """A number, a string, a parameter or NULL."""
+
+    value: Value
+
+
+class Property(NamedTuple):
+    """A reference to a property: ``@name``."""
+
+    name: bytes
+
+
+class Application(NamedTuple):
+    """An operator or a function, and its operands, of which there is at least one."""
+
+    name: bytes
+    operands: list[Term]
+
+
+Term: TypeAlias = LiteralValue | Property | Application
+
+
+class Expression(NamedTuple):
+    """A parsed expression: its tree, the properties that it reads, and its token count."""
+
+    root: Term
+    properties: tuple[bytes, ...]
+    size: int
