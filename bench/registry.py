@@ -23,6 +23,7 @@ PUBLISHED: Final = {
     "reshard": "bench.resharding",
 }
 MODULES: Final = PUBLISHED | {
+    "aggregation": "bench.aggregation",
     "archive": "bench.archive",
     "async-failover": "bench.async_failover",
     "console": "bench.console",
