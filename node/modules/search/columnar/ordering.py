@@ -6,7 +6,9 @@ come last in both directions.
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Sequence
+from itertools import repeat
 from math import isnan, isqrt
 from typing import Final, cast
 
@@ -71,9 +73,10 @@ def _preselect(array: ValueArray, is_descending: bool, count: int, budget: Budge
         array = array.encode()
     budget.charge(COMPARE_NS * len(array.values))
     sample = cast("list[bytes]", array.take(present[:: isqrt(len(present) // count)]).to_list())
-    limit = np.array(sorted(sample, reverse=is_descending)[count - 1], object)
-    strings = np.fromiter(array.values, object, len(array.values))
-    is_candidate = strings >= limit if is_descending else strings <= limit
+    limit = sorted(sample, reverse=is_descending)[count - 1]
+    strings = cast("Sequence[bytes]", array.values)
+    comparisons = map(operator.ge if is_descending else operator.le, strings, repeat(limit))
+    is_candidate = np.frombuffer(bytes(comparisons), np.bool_)
     return np.flatnonzero(is_candidate[array.codes] & ~array.missing)
 
 
