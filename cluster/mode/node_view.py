@@ -33,6 +33,9 @@ class NodeView:
     def owns_slot(self, slot: int) -> bool:
         return self._state.owners[slot] is self._state.myself
 
+    def is_slot_open(self, slot: int) -> bool:
+        return slot in self._state.migrating or slot in self._state.importing
+
     def list_shard_slots(self) -> list[tuple[int, int]]:
         myself = self._state.myself
         return (myself.master or myself).slot_ranges.pairs

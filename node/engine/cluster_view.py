@@ -25,6 +25,9 @@ class ClusterView(Protocol):
     def owns_slot(self, slot: int) -> bool:
         """Return whether this node is the owner of a slot."""
 
+    def is_slot_open(self, slot: int) -> bool:
+        """Return whether a slot is moving to or from this node, key by key."""
+
     def list_shard_slots(self) -> list[tuple[int, int]]:
         """Return the slots of this node's shard, as (first slot, last slot) ranges."""
 

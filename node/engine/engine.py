@@ -64,8 +64,8 @@ from sentrio.node.engine.statistics import EngineStatistics
 from sentrio.node.engine.suspension import Suspension
 from sentrio.node.engine.tentative import Tentative
 from sentrio.node.engine.undo import keep_written_keys
-from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM
-from sentrio.node.keyspace.keyspace import Keyspace, KeyspaceStatistics
+from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM, Database
+from sentrio.node.keyspace.keyspace import STAGED_PREFIX, Keyspace, KeyspaceStatistics
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import (
     BULK_HEADS,
@@ -80,6 +80,7 @@ from sentrio.node.protocol.resp import (
     encode,
     encode_integer,
 )
+from sentrio.node.structures.module_value import ModuleValue
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.log import Log
 
@@ -160,6 +161,9 @@ class Engine:
         self.module_formats: set[str] = set()  # the value formats that loaded modules can read
         # Called after a module has been loaded or unloaded.
         self.on_modules_changed: list[Callable[[], None]] = []
+        # Called with the request, the database and the key, after RENAME, COPY or RESTORE has
+        # stored a module's value under that key.
+        self.on_value_placed: list[Callable[[Session, list[bytes], Database, bytes], None]] = []
         self.cluster: ClusterView | None = None  # None unless the server is a node of a cluster
 
         # Sessions and their users.
@@ -507,6 +511,14 @@ class Engine:
                 self.blocking.end(wait, refusal)
                 return
         self.proceed(wait)
+
+    def report_placement(
+        self, session: Session, argv: list[bytes], db: Database, key: bytes, value: object
+    ) -> None:
+        """Tell the modules if the value that RENAME, COPY or RESTORE has stored is theirs."""
+        if isinstance(value, ModuleValue) and not key.startswith(STAGED_PREFIX):
+            for notify in self.on_value_placed:
+                notify(session, argv, db, key)
 
     def proceed(self, wait: Wait) -> None:
         """Run a blocked command again, without any checks."""

@@ -18,7 +18,9 @@ from sentrio.node.engine.component import Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import Database
 from sentrio.node.module_api.background import Background
+from sentrio.node.module_api.context import Context
 from sentrio.node.module_api.coroutines import Coroutines
 from sentrio.node.module_api.importing import ModuleError, describe_failure, find_module
 from sentrio.node.module_api.invocation import Invocation, SessionPool
@@ -28,6 +30,7 @@ from sentrio.node.module_api.server import Server as ModuleServer
 from sentrio.node.module_api.shards import update_metadata
 from sentrio.node.protocol.resp import OK, Error, Map, Reply, ReplyError
 from sentrio.node.protocol.words import quote
+from sentrio.node.structures.module_value import ModuleValue
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -78,6 +81,7 @@ class Modules(Component):
         self._bundled = bundled
         self._runs = runs
         self.metadata.on_change.append(self._notify_metadata)
+        self.engine.on_value_placed.append(self._notify_placement)
         self.engine.guards.protective.append(self._protect)
         server.config.statement_sources["loadmodule"] = self._describe_statements
 
@@ -212,6 +216,27 @@ class Modules(Component):
                     notify(server)
                 except BaseException as error:
                     server._report_bug(error)
+
+    def _notify_placement(
+        self, session: Session, argv: list[bytes], db: Database, key: bytes
+    ) -> None:
+        """Call a type's `on_placed` function as a part of the running RENAME, COPY or RESTORE."""
+        value, command = db.stored(key), session.running
+        assert isinstance(value, ModuleValue)
+        assert command is not None
+        old = argv[1] if command.name.startswith(b"rename") else None
+        for module, server, _ in self.loaded.values():
+            if (notify := module._declared.on_placed.get(value.type_name)) is not None:
+                invocation = Invocation(session, command, argv, server._binding.pool, True)
+                selected, session.db = session.db, db  # COPY can name another database
+                try:
+                    try:
+                        notify(Context(server, invocation), key, old)
+                    finally:
+                        invocation.finish(False)
+                except BaseException as error:
+                    server._report_bug(error)
+                session.db = selected
 
     def _describe_statements(self) -> list[tuple[bytes, bool]]:
         """Return the `loadmodule` lines for CONFIG REWRITE."""

@@ -88,6 +88,25 @@ class Context:
         value = self._invocation.find(key, value_type._methods, False, None)
         return None if value is None else cast("T", value.content)
 
+    def follow(self, origin: bytes, key: bytes, value_type: ValueType[T]) -> T | None:
+        """Return the value of a key that the value of ``origin`` names, such as its parent.
+
+        Return None if the key is missing or has another type. From now on the key counts as one of
+        the command's own keys. The user's rights to it are not checked, so the command that creates
+        a link should declare both keys.
+
+        In a cluster, raises ReplyError if the keys are in different slots, or if the key is missing
+        while its slot is moving key by key (TRYAGAIN). So follow all links before the first change.
+
+        Example::
+
+            if ctx.follow(key, tally.parent, TALLY) is not None:
+                ctx.edit(tally.parent, TALLY)[item] += 1
+        """
+        cluster = self.server._engine.cluster
+        value = self._invocation.follow(origin, key, value_type._methods, cluster)
+        return None if value is None else cast("T", value.content)
+
     def edit(
         self,
         key: bytes,

@@ -14,6 +14,7 @@ from mypy_extensions import mypyc_attr
 
 from sentrio.node.engine.admission import check_rights
 from sentrio.node.engine.arguments import WRONG_TYPE, arity_error
+from sentrio.node.engine.cluster_view import ClusterView
 from sentrio.node.engine.command import MAY_REPLICATE, MODULE, NOSCRIPT, READONLY, WRITE, Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_ROUTE
@@ -32,6 +33,7 @@ UNDECLARED_KEY: Final = b"ERR '%b' uses the undeclared key '%b'. Make it a param
 NOT_A_WRITE: Final = b"ERR '%b' attempted to write. Declare it with write=True."
 NOT_CALLABLE: Final = b"ERR '%b' cannot call '%b'"
 STILL_EDITED: Final = b"ERR '%b' cannot call '%b' on a key that it has edited. Call that first."
+LINK_IS_MOVING: Final = b"TRYAGAIN Multiple keys request during rehashing of slot"
 TOO_DEEP: Final = b"ERR Commands of modules call each other more than %d levels deep"
 
 
@@ -147,10 +149,13 @@ class Invocation:
         first = self.command.spec.keys[0].index
         if first < len(argv) and key is argv[first]:
             return
-        if self._declared is None:
-            self._declared = {argv[at] for at in self.command.key_positions(argv)}
-        if key not in self._declared:
+        if key not in self._get_declared():
             raise ReplyError(UNDECLARED_KEY % (self.command.name, key[:128]))
+
+    def _get_declared(self) -> set[bytes]:
+        if self._declared is None:
+            self._declared = {self.argv[at] for at in self.command.key_positions(self.argv)}
+        return self._declared
 
     def _admit(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Apply the ACL and routing checks to a request that the declared keys do not cover."""
@@ -213,6 +218,29 @@ class Invocation:
             opened.event = event or opened.event
             opened.is_edited |= is_write
         return value
+
+    def follow(
+        self, origin: bytes, key: bytes, methods: TypeMethods, cluster: ClusterView | None
+    ) -> ModuleValue | None:
+        """Declare a key to which the key ``origin`` links, and return its value if it has the type.
+
+        Raises the errors of :meth:`Context.follow`.
+        """
+        self._check_key(origin, False)
+        _check_bytes("A key", key)
+        session = self.session
+        if cluster is not None and cluster.find_slot(origin) != cluster.find_slot(key):
+            names = self.command.name, origin[:128], key[:128]
+            raise ReplyError(refusals.MODULE_LINK_ACROSS_SLOTS % names)
+        self._get_declared().add(key)
+        db = session.db
+        value = db.find_for_write(key) if self.command.flags & WRITE else db.peek(key)
+        if value is None and cluster is not None and not session.is_replaying:
+            if cluster.is_slot_open(cluster.find_slot(key)):
+                raise ReplyError(LINK_IS_MOVING)
+        if not isinstance(value, ModuleValue) or value.type_name != methods.name:
+            return None
+        return value if self.by_request else self.find(key, methods, False, None)
 
     def store(self, key: bytes, methods: TypeMethods, content: Any, event: bytes | None) -> None:
         """Create a key with this content, or replace the content of a key of the same type.

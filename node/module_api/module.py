@@ -25,6 +25,7 @@ from sentrio.node.rdb.module import SavedField, name_format
 F = TypeVar("F", bound=Callable[..., Any])
 Callback = Callable[[Server], None]
 InfoCallback = Callable[[Server], Mapping[str, object]]
+PlacementCallback = Callable[[Context, bytes, bytes | None], None]
 ShardCallback = Callable[[Context, bytes], bytes | Awaitable[bytes]]
 
 NAME: Final = re.compile(r"[\w.-]+", re.ASCII)
@@ -49,6 +50,7 @@ class Declarations:
         self.shard_functions: dict[str, ShardFunction] = {}
         self.on_load: list[Callback] = []
         self.on_metadata: list[Callback] = []
+        self.on_placed: dict[str, PlacementCallback] = {}  # by the name of a data type
         # The serialization formats that the module's data types write and can read, such as
         # "tally-map#2" (see `name_format`).
         self.written: list[str] = []
@@ -324,6 +326,30 @@ class Module:
         _check_synchronous(function)
         self._declared.on_metadata.append(function)
         return function
+
+    def on_placed(
+        self, value_type: ValueType[Any]
+    ) -> Callable[[PlacementCallback], PlacementCallback]:
+        """Return a decorator for a function that adapts a value to the key that now holds it.
+
+        The function is called at the end of a RENAME, COPY or RESTORE that has stored a value of
+        the type. It takes a :class:`Context`, the key, and the key's old name after a RENAME or
+        else None. It may edit the key and the keys that it follows, and must be deterministic,
+        because replicas call it too. Its exceptions are logged.
+
+        Example::
+
+            @module.on_placed(TALLY)
+            def rename(ctx: Context, key: bytes, old: bytes | None) -> None:
+                ctx.edit(key, TALLY).name = key
+        """
+
+        def declare(function: PlacementCallback) -> PlacementCallback:
+            _check_synchronous(function)
+            self._declared.on_placed[value_type.name] = function
+            return function
+
+        return declare
 
     def shard_function(
         self, *, write: bool = False, unchanged_since: int | None = None

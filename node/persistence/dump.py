@@ -161,6 +161,7 @@ def restore(ctx: Session, argv: list[bytes]) -> Reply:
     elif extra:
         ctx.propagate([*argv[:2], b"%d" % deadline, *argv[3:], *extra])
     db.changed(name, None, EVENT_GENERIC, b"restore")
+    ctx.engine.report_placement(ctx, argv, db, name, value)
     # Apply IDLETIME or FREQ last, because `changed` resets the key's clock under the LRM (least
     # recently modified) eviction policies.
     _set_clock(ctx, name, options)

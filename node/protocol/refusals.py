@@ -78,6 +78,10 @@ MODULE_CALL_ACROSS_SLOTS: Final = (
     b"REFUSED '%b' cannot call '%b' in a request that spans several slots. Give all keys the same "
     b"hash tag."
 )
+MODULE_LINK_ACROSS_SLOTS: Final = (
+    b"REFUSED '%b' cannot follow a link from the key '%b' to '%b', which is in another slot. Give "
+    b"linked keys the same hash tag."
+)
 METADATA_TOO_LARGE: Final = (
     b"REFUSED The metadata of modules would exceed 4 MB. Drop unused definitions."
 )

@@ -161,8 +161,8 @@ def unlink(ctx: Session, argv: list[bytes]) -> Reply:
 # Renaming, moving, copying.
 
 
-def _move_value(source: Database, name: bytes, target: Database, new: bytes) -> None:
-    """Move the value at ``name``, with its expiry time and its LRU or LFU clock, to ``new``."""
+def _move_value(source: Database, name: bytes, target: Database, new: bytes) -> object:
+    """Move a value with its expiry time and its LRU or LFU clock to ``new``, and return it."""
     clock = source.clock(name)
     deadline = source.deadline(name)
     value = source.take(name)
@@ -171,6 +171,7 @@ def _move_value(source: Database, name: bytes, target: Database, new: bytes) -> 
     target.set_clock(new, clock)
     if deadline is not None:
         target.set_deadline(new, deadline)
+    return value
 
 
 def _rename(ctx: Session, argv: list[bytes]) -> None:
@@ -179,9 +180,10 @@ def _rename(ctx: Session, argv: list[bytes]) -> None:
     new = argv[2]
     db = ctx.db
     db.delete(new)
-    _move_value(db, name, db, new)
+    value = _move_value(db, name, db, new)
     db.changed(name, None, EVENT_GENERIC, b"rename_from")
     db.changed(new, None, EVENT_GENERIC, b"rename_to", 0)
+    ctx.engine.report_placement(ctx, argv, db, new, value)
 
 
 @GROUP.command(
@@ -286,6 +288,7 @@ def copy(ctx: Session, argv: list[bytes]) -> Reply:
     if deadline is not None:
         target.set_deadline(new, deadline)
     target.changed(new, None, EVENT_GENERIC, b"copy_to")
+    ctx.engine.report_placement(ctx, argv, target, new, value)
     return 1
 
 
