@@ -326,6 +326,13 @@ class User:
             for each in self._find_selectors(database)
         )
 
+    def allows_key(self, command: bytes, key: bytes, database: int) -> bool:
+        """Return whether the command with this full name may read a key."""
+        return self.unlimited or any(
+            each.allows(command) and (each.all_keys or each.find_patterns(READ).match(key))
+            for each in self._find_selectors(database)
+        )
+
     def allows_database(self, command: bytes, database: int) -> bool:
         """Return whether the command with this full name may be used in a database."""
         return any(each.allows(command) for each in self._find_selectors(database))

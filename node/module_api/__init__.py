@@ -23,13 +23,14 @@ from sentrio.node.module_api.context import Context
 from sentrio.node.module_api.database_view import DatabaseView
 from sentrio.node.module_api.module import Module, ShardFunction
 from sentrio.node.module_api.observer import Observer
+from sentrio.node.module_api.replies import encode_reply
 from sentrio.node.module_api.saved_fields import SavedFields
 from sentrio.node.module_api.server import Server
 from sentrio.node.module_api.setting import Setting
 from sentrio.node.module_api.signature import Key
 from sentrio.node.module_api.value_type import ValueType
 from sentrio.node.protocol.number import format_double, parse_float, parse_integer
-from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
+from sentrio.node.protocol.resp import OK, Encoded, Reply, ReplyError, Status
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.module import SavedField
 from sentrio.node.structures.murmur import murmur32, murmur64
@@ -39,6 +40,7 @@ __all__ = [
     "Arguments",
     "Context",
     "DatabaseView",
+    "Encoded",
     "Handle",
     "Key",
     "Module",
@@ -52,6 +54,7 @@ __all__ = [
     "ShardFunction",
     "Status",
     "ValueType",
+    "encode_reply",
     "format_double",
     "key_slot",
     "murmur32",

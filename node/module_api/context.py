@@ -215,6 +215,11 @@ class Context:
         invocation = self._invocation
         return invocation.session.user.allows_prefix(invocation.requested, prefix, db)
 
+    def may_read_key(self, key: bytes) -> bool:
+        """Return whether the ACL rules let this command reveal a key of the selected database."""
+        invocation = self._invocation
+        return invocation.session.user.allows_key(invocation.requested, key, self.db)
+
     def may_use_database(self, db: int) -> bool:
         """Return whether the user may run this command on ``db``, which need not be selected."""
         invocation = self._invocation
@@ -248,7 +253,7 @@ class Context:
     @property
     def is_sharded(self) -> bool:
         """Whether other servers may have a part of the data."""
-        return self._invocation.session.engine.cluster is not None
+        return self.server._engine.cluster is not None
 
     @property
     def can_wait(self) -> bool:

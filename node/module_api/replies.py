@@ -19,6 +19,7 @@ from sentrio.node.protocol.resp import (
     SetReply,
     Status,
     Verbatim,
+    encode,
 )
 
 # Without this limit, a reply that contains itself would overflow the stack of the compiled code.
@@ -79,7 +80,21 @@ def make_reply(result: Any, depth: int = 0) -> Reply:
         return bytes(result)
     if isinstance(result, ReplyError):
         return Error(result.text)
+    if isinstance(result, Encoded):
+        return result
     raise TypeError(f"A command cannot reply with {kind.__name__}: convert it to a built-in type")
+
+
+def encode_reply(result: object, protocol: int) -> bytes:
+    r"""Return a command's result in RESP 2 or 3. Raises TypeError if RESP cannot express it.
+
+    A command can return these bytes in an `Encoded`, also inside a list or a dict. So a shard
+    function can do the work for a large reply, and its command only has to join the parts.
+
+    >>> encode_reply([1, "a"], 2)
+    b'*2\r\n:1\r\n$1\r\na\r\n'
+    """
+    return encode(make_reply(result), protocol)
 
 
 def _make_replies(items: list[Any], depth: int) -> list[Reply]:
