@@ -127,6 +127,16 @@ def test_a_document_is_indented_and_paged(cluster: Cluster, visitor: Visitor) ->
     assert "298, 299 ]" in visitor.read("/keys/value", name="order", at="200")
 
 
+def test_a_time_series_is_charted_and_paged(cluster: Cluster, visitor: Visitor) -> None:
+    master = cluster.master_of("load")
+    master.call("TS.CREATE", "load", "LABELS", "host", "<a>")
+    master.call("TS.MADD", *(word for n in range(1200) for word in ("load", n, n / 2)))
+    page = visitor.read("/keys/value", name="load", at="1001")
+    assert "Each point is the average of 2 ms." in page
+    assert "host=<a> Value" in page
+    assert "Timestamp Value 1001 500.5 1002 501" in page
+
+
 def test_huge_elements_are_not_read(cluster: Cluster, visitor: Visitor) -> None:
     client, huge = cluster.client(), b"x" * (10 << 20)
     client.hset("{a}hash", mapping={"huge": huge, "small": "visible"})

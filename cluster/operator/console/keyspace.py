@@ -20,6 +20,7 @@ from sentrio.node.client.topology import read_redirect
 from sentrio.node.protocol.slots import key_slot
 
 DOCUMENT_KIND: Final = "ReJSON-RL"
+SERIES_KIND: Final = "TSDB-TYPE"
 LENGTH_COMMANDS: Final = {
     "string": "STRLEN",
     "hash": "HLEN",

@@ -14,6 +14,7 @@ import msgspec
 
 from sentrio.cluster.operator.console.keyspace import (
     DOCUMENT_KIND,
+    SERIES_KIND,
     KeyBrowser,
     KeyFacts,
     check_replies,
@@ -21,6 +22,7 @@ from sentrio.cluster.operator.console.keyspace import (
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.node.client.codec import Reply, Request, parse_pairs
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.protocol.number import format_double
 
 PAGE_ELEMENTS: Final = 50
 PAGE_BYTES: Final = 1 << 20
@@ -62,6 +64,7 @@ class KeyReader:
             "set": self._read_set,
             "zset": self._read_sorted_set,
             DOCUMENT_KIND: self._read_document,
+            SERIES_KIND: self._read_samples,
         }
         if self._facts.kind not in readers:
             raise Refused(f"There is no viewer for the type {self._facts.kind}. Use the prompt.")
@@ -115,6 +118,13 @@ class KeyReader:
         end = offset + DOCUMENT_PAGE_LINES
         page = b"\n".join(lines[offset:end])
         return ValuePage(("Value",), [[page]], str(end) if end < len(lines) else "")
+
+    async def _read_samples(self, start: int) -> ValuePage:
+        """Return a page of a time series, from the timestamp ``start`` on."""
+        samples = await self._call("TS.RANGE", self._name, start, "+", "COUNT", PAGE_ELEMENTS + 1)
+        rows = [[str(at), format_double(float(value))] for at, value in samples[:PAGE_ELEMENTS]]
+        following = str(samples[-1][0]) if len(samples) > PAGE_ELEMENTS else ""
+        return ValuePage(("Timestamp", "Value"), rows, following)
 
     async def _read_list(self, offset: int) -> ValuePage:
         count = self._count()

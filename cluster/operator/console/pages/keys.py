@@ -10,6 +10,7 @@ from starlette.responses import RedirectResponse, Response
 from sentrio.cluster.operator.console.keyspace import (
     DOCUMENT_KIND,
     LENGTH_COMMANDS,
+    SERIES_KIND,
     KeyRef,
     ScanPosition,
 )
@@ -20,6 +21,7 @@ from sentrio.cluster.operator.console.pages.handling import (
     read_form,
     within_timeout,
 )
+from sentrio.cluster.operator.console.time_series import read_chart
 from sentrio.cluster.operator.console.values import KeyReader
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.node.protocol.slots import key_slot
@@ -43,7 +45,7 @@ async def search(visit: Visit) -> Response:
         "keys.html",
         pattern=visit.get("pattern"),
         kind=kind,
-        kinds=[*LENGTH_COMMANDS, DOCUMENT_KIND],
+        kinds=[*LENGTH_COMMANDS, DOCUMENT_KIND, SERIES_KIND],
         database=database,
         is_continued=start is not None,
         result=result,
@@ -64,6 +66,7 @@ async def show_value(visit: Visit) -> Response:
     master = hinted[0] if hinted and not survey.is_cluster else keyspace.find_owner(name)
     key = KeyRef(name, visit.get_number("db"), master)
     context: dict[str, Any] = {"key": key, "slot": key_slot(name), "at": visit.get("at")}
+    context["chart"] = None
     found = await within_timeout(keyspace.describe([key]))
     if not found:
         return visit.render("value.html", 404, facts=None, **context)
@@ -72,6 +75,8 @@ async def show_value(visit: Visit) -> Response:
     groups = None
     if value is not None and found[0].kind == "stream":
         groups, error = await attempt(reader.read_groups())
+    if value is not None and found[0].kind == SERIES_KIND:
+        context["chart"], error = await attempt(read_chart(keyspace, key))
     return visit.render(
         "value.html", facts=found[0], value=value, groups=groups, error=error, **context
     )
