@@ -21,6 +21,7 @@ from sentrio.node.module_api.component import Modules
 from sentrio.node.modules.json.declaration import module as json_module
 from sentrio.node.modules.probabilistic.declaration import module as probabilistic_module
 from sentrio.node.modules.search.declaration import module as search_module
+from sentrio.node.modules.timeseries.declaration import module as timeseries_module
 from sentrio.node.persistence import dump
 from sentrio.node.persistence.aof import AppendOnlyFile
 from sentrio.node.persistence.child import ForkChild
@@ -86,7 +87,12 @@ DATA_TYPES: Final[Sequence[DataType]] = (
     ZSET_TYPE,
     STREAM_TYPE,
 )
-BUNDLED_MODULES: Final[Sequence[Module]] = (json_module, search_module, probabilistic_module)
+BUNDLED_MODULES: Final[Sequence[Module]] = (
+    json_module,
+    search_module,
+    probabilistic_module,
+    timeseries_module,
+)
 # The commands for keys of any type.
 KEY_GROUPS: Final[Sequence[Group]] = (commands.GROUP, dump.GROUP, expiry_commands.GROUP, sort.GROUP)
 # All built-in commands that work on data.

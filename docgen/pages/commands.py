@@ -62,6 +62,7 @@ _TITLES: Final = {
     "bloom": "Bloom filters",
     "cuckoo": "Cuckoo filters",
     "cms": "Count-min sketches",
+    "timeseries": "Time series",
     "generic": "Keys of any type",
     "pubsub": "Publish and subscribe",
     "transactions": "Transactions",

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-BUNDLED_PREFIXES: Final = ("search-", "bf-", "cf-")
+BUNDLED_PREFIXES: Final = ("search-", "bf-", "cf-", "ts-")
 """Redis 8 names the directives of its bundled modules without the usual dot."""
 
 LOAD_OPTION: Final = "--loadmodule"

@@ -26,8 +26,8 @@ def find_module(source: str) -> Module:
     """
     if source.endswith((".so", ".dylib")):
         raise ModuleError(
-            "Sentrio loads modules in Python, not Redis's shared libraries. JSON, search and "
-            "Bloom filters are built in."
+            "Sentrio loads modules in Python, not Redis's shared libraries. JSON, search, time "
+            "series and Bloom filters are built in."
         )
     if is_module_path(source) and not Path(source).exists():
         raise ModuleError("No such file or directory")

@@ -112,7 +112,7 @@ NEW: Final = frozenset(
 # Commands of which all subcommands are new.
 NEW_CONTAINERS: Final = frozenset({b"hotkeys", b"commandlog"})
 # The real servers are built without these.
-OF_MODULES: Final = (b"json.", b"ft.", b"bf.", b"cf.", b"cms.")
+OF_MODULES: Final = (b"json.", b"ft.", b"bf.", b"cf.", b"cms.", b"ts.")
 
 FIELDS: Final = (
     "name",

@@ -136,6 +136,7 @@ MODULES: Final = (
         "filters or sketches",
         ("MBbloom--", "MBbloomCF", "CMSk-TYPE"),
     ),
+    _RequiredModule("RedisTimeSeries", rb"module:name=timeseries,", "time series", ("TSDB-TYPE",)),
 )
 
 

@@ -3,6 +3,8 @@
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
+from typing import Final
+
 from sentrio.cluster.machine.transactions.messages import (
     CHECK,
     READ,
@@ -16,13 +18,16 @@ from sentrio.node.engine.command import Command
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.slots import key_slot
 
+# The commands of modules whose reply has one element for each key, which depends on no other key.
+BY_KEY: Final = (b"json.mget", b"ts.madd")
+
 
 def is_divisible(command: Command) -> bool:
     """Return whether a command can be split by key, as its `multi_shard` command tip says.
 
-    JSON.MGET can be split too, although it lacks that tip.
+    JSON.MGET and TS.MADD can be split too, although they lack that tip.
     """
-    return "request_policy:multi_shard" in command.spec.tips or command.name == b"json.mget"
+    return "request_policy:multi_shard" in command.spec.tips or command.name in BY_KEY
 
 
 def find_error(steps: list[Step]) -> bytes:
@@ -63,7 +68,8 @@ def divide(
         step.slots = [slots[number] for number in numbers]
         execution.defer(step)
         steps.append(step)
-    default = take_first if is_write else _KeyOrder(list(groups.values())).merge
+    is_array = not is_write or command.name in BY_KEY
+    default = _KeyOrder(list(groups.values())).merge if is_array else take_first
     return merge_replies(steps, find_merge(command, default))
 
 

@@ -21,8 +21,10 @@ from sentrio.cluster.router.planning.elements import ELEMENT_PLANS, POPS
 from sentrio.cluster.router.planning.merging import Merge, take_first
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.node.engine import command as commands
+from sentrio.node.engine.arguments import arity_error
 from sentrio.node.engine.command import Command
 from sentrio.node.protocol.number import parse_integer
+from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.services.keys.sort import find_patterns
 
@@ -255,6 +257,8 @@ def _plan_slots(
         check = execution.make(CHECK, argv, key_slot(argv[1]))
         yield from execution.run([check])  # the request is malformed: get the error from a node
         return reply_with(check.reply)
+    if command.name == b"ts.madd" and end > len(argv):
+        return reply_with(encode_error(arity_error(command.name).text))
     is_conditional = command.name == b"msetnx" or (
         command.name == b"msetex" and any(word.upper() in (b"NX", b"XX") for word in argv[end:])
     )

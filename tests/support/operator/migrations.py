@@ -23,7 +23,7 @@ READERS: Final = {
     b"zset": "ZRANGE KEY 0 -1 WITHSCORES",
     b"stream": "XINFO STREAM KEY FULL COUNT 0",
     b"ReJSON-RL": "JSON.GET KEY",
-    **dict.fromkeys((b"MBbloom--", b"MBbloomCF", b"CMSk-TYPE"), "DUMP KEY"),
+    **dict.fromkeys((b"MBbloom--", b"MBbloomCF", b"CMSk-TYPE", b"TSDB-TYPE"), "DUMP KEY"),
 }
 MAX_FIELD_DEADLINE_MS: Final = (1 << 46) - 1  # Only Valkey accepts later ones.
 QUICK_SYNC: Final = ("--repl-diskless-sync-delay", "0", "--save", "")

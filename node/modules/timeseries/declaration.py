@@ -1,0 +1,280 @@
+"""The data type and the commands of the time series module. The rest is imported at its first use.
+
+Flags and ACL categories are those of Redis 8.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from operator import attrgetter, methodcaller
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.module_api import (
+    Context,
+    Key,
+    Module,
+    Reply,
+    SavedField,
+    SavedFields,
+    ValueType,
+)
+from sentrio.node.modules.timeseries import deferred
+
+if TYPE_CHECKING:
+    from sentrio.node.modules.timeseries.series import Series
+
+module: Final = Module("timeseries", version=80800)
+
+RETENTION: Final = module.directive(
+    "ts-retention-policy",
+    0,
+    "The RETENTION of a new time series in milliseconds. 0 keeps all samples.",
+    minimum=0,
+)
+DUPLICATE_POLICY: Final = module.directive(
+    "ts-duplicate-policy",
+    "block",
+    "The DUPLICATE_POLICY of a new time series, and of a loaded one that has none.",
+    choices=("block", "first", "last", "min", "max", "sum"),
+)
+
+
+def _save(series: Series) -> list[SavedField]:
+    return deferred.saving.save(series)
+
+
+def _load(version: int, fields: SavedFields) -> Series:
+    return deferred.saving.load(fields, version)
+
+
+SERIES: Final[ValueType[Series]] = module.data_type(
+    "TSDB-TYPE",
+    version=8,
+    save=_save,
+    load=partial(_load, 8),
+    other_versions={version: partial(_load, version) for version in (4, 5, 6, 7, 9)},
+    measure=attrgetter("memory"),
+    copy=methodcaller("copy"),
+    fields=True,
+)
+
+
+@module.on_placed(SERIES)
+def adopt(ctx: Context, key: bytes, old: bytes | None) -> None:
+    """Adapt a series and its compaction rules to a new key."""
+    deferred.compaction.adopt(ctx, key, old)
+
+
+read: Final = partial(module.command, categories="read")
+write: Final = partial(module.command, categories="write", write=True, deterministic=True)
+
+POLICIES: Final = "<BLOCK | FIRST | LAST | MIN | MAX | SUM>"
+SETTINGS: Final = (
+    "[RETENTION retention:integer] [CHUNK_SIZE size:integer] "
+    f"[DUPLICATE_POLICY policy={POLICIES}] "
+    "ignore=[IGNORE max-time-difference:integer max-value-difference:double]"
+)
+ENCODING: Final = "[ENCODING encoding=<COMPRESSED | UNCOMPRESSED>]"
+LABELS: Final = "labels=[LABELS label value [label value ...]]"
+RANGE: Final = (
+    "from to [LATEST] [FILTER_BY_TS timestamp:integer [timestamp:integer ...]] "
+    "values=[FILTER_BY_VALUE min:double max:double] [COUNT count:integer] [ALIGN align] "
+    "aggregation=[AGGREGATION aggregators duration:integer [BUCKETTIMESTAMP position] [EMPTY]]"
+)
+FILTER: Final = "[WITHLABELS] [SELECTED_LABELS label [label ...]] FILTER filter [filter ...]"
+GROUPING: Final = "grouping=[GROUPBY label REDUCE reducer]"
+
+ADDING: Final = "O(R) for R compaction rules. A late sample also rewrites its chunk and its buckets"
+SCANNING: Final = "O(N), where N is the number of samples in the range"
+SELECTING: Final = "O(S), where S is the number of series that have the rarest required label"
+
+
+# Commands that write.
+
+
+@write(
+    "ts.create",
+    categories="write fast",
+    complexity="O(1)",
+    syntax=f"key {ENCODING} {SETTINGS} {LABELS}",
+)
+def create(ctx: Context, key: Key, *words: bytes) -> Reply:
+    """Create a time series."""
+    return deferred.writing.create(ctx, key, words)
+
+
+@write("ts.alter", complexity="O(1)", syntax=f"key {SETTINGS} {LABELS}")
+def alter(ctx: Context, key: Key, *words: bytes) -> Reply:
+    """Change the settings or the labels of a time series."""
+    return deferred.writing.alter(ctx, key, words)
+
+
+@write(
+    "ts.add",
+    complexity=ADDING,
+    syntax=f"key timestamp value:double {ENCODING} {SETTINGS} "
+    f"[ON_DUPLICATE override={POLICIES}] {LABELS}",
+)
+def add(ctx: Context, key: Key, timestamp: bytes, value: bytes, *words: bytes) -> Reply:
+    """Add a sample to a time series, which is created if it is missing."""
+    return deferred.writing.add(ctx, key, timestamp, value, words)
+
+
+@write(
+    "ts.madd",
+    complexity=f"For each sample: {ADDING}",
+    syntax="key timestamp value:double [key timestamp value:double ...]",
+)
+def add_many(ctx: Context, samples: list[tuple[Key, bytes, bytes]]) -> Reply:
+    """Add samples to one or more existing time series."""
+    return deferred.writing.add_many(ctx, samples)
+
+
+INCREMENT: Final = f"key amount:double [TIMESTAMP timestamp] {ENCODING} {SETTINGS} {LABELS}"
+
+
+@write("ts.incrby", complexity=ADDING, syntax=INCREMENT)
+def increment(ctx: Context, key: Key, amount: bytes, *words: bytes) -> Reply:
+    """Add a sample whose value is greater than the last one by an amount."""
+    return deferred.writing.increment(ctx, "ts.incrby", key, amount, words)
+
+
+@write("ts.decrby", complexity=ADDING, syntax=INCREMENT)
+def decrement(ctx: Context, key: Key, amount: bytes, *words: bytes) -> Reply:
+    """Add a sample whose value is less than the last one by an amount."""
+    return deferred.writing.increment(ctx, "ts.decrby", key, amount, words)
+
+
+@write("ts.del", allow_oom=True, since="1.6.0", complexity=SCANNING, syntax="key from to")
+def delete(ctx: Context, key: Key, start: bytes, end: bytes) -> Reply:
+    """Delete the samples in a range of time."""
+    return deferred.writing.delete(ctx, key, start, end)
+
+
+@write(
+    "ts.createrule",
+    allow_oom=True,
+    fast=True,
+    complexity="O(1)",
+    arity=-6,
+    syntax="source:key destination:key AGGREGATION aggregator duration:integer [alignment:integer]",
+)
+def create_rule(ctx: Context, source: Key, destination: Key, *words: bytes) -> Reply:
+    """Create a compaction rule, which aggregates one time series into another."""
+    return deferred.writing.create_rule(ctx, source, destination, words)
+
+
+@write("ts.deleterule", allow_oom=True, categories="write fast", complexity="O(1)")
+def delete_rule(ctx: Context, source: Key, destination: Key) -> Reply:
+    """Delete a compaction rule."""
+    return deferred.writing.delete_rule(ctx, source, destination)
+
+
+# Commands that read one series.
+
+
+@read("ts.get", categories="read fast", complexity="O(1)", syntax="key [LATEST]")
+def get(ctx: Context, key: Key, word: bytes | None = None) -> Reply:
+    """Return the last sample of a time series."""
+    return deferred.reading.get(ctx, key, word)
+
+
+@read("ts.info", categories="read fast", complexity="O(1)", syntax="key [DEBUG]")
+def describe(ctx: Context, key: Key, *words: bytes) -> Reply:
+    """Return the settings and statistics of a time series."""
+    return deferred.reading.describe(ctx, key, words)
+
+
+@read("ts.range", complexity=SCANNING, syntax=f"key {RANGE}")
+def get_range(ctx: Context, key: Key, start: bytes, end: bytes, *words: bytes) -> Reply:
+    """Return the samples or the aggregates in a range of time."""
+    return deferred.reading.get_range(ctx, "ts.range", key, start, end, words)
+
+
+@read("ts.revrange", since="1.4.0", complexity=SCANNING, syntax=f"key {RANGE}")
+def get_reversed_range(ctx: Context, key: Key, start: bytes, end: bytes, *words: bytes) -> Reply:
+    """Return the samples or the aggregates in a range of time, the latest first."""
+    return deferred.reading.get_range(ctx, "ts.revrange", key, start, end, words)
+
+
+@read(
+    "ts.read",
+    since="8.10.0",
+    complexity=SCANNING,
+    syntax="key timestamp block=[BLOCK timeout:integer min:integer] [MAX_COUNT max:integer]",
+)
+def read_from(ctx: Context, key: Key, timestamp: bytes, *words: bytes) -> Reply:
+    """Return the samples from a timestamp on."""
+    return deferred.reading.read_from(ctx, key, timestamp, words)
+
+
+# Commands that join several series.
+
+join: Final = partial(
+    read,
+    since="8.10.0",
+    complexity=SCANNING,
+    arity=-5,
+    counted_keys=1,
+    syntax=f"numkeys:integer key [key ...] {RANGE}",
+)
+
+
+@join("ts.nrange")
+def join_ranges(ctx: Context, *words: bytes) -> Reply:
+    """Return a range of several time series, with one row for each timestamp."""
+    return deferred.joining.join_ranges(ctx, "ts.nrange", words)
+
+
+@join("ts.nrevrange")
+def join_reversed_ranges(ctx: Context, *words: bytes) -> Reply:
+    """Return a range of several time series, with one row for each timestamp, the latest first."""
+    return deferred.joining.join_ranges(ctx, "ts.nrevrange", words)
+
+
+# Commands that select series by their labels.
+
+
+@module.shard_function()
+async def select_series(ctx: Context, request: bytes) -> bytes:
+    """Return one shard's part of the reply to a command with a FILTER."""
+    return await deferred.gathering.select_here(ctx, request)
+
+
+@read("ts.queryindex", complexity=SELECTING, syntax="filter [filter ...]")
+async def query_index(ctx: Context, filters: list[bytes]) -> Reply:
+    """Return the keys of the time series whose labels match."""
+    return await deferred.gathering.select(ctx, "ts.queryindex", filters)
+
+
+@read(
+    "ts.querylabels",
+    since="8.10.0",
+    complexity=SELECTING,
+    syntax="subtype=<LABELS | VALUES label> [FILTER filter [filter ...]]",
+)
+async def query_labels(ctx: Context, words: list[bytes]) -> Reply:
+    """Return the names of the labels of the matching time series, or the values of one label."""
+    return await deferred.gathering.select(ctx, "ts.querylabels", words)
+
+
+@read("ts.mget", complexity=SELECTING, arity=-3, syntax=f"[LATEST] {FILTER}")
+async def get_many(ctx: Context, *words: bytes) -> Reply:
+    """Return the last sample of each time series whose labels match."""
+    return await deferred.gathering.select(ctx, "ts.mget", words)
+
+
+RANGES: Final = f"{RANGE} [EXCLUDEEMPTY] {FILTER} {GROUPING}"
+SCANNING_MANY: Final = f"{SELECTING}, plus the samples in the range"
+
+
+@read("ts.mrange", complexity=SCANNING_MANY, arity=-4, syntax=RANGES)
+async def get_ranges(ctx: Context, *words: bytes) -> Reply:
+    """Return a range of each time series whose labels match."""
+    return await deferred.gathering.select(ctx, "ts.mrange", words)
+
+
+@read("ts.mrevrange", since="1.4.0", complexity=SCANNING_MANY, arity=-4, syntax=RANGES)
+async def get_reversed_ranges(ctx: Context, *words: bytes) -> Reply:
+    """Return a range of each time series whose labels match, the latest sample first."""
+    return await deferred.gathering.select(ctx, "ts.mrevrange", words)
