@@ -39,6 +39,7 @@ from tests.simulation.trace import Trace
 from tests.workload.platform import NODE_OPTIONS, Broken, Contents, Program, compare_data
 from tests.workload.rounds import Workload, draw_deployment
 from tests.workload.search_rounds import SearchWorkload, SyncSearchWorkload
+from tests.workload.series_rounds import SeriesWorkload, SyncSeriesWorkload
 from tests.workload.sync_deployment import SyncCluster, SyncDeployment
 from tests.workload.sync_rounds import (
     BackupWorkload,
@@ -290,6 +291,15 @@ def run_backups(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
 def run_kills(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
     """Kill masters under clients of the router, which must get no error."""
     return run_workload(seed, echo, lambda on: KillWorkload(on, seed))
+
+
+def run_series(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
+    """Like :func:`run_everything` or, for even seeds, :func:`run_synchronous`, with time series."""
+    if seed % 2:
+        return run_workload(seed, echo, lambda on: SeriesWorkload(draw_deployment(on, seed)))
+    return run_workload(
+        seed, echo, lambda on: SyncSeriesWorkload(draw_sync_deployment(on, seed, 0.8))
+    )
 
 
 def run_search(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:

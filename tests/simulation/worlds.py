@@ -20,6 +20,7 @@ from tests.simulation.everything import (
     run_kills,
     run_power_cuts,
     run_search,
+    run_series,
     run_shop,
     run_synchronous,
 )
@@ -48,6 +49,7 @@ WORLDS: Final[dict[str, World]] = {
     "power-cuts": run_power_cuts,
     "replication": run_replication,
     "search": run_search,
+    "series": run_series,
     "sentinel": SentinelWorld.run_seed,
     "shop": run_shop,
     "sync": SyncWorld.run_seed,

@@ -20,7 +20,7 @@ from tests.differential.families import FAMILIES, NEWER_FAMILIES, lists, strings
 from tests.differential.grammar import PROLOGUE, among, counts, optional, some, values
 from tests.differential.grammar import Command as Line
 from tests.support.engine.inprocess import LocalServer
-from tests.workload import documents, filters
+from tests.workload import documents, filters, series
 
 _HOW_MANY: Final = optional(among(b"COUNT", b"EXACTLY"), counts, among(b"OBO", b"BULK"))
 # Commands that have no table, since the servers that tests compare with do not know them.
@@ -36,6 +36,7 @@ TABLES: Final = {
     **NEWER_FAMILIES,
     "filters": filters.COMMANDS,
     "json": documents.COMMANDS,
+    "series": series.COMMANDS,
     "uncompared": UNCOMPARED,
 }
 VARIANTS: Final = 32
