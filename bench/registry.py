@@ -44,6 +44,7 @@ MODULES: Final = PUBLISHED | {
     "search": "bench.search",
     "sick-replica": "bench.sick_replica",
     "stalls": "bench.stalls",
+    "time-series": "bench.time_series",
     "tls": "bench.tls",
     "tracking": "bench.tracking",
     "vectors": "bench.vectors",
