@@ -46,6 +46,7 @@ MODULES: Final = PUBLISHED | {
     "sick-replica": "bench.sick_replica",
     "stalls": "bench.stalls",
     "suggestions": "bench.suggestions",
+    "time-series": "bench.time_series",
     "tls": "bench.tls",
     "tracking": "bench.tracking",
     "vectors": "bench.vectors",

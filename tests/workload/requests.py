@@ -20,7 +20,7 @@ from tests.differential.families import FAMILIES, NEWER_FAMILIES, lists, strings
 from tests.differential.grammar import PROLOGUE, among, counts, optional, some, values
 from tests.differential.grammar import Command as Line
 from tests.support.engine.inprocess import LocalServer
-from tests.workload import documents, filters
+from tests.workload import documents, filters, series
 
 _HOW_MANY: Final = optional(among(b"COUNT", b"EXACTLY"), counts, among(b"OBO", b"BULK"))
 _TITLE: Final = among(b"tea", b"Tea", b"teapot")
@@ -40,6 +40,7 @@ TABLES: Final = {
     **NEWER_FAMILIES,
     "filters": filters.COMMANDS,
     "json": documents.COMMANDS,
+    "series": series.COMMANDS,
     "uncompared": UNCOMPARED,
 }
 VARIANTS: Final = 32
