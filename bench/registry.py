@@ -43,6 +43,7 @@ MODULES: Final = PUBLISHED | {
     "scale": "bench.scale",
     "scripts": "bench.scripts",
     "search": "bench.search",
+    "search-text": "bench.search_text",
     "sick-replica": "bench.sick_replica",
     "stalls": "bench.stalls",
     "suggestions": "bench.suggestions",

@@ -337,7 +337,7 @@ def serve(
             log.notice("Ready to accept connections tls")
         if config.text("unixsocket"):
             log.notice("Ready to accept connections unix")
-        supervisor.ready()
+        server.warmup.call_when_ready(supervisor.ready)
 
     # Limit numpy, which the search commands import, to one thread. By default it starts a thread
     # per core, and forking a multithreaded process (as for BGSAVE) is unsafe.

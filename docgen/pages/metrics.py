@@ -25,7 +25,8 @@ watch.
 | `/healthz` | 200 if the process is working, and no response if it has hung |
 | `/readyz` | 200 if the server can accept clients, or 503 with the reason in the body |
 
-A server is ready once it has loaded its data. In addition, a replica must be connected to its
+A server is ready once it has loaded its data, and the [search indexes](search.md#restarts) that it
+started with can answer. In addition, a replica must be connected to its
 master and fully synced, a cluster node must see the cluster as up, and a sentinel must be
 monitoring at least one master. A master with [synchronous replication](sync-replication.md) is not
 ready while its `sync_state` is `starting`, `deposed` or `stalled`. A restart would not help in

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from sentrio.node.keyspace.data_type import TypeRegistry
@@ -84,6 +84,8 @@ class Keyspace:
         "tables",
         "libraries",
         "logged_states",
+        "cache_sources",
+        "on_snapshot_loaded",
         "types",
         "limits",
         "packer",
@@ -168,6 +170,10 @@ class Keyspace:
         self.libraries: list[bytes] = []
         # State other than keys that is replicated and saved with the data, by name.
         self.logged_states: dict[bytes, LoggedState] = {}
+        # Callbacks that return the auxiliary fields to write after the keys of a snapshot, and
+        # callbacks that get the auxiliary fields of a completely loaded snapshot.
+        self.cache_sources: list[Callable[[], Iterable[tuple[bytes, bytes]]]] = []
+        self.on_snapshot_loaded: list[Callable[[dict[bytes, bytes]], None]] = []
         self.trash = Trash()
         self.module_memory = 0  # bytes that modules hold outside of keys, such as search indexes
         self.statistics = KeyspaceStatistics()

@@ -16,6 +16,7 @@ What runs it:
 - :mod:`.background`: timers and long work.
 - :mod:`.metadata`: definitions, such as search schemas, that are stored beside the keys.
 - :mod:`.foreign`: translates the definitions of Redis's modules into metadata.
+- :mod:`.caches`: derived data, such as search indexes, that snapshots contain.
 """
 
 from sentrio.node.engine.cursor import ArgumentCursor as Arguments

@@ -63,6 +63,7 @@ class Background(Component):
         super().__init__(server.engine)
         self.timers: dict[Command, tuple[int, int]] = {}
         self.tasks: dict[Iterator[object], None] = {}
+        self.warmup = server.warmup
         self._server = server
         self._has_work = trio.Event()
 

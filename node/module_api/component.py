@@ -5,7 +5,7 @@ Replies and errors follow module.c in Redis.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -20,6 +20,7 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
 from sentrio.node.module_api.background import Background
+from sentrio.node.module_api.caches import restore_caches, save_caches
 from sentrio.node.module_api.context import Context
 from sentrio.node.module_api.coroutines import Coroutines
 from sentrio.node.module_api.foreign import Translations
@@ -87,6 +88,8 @@ class Modules(Component):
         self._translations = Translations()
         self.metadata.on_change.append(self._notify_metadata)
         self.engine.on_value_placed.append(self._notify_placement)
+        self.engine.keyspace.cache_sources.append(self._save_caches)
+        self.engine.keyspace.on_snapshot_loaded.append(self._restore_caches)
         self.engine.guards.protective.append(self._protect)
         server.config.statement_sources["loadmodule"] = self._describe_statements
 
@@ -243,6 +246,14 @@ class Modules(Component):
                 except BaseException as error:
                     server._report_bug(error)
                 session.db = selected
+
+    def _save_caches(self) -> Iterator[tuple[bytes, bytes]]:
+        for module, server, _ in self.loaded.values():
+            yield from save_caches(module, server)
+
+    def _restore_caches(self, aux: dict[bytes, bytes]) -> None:
+        for module, server, _ in self.loaded.values():
+            restore_caches(module, server, aux)
 
     def _describe_statements(self) -> list[tuple[bytes, bool]]:
         """Return the `loadmodule` lines for CONFIG REWRITE."""

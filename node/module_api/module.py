@@ -27,6 +27,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 Callback = Callable[[Server], None]
 InfoCallback = Callable[[Server], Mapping[str, object]]
 PlacementCallback = Callable[[Context, bytes, bytes | None], None]
+SaveCallback = Callable[[Server], Iterable[tuple[bytes, bytes]]]
+RestoreCallback = Callable[[Server, Mapping[bytes, list[bytes]]], None]
 ShardCallback = Callable[[Context, bytes], bytes | Awaitable[bytes]]
 
 NAME: Final = re.compile(r"[\w.-]+", re.ASCII)
@@ -53,6 +55,8 @@ class Declarations:
         self.on_metadata: list[Callback] = []
         self.translations = Translations()
         self.on_placed: dict[str, PlacementCallback] = {}  # by the name of a data type
+        self.on_save: list[SaveCallback] = []
+        self.on_restore: list[RestoreCallback] = []
         # The serialization formats that the module's data types write and can read, such as
         # "tally-map#2" (see `name_format`).
         self.written: list[str] = []
@@ -396,6 +400,43 @@ class Module:
             return function
 
         return declare
+
+    def on_save(self, function: SaveCallback) -> SaveCallback:
+        """Decorate a function that adds caches to each snapshot: data derived from the keys.
+
+        The function takes the :class:`Server`, and yields pairs of a cache's name and its next
+        chunk, both `bytes`. A chunk should have at most a few megabytes. The function usually runs
+        in a forked child. If it raises an exception, the exception is logged, and the snapshot has
+        only the earlier chunks. Redis ignores caches. Raises TypeError for an async function.
+
+        Example::
+
+            @module.on_save
+            def save(server: Server) -> Iterator[tuple[bytes, bytes]]:
+                yield b"thumbnails", server.state(Thumbnails).encode()
+        """
+        _check_synchronous(function)
+        self._declared.on_save.append(function)
+        return function
+
+    def on_restore(self, function: RestoreCallback) -> RestoreCallback:
+        """Decorate a function that receives the caches of :meth:`on_save` from a loaded snapshot.
+
+        The function takes the :class:`Server`, and the list of chunks for each name. It is called
+        after the snapshot's keys and metadata are loaded, unless there are no chunks. A cache may
+        be incomplete, come from another release, or disagree with the keys, and the rest of a log
+        may follow. So validate it, and never use pickle. The function's exceptions are logged.
+        Raises TypeError for an async function.
+
+        Example::
+
+            @module.on_restore
+            def restore(server: Server, caches: Mapping[bytes, list[bytes]]) -> None:
+                server.state(Thumbnails).decode(b"".join(caches[b"thumbnails"]))
+        """
+        _check_synchronous(function)
+        self._declared.on_restore.append(function)
+        return function
 
     def shard_function(
         self, *, write: bool = False, unchanged_since: int | None = None

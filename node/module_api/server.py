@@ -91,6 +91,25 @@ class Server:
         return self._background.is_loading
 
     @property
+    def is_starting(self) -> bool:
+        """Whether the data that are being loaded belong to the server's start.
+
+        These are the server's own files, and a full resynchronization of a server that has not been
+        connected to a master yet. It is still true in the :meth:`Observer.database_replaced` that
+        reports the end of the loading.
+        """
+        return self._background.warmup.is_starting
+
+    def set_building(self, is_building: bool, *, delays_readiness: bool = False) -> None:
+        """Report whether the module is building data that its commands need, such as an index.
+
+        Among otherwise equal in-sync replicas, sentinels promote one that is not building. With
+        ``delays_readiness``, `/readyz` fails during the build. Use that only for a build that began
+        while :attr:`is_starting` was true, since later builds run on all nodes at once.
+        """
+        self._background.warmup.report(self.name, is_building, delays_readiness)
+
+    @property
     def metadata(self) -> Mapping[bytes, bytes]:
         """The module's small definitions, which are saved, replicated and the same on all shards.
 
@@ -200,3 +219,4 @@ class Server:
         for handle in list(self._handles):
             handle.cancel()
         self.set_memory(0)
+        self.set_building(False)

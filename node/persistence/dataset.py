@@ -83,6 +83,8 @@ def write_dataset(
 ) -> None:
     """Write all databases, except for keys that are uncommitted or still being imported.
 
+    The caches of modules follow the keys.
+
     ``policy`` is the eviction policy, which decides whether idle times or access frequencies are
     included. ``on_progress`` is called with the number of keys written, every
     PROGRESS_INTERVAL_KEYS keys and at the end.
@@ -123,6 +125,9 @@ def write_dataset(
             if written - reported >= PROGRESS_INTERVAL_KEYS:
                 reported = written
                 on_progress(written)
+    for list_caches in keyspace.cache_sources:
+        for name, data in list_caches():
+            writer.cache(name, data)
     on_progress(written)
 
 

@@ -115,6 +115,7 @@ class Loading(Component):
         loading).
         """
         self._server.loading = True
+        self._server.warmup.is_starting = not self._server.warmup.has_synchronized
         self._server.async_loading = serving
         if not serving:
             self.engine.keyspace.inhibit_expiry(LOADING_DATA, True)
@@ -133,6 +134,7 @@ class Loading(Component):
         self._server.async_loading = False
         self._snapshots.reset_changes()
         self.engine.keyspace.report_loaded()
+        self._server.warmup.is_starting = False
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Reply with LOADING to the commands that are not allowed while the data is loading."""
@@ -376,6 +378,8 @@ class Loading(Component):
         self.engine.keyspace.libraries = reader.functions
         for name, state in self.engine.keyspace.logged_states.items():
             state.restore(reader.aux.get(name, b""))
+        for notify in self.engine.keyspace.on_snapshot_loaded:
+            notify(reader.aux)
         self.loaded = inserter.loaded
         self.expired = inserter.expired
         skipped = f", empty keys skipped: {reader.empty_keys}" if reader.empty_keys else ""
@@ -484,7 +488,7 @@ class Loading(Component):
         return (Section("Persistence", self._collect, watch=self._watch),)
 
     def _watch(self) -> object:
-        return self._server.loading, self.loaded
+        return self._server.loading, self.loaded, self._server.warmup.list_fields()
 
     def _percentage(self) -> float:
         return self._done * 100 / self._total if self._total else 100.0
@@ -495,6 +499,7 @@ class Loading(Component):
             ("rdb_last_load_keys_loaded", self.loaded),
             ("module_fork_in_progress", 0),
             ("module_fork_last_cow_size", 0),
+            *self._server.warmup.list_fields(),
         ]
         if self._server.loading:
             elapsed = int(self._clock.wall()) - self._start_time

@@ -84,6 +84,13 @@ class RdbWriter:
         write_string(self._out, name, self.compress)
         write_string(self._out, text, self.compress)
 
+    def cache(self, name: bytes, data: bytes) -> None:
+        """Write a large auxiliary field. It is not compressed, so that it loads quickly."""
+        self._out.append(AUX)
+        write_string(self._out, name, False)
+        write_string(self._out, data, False)
+        self._flush_if_full()
+
     def function(self, code: bytes) -> None:
         """Write the source text of a function library."""
         self._out.append(FUNCTION)

@@ -795,6 +795,7 @@ class MasterLink:
         session.close = self._handle_loss
         self._dirty = engine.keyspace.dirty
         self.state = CONNECTED
+        self._server.warmup.has_synchronized = True
         self.down_since = 0
         return session
 

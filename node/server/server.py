@@ -26,6 +26,7 @@ from sentrio.node.protocol.resp import NO_REPLY, Reply
 from sentrio.node.server.handshakes import TlsHandshakes
 from sentrio.node.server.hub import Hub
 from sentrio.node.server.tls import Tls
+from sentrio.node.server.warmup import Warmup
 from sentrio.node.structures.collection import Limits
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.files import SYSTEM_FILES, Files
@@ -165,6 +166,7 @@ class Server:
         self.loaded_hooks: list[Callable[[], None]] = []
         self.loading = False  # data is being loaded, at the start or from a master
         self.async_loading = False  # while loading, clients can still access the old data
+        self.warmup = Warmup()
         self._load_scope = trio.CancelScope()
 
         # Shutdown.

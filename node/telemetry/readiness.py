@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 SENTINEL_MODE: Final = "sentinel"
 LOADING: Final = "loading"
 FULL_RESYNC: Final = "full resync"
+WARMING_UP: Final = "warming up"
 LINK_DOWN: Final = "link down"
 
 
@@ -26,10 +27,10 @@ def find_fault(info: Mapping[str, object]) -> ServerFault | None:
     """Return what is wrong with a server, or None.
 
     ``info`` has fields of INFO, and in cluster mode those of CLUSTER INFO. A server is ready when
-    it has loaded its dataset; a replica also needs a completed synchronization and a connected
-    master. A cluster node is ready while it considers the cluster up, and a sentinel while it
-    monitors at least one master. A master with synchronous replication must be able to confirm its
-    replies, and a router must reach its cluster.
+    it has loaded its dataset and built the indexes that it started with; a replica also needs a
+    completed synchronization and a connected master. A cluster node is ready while it considers the
+    cluster up, and a sentinel while it monitors at least one master. A master with synchronous
+    replication must be able to confirm its replies, and a router must reach its cluster.
 
     >>> find_fault({"role": "master", "loading": 1})
     ServerFault(state='loading', unready_reason='loading the data from disk')
@@ -58,6 +59,8 @@ def find_fault(info: Mapping[str, object]) -> ServerFault | None:
         return ServerFault("starting", "this router has not found its cluster yet")
     if info.get("router_state") == "cut-off":
         return ServerFault("cut off", "this router reaches fewer than half of the nodes")
+    if _is_set(info.get("module_warmup_in_progress")):
+        return ServerFault(WARMING_UP, "building the indexes after the start")
     if sync_state == "read-only":
         return ServerFault(sync_state)
     if "err" in (info.get("rdb_last_bgsave_status"), info.get("aof_last_write_status")):

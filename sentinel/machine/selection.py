@@ -59,14 +59,17 @@ def _is_willing(member: ReplicaInstance) -> bool:
     return member.priority != 0 or member.role_reported == "master"  # a master reports no priority
 
 
-def _rank_member(member: ReplicaInstance) -> tuple[int, int, tuple[int, int, str]]:
+def _rank_member(member: ReplicaInstance) -> tuple[int, int, int, int, bool, str]:
     """Return the sort key that puts the best in-sync replica first.
 
     Prefer the replica whose promotion has never failed or failed longest ago, and then the replica
-    that knows the newest epoch of the in-sync set.
+    that knows the newest epoch of the in-sync set. Whether a replica is building an index matters
+    only where the run ID would otherwise decide.
     """
-    assert member.sync is not None
-    return member.promotion_failed_at, -member.sync.epoch, _rank(member)
+    sync = member.sync
+    assert sync is not None
+    priority, lag, run_id = _rank(member)
+    return member.promotion_failed_at, -sync.epoch, priority, lag, sync.is_building, run_id
 
 
 def _rank(replica: ReplicaInstance) -> tuple[int, int, str]:

@@ -22,7 +22,7 @@ class SyncStatus:
 
     The record names the shard's master and the members of its in-sync set. Only ``state`` is known
     while the node is loading. ``has_set`` says whether the record has members and the node's master
-    uses synchronous replication.
+    uses synchronous replication. ``is_building`` says whether the node is building an index.
     """
 
     state: str
@@ -32,6 +32,7 @@ class SyncStatus:
     has_set: bool
     is_member: bool
     is_holding_replies: bool
+    is_building: bool
 
     @property
     def is_recorded_master(self) -> bool:
@@ -51,4 +52,5 @@ def parse_sync_status(fields: Mapping[str, str]) -> SyncStatus | None:
         has_set=fields.get("sync_guarantee", "none") != "none",
         is_member=fields.get("sync_member") == "1",
         is_holding_replies=fields.get("sync_waiting_replies", "0") != "0",
+        is_building=fields.get("module_build_in_progress") == "1",
     )

@@ -33,10 +33,13 @@ from tests.workload.sync_rounds import SyncWorkload
 
 ALL_HASHES: Final = b"hashes"
 DEFINITIONS: Final[dict[bytes, list[Word]]] = {
-    ALL_HASHES: ["FT.CREATE", ALL_HASHES, "SCHEMA", "a", "TAG", "b", "TEXT"],
+    ALL_HASHES: ["FT.CREATE", ALL_HASHES, "SCHEMA", "a", "TAG", "b", "TEXT", "price", "TEXT"],
     **{kind: make_definition(kind, kind) for kind in KINDS},
 }
 MIN_PRICE: Final = MAX_PRICE // 2
+# This query finds the same hashes as that of the index HASH, but through a text index, which a
+# restart or a full resynchronization restores from the snapshot.
+PRICE_WORDS: Final = f"@price:({'|'.join(map(str, range(MIN_PRICE, MAX_PRICE + 1)))})"
 
 
 class SearchWorkload(Workload):
@@ -117,6 +120,9 @@ class SearchWorkload(Workload):
                 if wrong := hits ^ expected[name.partition(b":")[0]]:
                     raise NotYet(f"at {server.name}, {name!r} and the data differ in {wrong}")
                 self.counts["indexes compared"] += 1
+            reply = await deployment.call(server, "FT.SEARCH", ALL_HASHES, PRICE_WORDS, *ALL_NAMES)
+            if wrong := read_hits(reply) ^ expected[b"HASH"]:
+                raise NotYet(f"at {server.name}, the text index and the data differ in {wrong}")
 
     async def _scan(self, master: Process, found: dict[bytes, set[bytes]]) -> None:
         """Add the master's keys that the query of each index should find."""

@@ -12,7 +12,7 @@ from sentrio.cluster.operator.observer.survey import (
     Severity,
     Survey,
 )
-from sentrio.node.telemetry.readiness import FULL_RESYNC, LINK_DOWN, LOADING
+from sentrio.node.telemetry.readiness import FULL_RESYNC, LINK_DOWN, LOADING, WARMING_UP
 
 HEALTHY: Final = "Healthy"
 DEGRADED: Final = "Degraded"
@@ -24,6 +24,7 @@ REMEDIES: Final = {
     CONNECTING: "It has not replied yet.",
     LOADING: "It serves again once it has loaded its data.",
     FULL_RESYNC: "It is copying its master's data, and cannot replace it until that is done.",
+    WARMING_UP: "It serves keys, and answers searches once it has built its indexes.",
     LINK_DOWN: "Check that its master is running, and accepts its password.",
     "behind": "It waits for a replica that may have newer data to take over.",
     "starting": "It is waiting for the sentinels. Check that most of them are running.",

@@ -23,10 +23,10 @@ from sentrio.cluster.operator.observer.survey import (
 from sentrio.node.client.address import Address
 from sentrio.node.client.info import count_keys
 from sentrio.node.client.topology import NodeLine
-from sentrio.node.telemetry.readiness import FULL_RESYNC, LINK_DOWN, LOADING, find_fault
+from sentrio.node.telemetry.readiness import FULL_RESYNC, LINK_DOWN, LOADING, WARMING_UP, find_fault
 
 State = tuple[str, str, Severity]
-TRANSIENT: Final = (LOADING, FULL_RESYNC, "starting")
+TRANSIENT: Final = (LOADING, FULL_RESYNC, WARMING_UP, "starting")
 
 
 def read_node(

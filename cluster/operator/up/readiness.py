@@ -30,6 +30,7 @@ from sentrio.node.client.info import parse_info
 START_TIMEOUT_SECONDS: Final = 600.0
 """How long nodes may take to answer. Loading a large dataset is slow."""
 ARCHIVE_TIMEOUT_SECONDS: Final = 15.0
+BUILDING_INDEXES: Final = "A node is building its indexes"
 POLL_INTERVAL_SECONDS: Final = 0.05
 
 
@@ -144,9 +145,18 @@ async def find_readiness_problem(
             if not found:
                 monitored = await fetch_monitored_clusters(pool, process.address)
                 found = check_sentinel(topology, monitored, len(sentinels) - 1)
+        found = found or await _check_warmup(pool, topology)
     except (Unreachable, Refused) as error:
         return str(error), False
     return found, False
+
+
+async def _check_warmup(pool: NodePool, topology: Topology) -> str:
+    """Return BUILDING_INDEXES if any node still builds the indexes that it started with, or ""."""
+    answers = await pool.broadcast(topology.members.values(), [["INFO", "persistence"]])
+    infos = [parse_info(each[0]) for each in answers.values() if not isinstance(each, Unreachable)]
+    is_building = any(info.get("module_warmup_in_progress") == "1" for info in infos)
+    return BUILDING_INDEXES if is_building else ""
 
 
 def check_in_sync(topology: Topology) -> str:

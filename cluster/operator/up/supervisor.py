@@ -58,6 +58,7 @@ from sentrio.cluster.operator.up.processes import (
     stop,
 )
 from sentrio.cluster.operator.up.readiness import (
+    BUILDING_INDEXES,
     await_answers,
     await_archive,
     await_console,
@@ -257,6 +258,8 @@ class ClusterSupervisor:
             problem, is_final = await find_readiness_problem(self.pool, self.sentinels)
             if is_final:
                 deadline = min(deadline, began + STOP_SECONDS)
+            elif problem == BUILDING_INDEXES:  # the time for a build depends on the data
+                deadline = began + READY_TIMEOUT_SECONDS
             if not problem or trio.current_time() > deadline:
                 return problem
             await pause_polling(began, POLL_INTERVAL_SECONDS)

@@ -1,7 +1,8 @@
 """Secondary indexes of hashes and JSON documents: the FT.* commands of Redis 8.
 
 - :mod:`.declaration`: the commands. Everything else is imported at first use.
-- :mod:`.schema`: what FT.CREATE defines. The definition is saved and replicated, but not the index.
+- :mod:`.schema`: what FT.CREATE defines. Definitions are replicated, and each server indexes its
+  own keys. Snapshots contain the indexes as a cache (:mod:`.saving`, :mod:`.records`).
 - :mod:`.catalog`: a server's indexes. An :mod:`.indexer` keeps each :mod:`.index` up to date.
 - :mod:`.fields` and :mod:`.vectors`: a data structure for each type of field.
 - :mod:`.query`: the query language, matching and scoring, within a :mod:`.budget`.

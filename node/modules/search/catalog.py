@@ -6,7 +6,7 @@ The entry ``index:NAME`` holds the statements for :func:`parse_schema` in Messag
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from msgspec import DecodeError, msgpack
@@ -49,6 +49,7 @@ class IndexCatalog(Observer):
         self._server = server
         self._observation: Handle | None = None
         self._is_working = False
+        self._awaited: set[bytes] = set()  # the indexes whose first build delays readiness
 
     def apply_definitions(self) -> None:
         """Create, extend and drop indexes to match the definitions in the metadata."""
@@ -107,19 +108,40 @@ class IndexCatalog(Observer):
     def database_replaced(self, db: int) -> None:
         if db == INDEXED_DB:
             for name, old in self.indexers.items():
-                self.indexers[name] = Indexer(self._server, name, old.definition, old.index.schema)
-                self._server.spawn(old.free())
+                self._start_over(name, old.saved)
+            if self._server.is_starting:
+                self._awaited = set(self.indexers)
             self._follow_up_all()
+
+    def restore(self, saved: Mapping[bytes, list[bytes]]) -> None:
+        """Build indexes from the records in a snapshot, which are given by the index's name."""
+        for name in self.indexers:
+            if name in saved:
+                self._start_over(name, saved[name])
+        self._follow_up_all()
+
+    def _start_over(self, name: bytes, saved: list[bytes]) -> None:
+        old = self.indexers[name]
+        new = self.indexers[name] = Indexer(self._server, name, old.definition, old.index.schema)
+        if new.is_scanning:
+            new.saved = saved
+        self._server.spawn(old.free())
 
     def follow_up(self, indexer: Indexer) -> None:
         """Report the memory of an index that has changed, and resume the background work."""
         self._sizes[indexer.index.name] = indexer.memory
-        self._server.set_memory(self.memory + self._cursor_memory)
-        self._start_working()
+        self._report()
 
     def _follow_up_all(self) -> None:
         self._sizes = {name: indexer.memory for name, indexer in self.indexers.items()}
+        self._report()
+
+    def _report(self) -> None:
+        """Tell the server about the memory and the builds, and resume the background work."""
         self._server.set_memory(self.memory + self._cursor_memory)
+        building = {name for name, indexer in self.indexers.items() if indexer.is_scanning}
+        self._awaited &= building
+        self._server.set_building(bool(building), delays_readiness=bool(self._awaited))
         self._start_working()
 
     def set_cursor_memory(self, memory: int) -> None:

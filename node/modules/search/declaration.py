@@ -6,7 +6,7 @@ does not load numpy and faiss, and runs even if those packages are not installed
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -42,6 +42,9 @@ BUILD_TIMEOUT: Final = module.directive(
     5000,
     "Milliseconds that a query waits for an index that is being built. 0: no limit.",
     minimum=0,
+)
+SAVES_INDEXES: Final = module.directive(
+    "search-save-indexes", True, "Whether snapshots contain the indexes of texts and vectors."
 )
 DEFAULT_DIALECT: Final = module.directive(
     "search-default-dialect", 1, "The dialect of queries that state none.", minimum=1, maximum=4
@@ -79,6 +82,24 @@ def apply_definitions(server: Server) -> None:
             server.log(f"{error}. The indexes are kept. To build them, install sentrio[search].")
         except ReplyError as error:
             server.log(f"The indexes are kept, but cannot be built: {error.text.decode()}")
+
+
+@module.on_save
+def save_indexes(server: Server) -> Iterator[tuple[bytes, bytes]]:
+    if server.state(_Usage).has_catalog and server.get(SAVES_INDEXES):
+        from sentrio.node.modules.search import catalog
+
+        for name, indexer in server.state(catalog.IndexCatalog).indexers.items():
+            for record in indexer.save():
+                yield name, record
+
+
+@module.on_restore
+def restore_indexes(server: Server, saved: Mapping[bytes, list[bytes]]) -> None:
+    if server.state(_Usage).has_catalog:
+        from sentrio.node.modules.search import catalog
+
+        server.state(catalog.IndexCatalog).restore(saved)
 
 
 @module.info("indexes")
@@ -371,6 +392,8 @@ async def find_top_score(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search.query import normalization
 
     return await normalization.find_top_score(ctx, request)
+
+
 # Synonyms and spelling.
 
 

@@ -3,6 +3,7 @@
 # Compiled by mypyc.
 from __future__ import annotations
 
+from collections.abc import Iterator
 from math import isfinite
 from typing import Final
 
@@ -10,7 +11,7 @@ from pyroaring import BitMap
 
 from sentrio.node.module_api import DatabaseView, parse_float
 from sentrio.node.modules.search.fields.base import Container, FieldIndex
-from sentrio.node.modules.search.fields.columns import Column
+from sentrio.node.modules.search.fields.columns import Column, to_bitmap, to_ids
 from sentrio.node.modules.search.fields.geo import GeoIndex
 from sentrio.node.modules.search.fields.numeric import NumericIndex
 from sentrio.node.modules.search.fields.shape import ShapeIndex
@@ -22,6 +23,7 @@ from sentrio.node.modules.search.fields.vector import VectorField
 from sentrio.node.modules.search.query.cache import QueryCache
 from sentrio.node.modules.search.query.nodes import Query
 from sentrio.node.modules.search.query.options import QueryOptions
+from sentrio.node.modules.search.records import Record, RecordReader, require, split_strings
 from sentrio.node.modules.search.removals import RemovalLogs
 from sentrio.node.modules.search.schema import Field, Schema
 from sentrio.node.modules.search.source import Source, read_source
@@ -173,6 +175,36 @@ class Index:
         assert source is not None
         return source
 
+    def save(self) -> Iterator[Record]:
+        """Yield the IDs and keys of the documents, and the records of each field index."""
+        yield to_ids(self._free_ids)
+        yield from split_strings(self.keys)
+        for field, part in self._parts:
+            yield _name_part(field, part)
+            yield from part.save()
+        yield []
+
+    def restore(self, reader: RecordReader) -> Iterator[None]:
+        """Read the records of :meth:`save` into this empty index in steps. Raises ValueError.
+
+        The caller must then call :meth:`put` or :meth:`remove` for every document.
+        """
+        self._free_ids = to_bitmap(reader.read_array(np.uint32))
+        for keys in reader.read_batches():
+            for key in keys:
+                doc = len(self.keys)
+                self.keys.append(key)
+                if doc not in self._free_ids:
+                    self.ids[key] = doc
+                    self.key_memory += DOCUMENT_BYTES + len(key)
+            yield None
+        self.docs = BitMap(range(len(self.keys))) ^ self._free_ids
+        require(len(self.docs) == len(self.ids), "a document has no key of its own")
+        parts = {tuple(_name_part(field, part)): part for field, part in self._parts}
+        for name in reader.read_batches():
+            require(tuple(name) in parts, "a field is unknown")
+            yield from parts.pop(tuple(name)).restore(reader, self.docs)
+
     def list_containers(self) -> list[Container]:
         """Return the large containers, to be emptied in steps when the index is dropped."""
         parts = [each for _, part in self._parts for each in part.list_containers()]
@@ -186,3 +218,8 @@ class Index:
         parts = sum([part.memory for _, part in self._parts])
         strings = sum([column.memory for column in self.strings.values()])
         return own + parts + strings + self.removals.memory
+
+
+def _name_part(field: Field, part: FieldIndex) -> list[bytes]:
+    """Return the name of a field index in a snapshot. One field may have several indexes."""
+    return [field.name, type(part).__name__.encode()]

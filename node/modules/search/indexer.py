@@ -15,7 +15,9 @@ from typing import Final
 from sentrio.node.module_api import ReplyError, Server, parse_float
 from sentrio.node.modules.search.deadlines import Deadlines
 from sentrio.node.modules.search.expressions.admission import admits
+from sentrio.node.modules.search.fields.text import TextIndex
 from sentrio.node.modules.search.index import Index
+from sentrio.node.modules.search.saving import restore_index, save_index
 from sentrio.node.modules.search.schema import Field, Schema
 from sentrio.node.modules.search.source import Source, read_source
 
@@ -35,6 +37,8 @@ class Indexer:
     pending      the keys to reindex, in the order of their first change
     failures     the number of times that a document could not be indexed
     last_error   the reason and the key of the last failure
+    saved        the records of a saved index, until they are restored. That is the first part of
+                 the scan, and ``index`` stays empty meanwhile
     """
 
     def __init__(self, server: Server, name: bytes, definition: bytes, schema: Schema) -> None:
@@ -54,6 +58,11 @@ class Indexer:
         self.failures = 0
         self.last_error = b"N/A", b"N/A"
         self.uses = 0
+        self.saved: list[bytes] = []
+        self._restoring: Iterator[None] | None = None
+        # The steps that post the scan's batches of texts. No document may change meanwhile.
+        self._posting: Iterator[None] | None = None
+        self._has_found_all = False  # whether the scan has fetched its last keys
 
     def extend(self, definition: bytes, schema: Schema) -> None:
         """Adopt a definition with additional fields, and scan all keys again to backfill them."""
@@ -66,6 +75,8 @@ class Indexer:
             self.added.clear()
         self.definition = definition
         self.is_scanning = True
+        self._restoring = None
+        self._has_found_all = False
         self._found.clear()
         self._cursor = self._scanned = self.failures = 0
 
@@ -74,8 +85,8 @@ class Indexer:
         self.pending[key] = None
 
     def is_deleted(self, key: bytes) -> bool:
-        """Return whether a key is in the index, but no longer in the database."""
-        return key in self.index.ids and key not in self._db
+        """Return whether a key is no longer in the database, and can be removed from the index."""
+        return self._posting is None and key in self.index.ids and key not in self._db
 
     def is_scanned(self, fields: set[bytes] | None = None) -> bool:
         """Return whether the scan of the existing keys is complete for ``fields`` (None: all)."""
@@ -100,26 +111,65 @@ class Indexer:
         that the backlog shrinks while clients keep writing.
         """
         now = self._server.now
-        if keeps_pace:
-            for _ in range(min(len(self.pending) - self._backlog, MAX_PACING_KEYS)):
-                self._update(self.pending.popitem(last=False)[0], now)
-        self._read_keys(now)
+        if self.saved:
+            self._continue_restoring()
+        else:
+            if keeps_pace and self._posting is None:
+                for _ in range(min(len(self.pending) - self._backlog, MAX_PACING_KEYS)):
+                    self._update(self.pending.popitem(last=False)[0], now)
+            self._read_keys(now)
         self._backlog = len(self.pending)
 
     def improve_vectors(self) -> None:
         """Do one step of building or compacting each vector index.
 
-        Queries do not wait for this work.
+        Queries do not wait for this work, so it is postponed until the scan has ended.
         """
+        if self.is_scanning:
+            return
         for field in self.index.vectors.values():
             if field.index.needs_work:
                 field.index.work()
+
+    def save(self) -> Iterator[bytes]:
+        """Return the records for a snapshot. Only texts and vectors are worth saving."""
+        if self.saved or not (self.index.texts or self.index.vectors):
+            return iter(self.saved)
+        return save_index(self.index, self.definition)
+
+    def _continue_restoring(self) -> None:
+        if self._restoring is None:
+            self._restoring = self._restore()
+        try:
+            for _ in self._restoring:
+                return
+        except Exception as error:  # the index can be rebuilt, whatever has failed
+            name = self.index.name
+            self._server.log(f"Rebuilding the index {name!r}. Its saved copy is unusable: {error}")
+        self.saved = []
+        self._restoring = None
+
+    def _restore(self) -> Iterator[None]:
+        """Replace the empty index by the saved one, without the keys that a scan would not find."""
+        schema = self.index.schema
+        index = Index(self.index.name, schema, self._db)
+        yield from restore_index(index, self.definition, self.saved)
+        for doc in range(len(index.keys)):
+            key = index.keys[doc]
+            if key not in self._db or not key.startswith(schema.prefixes):
+                index.remove(key)
+            if doc % MAX_UPDATES_PER_STEP == 0:
+                yield None
+        self.index = index
+        self._server.log(f"Restored the index {index.name!r} with {len(index.ids)} documents")
 
     def _read_keys(self, now: int) -> None:
         server, pending = self._server, self.pending
         until = server.monotonic() + STEP_SECONDS
         for _ in range(MAX_UPDATES_PER_STEP):
-            if pending:
+            if self._posting is not None:
+                next(self._posting, None)
+            elif pending:
                 self._update(pending.popitem(last=False)[0], now)
             elif self._deadlines.is_due(now):
                 self._update(self._deadlines.pop(), now)
@@ -131,15 +181,31 @@ class Indexer:
                 break
 
     def _scan(self, now: int) -> None:
-        """Index one key that the scan has found, or fetch the next batch of keys."""
-        if self._found:
+        """Index one key that the scan has found, fetch the next keys, or begin to post texts."""
+        texts = list(self.index.texts.values())
+        is_finished = self._has_found_all and not self._found
+        if is_finished or any([text.is_batch_full for text in texts]):
+            self._posting = self._post_batches(texts)
+        elif self._found:
+            # During a backfill, queries already use the texts, whose postings must be complete.
+            for text in texts:
+                text.is_batching = not self.added
             self._update(self._found.pop(), now)
+            for text in texts:
+                text.is_batching = False
         else:
             self._cursor, keys = self._db.scan(self._cursor, SCAN_COUNT)
+            self._has_found_all = not self._cursor
             self._scanned += len(keys)
             prefixes = self.index.schema.prefixes
             self._found = sorted([key for key in keys if key.startswith(prefixes)], reverse=True)
-        if not (self._cursor or self._found):
+
+    def _post_batches(self, texts: list[TextIndex]) -> Iterator[None]:
+        """Complete the postings in steps, and then end the scan if it has indexed all keys."""
+        for text in texts:
+            yield from text.post_batch()
+        self._posting = None
+        if self._has_found_all and not self._found:
             self.is_scanning = False
             self.added.clear()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
+from hashlib import blake2b
 from typing import Any, TypeAlias
 
 from pyroaring import BitMap
@@ -49,6 +50,14 @@ class FieldIndex(ABC):
         Raises ValueError if the records are inconsistent, or have a document outside ``docs``.
         """
         return iter([])
+
+
+def compute_digest(values: list[bytes]) -> float:
+    """Return a positive hash of 53 bits, which is the same in every process."""
+    state = blake2b(digest_size=8)
+    for value in values:
+        state.update(b"%d:%b" % (len(value), value))
+    return float((int.from_bytes(state.digest(), "little") >> 11) + 1)
 
 
 def require_string(value: object) -> bytes:

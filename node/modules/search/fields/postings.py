@@ -3,9 +3,12 @@
 # Compiled by mypyc.
 from __future__ import annotations
 
+from array import array
+from collections.abc import Iterator
 from typing import Final
 
 import numpy as np
+from numpy.typing import NDArray
 from pyroaring import BitMap
 
 from sentrio.node.modules.search.fields.base import Container
@@ -14,6 +17,7 @@ from sentrio.node.modules.search.fields.columns import Floats, Ids, to_ids
 TERM_BYTES: Final = 80  # the overhead of a term: a dict entry and the key's object header
 BITMAP_BYTES: Final = 200
 RECORD_BYTES: Final = 3
+TERMS_PER_STEP: Final = 256
 
 
 class Postings:
@@ -41,6 +45,29 @@ class Postings:
             self._term_bytes += BITMAP_BYTES
         else:
             docs.add(doc)
+
+    def add_pairs(self, terms: list[bytes], term_ids: Ids, docs: Ids) -> Iterator[None]:
+        """Add the new pairs ``(terms[term_ids[N]], docs[N])``, and yield after each step.
+
+        ``term_ids`` must be sorted.
+        """
+        members = array("I", docs.tobytes())
+        is_first = np.ones(len(docs), np.bool_)
+        is_first[1:] = term_ids[1:] != term_ids[:-1]
+        distinct: list[int] = term_ids[is_first].tolist()
+        starts: list[int] = [*np.flatnonzero(is_first).tolist(), len(docs)]
+        for at in range(len(distinct)):
+            self._add_docs(terms[distinct[at]], members[starts[at] : starts[at + 1]])
+            if at % TERMS_PER_STEP == 0:
+                yield None
+
+    def _add_docs(self, term: bytes, docs: array[int]) -> None:
+        # Add single documents until the term has a bitmap.
+        while docs and isinstance(self.terms.get(term, 0), int):
+            self.add(term, docs.pop())
+        if docs:
+            self.find(term).update(docs)
+            self.records += len(docs)
 
     def remove(self, term: bytes, doc: int) -> None:
         """Remove a document from a term's set. The pair must be present."""
@@ -89,9 +116,13 @@ class CountingPostings(Postings):
         super().__init__()
         self._slices: list[Postings] = []
 
-    def update(self, doc: int, counts: dict[bytes, int], is_added: bool) -> None:
-        """Add a document's term counts, or remove the same counts that were added before."""
-        for term, count in counts.items():
+    def update(self, doc: int, terms: list[bytes], counts: dict[int, int], is_added: bool) -> None:
+        """Add a document's term counts, or remove the same counts that were added before.
+
+        The keys of ``counts`` are positions in ``terms``.
+        """
+        for term_id, count in counts.items():
+            term = terms[term_id]
             self.change(term, doc, is_added)
             if count == 1:
                 continue
@@ -100,6 +131,17 @@ class CountingPostings(Postings):
                     self._slices.append(Postings())
                 if (count - 1) >> bit & 1:
                     self._slices[bit].change(term, doc, is_added)
+
+    def add_counts(
+        self, terms: list[bytes], term_ids: Ids, docs: Ids, counts: NDArray[np.intp]
+    ) -> Iterator[None]:
+        """Do :meth:`add_pairs`, given how often the term occurs in the document of each pair."""
+        yield from self.add_pairs(terms, term_ids, docs)
+        for bit in range((int(counts.max(initial=1)) - 1).bit_length()):
+            if bit == len(self._slices):
+                self._slices.append(Postings())
+            chosen = np.flatnonzero((counts - 1) >> bit & 1)
+            yield from self._slices[bit].add_pairs(terms, term_ids[chosen], docs[chosen])
 
     def count(self, term: bytes, docs: BitMap, ids: Ids) -> Floats:
         """Return how often a term occurs in each of ``docs``. ``ids`` is ``docs`` as an array."""

@@ -3,29 +3,55 @@
 # Compiled by mypyc.
 from __future__ import annotations
 
+from array import array
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from sentrio.node.modules.search.fields.base import Container, FieldIndex, require_string
-from sentrio.node.modules.search.fields.columns import Column, ObjectColumn
-from sentrio.node.modules.search.fields.postings import CountingPostings
-from sentrio.node.modules.search.schema import Field, Schema
-from sentrio.node.modules.search.words import MIN_STEMMED_BYTES, find_stem, split_words
+import numpy as np
+from numpy.typing import NDArray
+from pyroaring import BitMap
 
-# Control characters can serve as markers, because words never contain them.
-# The prefix that marks a term as a stem. The term for the stem "run" lists the documents with words
-# such as "running" or "runs", but not those that only have "run" itself.
-STEM_MARK: Final = b"\1"
-_DELIMITER: Final = b"\0"
-_FILLER: Final = b"\2"
+from sentrio.node.modules.search.fields.base import (
+    Container,
+    FieldIndex,
+    compute_digest,
+    require_string,
+)
+from sentrio.node.modules.search.fields.columns import (
+    Column,
+    Floats,
+    Ids,
+    ObjectColumn,
+    to_bitmap,
+    to_ids,
+)
+from sentrio.node.modules.search.fields.postings import CountingPostings
+from sentrio.node.modules.search.fields.vocabulary import NO_TERM, Vocabulary
+from sentrio.node.modules.search.fields.vocabulary import STEM_MARK as STEM_MARK  # noqa: PLC0414
+from sentrio.node.modules.search.records import Record, RecordReader, require
+from sentrio.node.modules.search.schema import Field, Schema
+from sentrio.node.modules.search.words import split_words
+
 # Filler positions between the strings of a JSON array, as with Redis's MULTI_TEXT_SLOP.
-_GAP: Final = [_FILLER] * 99
+_GAP: Final = [NO_TERM] * 99
 HEADER_BYTES: Final = 40
+TERM_ID_BYTES: Final = 4
+DOCS_PER_STEP: Final = 1024
+MAX_BATCH_DOCS: Final = 1 << 16
+# A saved batch of documents ends after this many words. Restoring a batch sorts its words in one
+# step, and then visits each distinct term, so larger batches need less time but longer steps. Tests
+# lower this constant. It is not Final, because mypyc would then inline it.
+MAX_BATCH_WORDS = 1 << 20
+LIVE_BATCH_DIVISOR: Final = 4  # batches are this much smaller in a build, which may delay clients
 
 
 class TextIndex(FieldIndex):
     """The index of a TEXT field: the documents of each term, and the words of each document.
 
     language     the language in which :meth:`put` stems the next documents
+    is_batching  whether :meth:`put` leaves the postings of the next documents to
+                 :meth:`post_batch`, which is several times faster
+    postings     the documents of each word, and of each stem (with STEM_MARK)
     lengths      the number of words in each document, without stop words
     word_count   the sum of ``lengths``
     """
@@ -33,78 +59,191 @@ class TextIndex(FieldIndex):
     def __init__(self, field: Field, schema: Schema) -> None:
         self.field = field
         self.language = schema.language
+        self.is_batching = False
         self.postings = CountingPostings()
         self.lengths = Column(0)
         self.word_count = 0
         self._stopwords = schema.stopwords
-        # For each document, its language and its words, joined by _DELIMITER. This record gives the
-        # word positions for phrases, and the old terms to remove when the key changes.
-        self._records = ObjectColumn(b"")
-        self._record_bytes = 0
+        self._vocabulary = Vocabulary(b"NOSTEM" not in field.flags)
+        # The forward index: for each document, the term ID at each position, as an array of uint32.
+        # It gives the positions for phrases, and the old terms to remove when the key changes.
+        self._words = ObjectColumn(b"")
+        self._word_bytes = 0
+        self._digests = Column(0)  # of the language and the text; 0 for a document without text
+        self._batch = BitMap()  # the documents that are not in the postings yet
+        self._batch_words = 0
 
     def put(self, doc: int, values: list[Any]) -> None:
-        words = self._split(values)
-        record = _DELIMITER.join([self.language, *words]) if words else b""
-        old = self._records.get(doc)
-        if record == old:
+        texts = [require_string(value) for value in values]
+        digest = compute_digest([self.language, *texts]) if texts else 0.0
+        if digest == self._digests.get(doc):
             return
+        old = array("I", self._words.get(doc))
+        if doc in self._batch:
+            self._batch.remove(doc)
+            self._post(doc, old)
+        vocabulary = self._vocabulary
         if old:
-            self.postings.update(doc, self.count_terms(doc), is_added=False)
-            self._record_bytes -= HEADER_BYTES + len(old)
-        self._records.put(doc, record)
-        if record:
-            self.postings.update(doc, self.count_terms(doc), is_added=True)
-            self._record_bytes += HEADER_BYTES + len(record)
-        length = len(words) - words.count(_FILLER)
-        self.word_count += length - int(self.lengths.get(doc))
-        self.lengths.put(doc, length)
+            counts = vocabulary.count(old)
+            self.postings.update(doc, vocabulary.terms, counts, is_added=False)
+            vocabulary.release(counts)
+        words = self._encode(texts)
+        self._store(doc, array("I", words).tobytes(), len(words) - words.count(NO_TERM), digest)
+        if self.is_batching and words:
+            self._batch.add(doc)
+            self._batch_words += len(words)
+        else:
+            self._post(doc, words)
+        if not self._batch:
+            vocabulary.sweep()
 
-    def _split(self, values: list[Any]) -> list[bytes]:
+    def _post(self, doc: int, words: Iterable[int]) -> None:
+        counts = self._vocabulary.count(words)
+        self._vocabulary.retain(counts)
+        self.postings.update(doc, self._vocabulary.terms, counts, is_added=True)
+
+    @property
+    def is_batch_full(self) -> bool:
+        """Whether it is time for :meth:`post_batch`."""
+        return self._batch_words * LIVE_BATCH_DIVISOR >= MAX_BATCH_WORDS
+
+    def post_batch(self) -> Iterator[None]:
+        """Complete the postings, and yield after each step. Do not call :meth:`put` meanwhile."""
+        if self._batch:
+            ids = to_ids(self._batch)
+            words, sizes = self.read_words(ids.tolist())
+            yield from self._invert(ids.repeat(sizes), words)
+        self._batch, self._batch_words = BitMap(), 0
+        self._vocabulary.sweep()
+
+    def _encode(self, texts: list[bytes]) -> list[int]:
         stopwords = self._stopwords
-        words: list[bytes] = []
-        for text in map(require_string, values):
-            if words:
-                words += _GAP
-            words += [word for word in split_words(text) if word not in stopwords]
+        term_ids: list[int] = []
+        for text in texts:
+            if term_ids:
+                term_ids += _GAP
+            words = [word for word in split_words(text) if word not in stopwords]
             if not text and b"INDEXEMPTY" in self.field.flags:
                 words.append(b"")
-        return words
+            term_ids += self._vocabulary.encode(words, self.language)
+        return term_ids
+
+    def _store(self, doc: int, words: bytes, length: int, digest: float) -> None:
+        self._word_bytes += _measure(words) - _measure(self._words.get(doc))
+        self._words.put(doc, words)
+        self.word_count += length - int(self.lengths.get(doc))
+        self.lengths.put(doc, length)
+        self._digests.put(doc, digest)
 
     def count_terms(self, doc: int) -> dict[bytes, int]:
         """Return how often each word, and each stem (with STEM_MARK), occurs in a document."""
-        language, *words = self._records.get(doc).split(_DELIMITER)
-        counts: dict[bytes, int] = {}
-        for word in words:
-            counts[word] = counts.get(word, 0) + 1
-        counts.pop(_FILLER, None)
-        for word, stem in self._find_stems(list(counts), language):
-            counts[stem] = counts.get(stem, 0) + counts[word]
-        return counts
+        counts = self._vocabulary.count(array("I", self._words.get(doc)))
+        return {self._vocabulary.terms[term_id]: count for term_id, count in counts.items()}
 
-    def _find_stems(self, words: list[bytes], language: bytes) -> list[tuple[bytes, bytes]]:
-        if b"NOSTEM" in self.field.flags:
-            return []
-        return [
-            (word, STEM_MARK + stem)
-            for word in words
-            if len(word) >= MIN_STEMMED_BYTES and (stem := find_stem(word, language)) != word
-        ]
+    def read_words(self, docs: list[int]) -> tuple[Ids, NDArray[np.int64]]:
+        """Return the term IDs at all positions of some documents, and each one's number of them."""
+        column = self._words.values
+        stop = len(column)
+        parts = [column[doc] if doc < stop else b"" for doc in docs]
+        sizes = np.fromiter(map(len, parts), np.int64, len(parts)) // TERM_ID_BYTES
+        return np.frombuffer(b"".join(parts), np.uint32), sizes
 
-    def locate(self, doc: int, terms: set[bytes], start: int) -> tuple[list[int], int]:
-        """Return the positions of the terms in a document, and the position after its last word.
+    def locate(self, words: Ids, terms: list[bytes]) -> NDArray[np.intp]:
+        """Return the offsets of words or stems in an array from :meth:`read_words`, ascending."""
+        vocabulary = self._vocabulary
+        plain = vocabulary.find_ids([term for term in terms if not term.startswith(STEM_MARK)])
+        stems = vocabulary.find_ids([term for term in terms if term.startswith(STEM_MARK)])
+        is_found = _find_members(words, plain)
+        if stems:
+            is_found |= _find_members(vocabulary.find_stems(words), stems)
+        return np.flatnonzero(is_found)
 
-        Positions are counted from ``start``.
-        """
-        language, *words = self._records.get(doc).split(_DELIMITER)
-        if any(term.startswith(STEM_MARK) and doc in self.postings.find(term) for term in terms):
-            stems = self._find_stems(list(set(words)), language)
-            terms = terms | {word for word, stem in stems if stem in terms}
-        return [at for at, word in enumerate(words, start) if word in terms], start + len(words)
+    def save(self) -> Iterator[Record]:
+        """Yield the vocabulary and the forward index. The postings are derived from these."""
+        yield from self._vocabulary.save()
+        docs: list[int] = []
+        size = 0
+        for doc in range(len(self._words.values)):
+            if self._digests.get(doc):
+                docs.append(doc)
+                size += len(self._words.get(doc)) // TERM_ID_BYTES
+                if size >= MAX_BATCH_WORDS or len(docs) == MAX_BATCH_DOCS:
+                    yield from self._save_batch(docs)
+                    docs, size = [], 0
+        if docs:
+            yield from self._save_batch(docs)
+        yield np.empty(0, np.uint32)
+
+    def _save_batch(self, docs: list[int]) -> list[Record]:
+        ids = np.array(docs, np.uint32)
+        words, sizes = self.read_words(docs)
+        return [ids, self._digests.take(ids), sizes.astype(np.uint32), words]
+
+    def restore(self, reader: RecordReader, docs: BitMap) -> Iterator[None]:
+        new_ids: list[int] = []
+        yield from self._vocabulary.restore(reader, new_ids)
+        translation = np.array(new_ids, np.uint32)
+        unread = BitMap(docs)
+        while True:
+            ids = reader.read_array(np.uint32)
+            if len(ids) == 0:
+                return
+            batch = to_bitmap(ids)
+            require(len(batch) == len(ids) and batch.issubset(unread), "a text has no document")
+            unread.difference_update(batch)
+            digests = reader.read_array(np.float64, len(ids))
+            require((digests > 0).all(), "a text has no digest")
+            sizes = reader.read_array(np.uint32, len(ids))
+            saved = reader.read_array(np.uint32, int(sizes.sum()))
+            require((saved < len(translation)).all(), "a word is not in the vocabulary")
+            words = translation.take(saved)
+            yield None
+            yield from self._store_batch(ids, digests, sizes, words)
+            yield from self._invert(ids.repeat(sizes), words)
+
+    def _store_batch(self, ids: Ids, digests: Floats, sizes: Ids, words: Ids) -> Iterator[None]:
+        ends = sizes.cumsum(dtype=np.int64)
+        gaps = ends.searchsorted(np.flatnonzero(words == NO_TERM), "right")
+        lengths = sizes - np.bincount(gaps, minlength=len(ids))
+        data = words.tobytes()
+        docs: list[int] = ids.tolist()
+        offsets: list[int] = [0, *(ends * TERM_ID_BYTES).tolist()]
+        for at in range(len(docs)):
+            part = data[offsets[at] : offsets[at + 1]]
+            self._store(docs[at], part, lengths.item(at), digests.item(at))
+            if at % DOCS_PER_STEP == 0:
+                yield None
+
+    def _invert(self, docs: Ids, words: Ids) -> Iterator[None]:
+        """Add the postings of new documents. ``docs`` has the document of each of ``words``."""
+        parts = []
+        for term_ids in [words, self._vocabulary.find_stems(words)]:
+            parts.append((term_ids.astype(np.uint64) << 32 | docs)[term_ids != NO_TERM])
+            yield None
+        pairs, counts = np.unique(np.concatenate(parts), return_counts=True)
+        yield None
+        term_ids = (pairs >> 32).astype(np.uint32)
+        self._vocabulary.retain_all(term_ids)
+        terms = self._vocabulary.terms
+        yield from self.postings.add_counts(terms, term_ids, pairs.astype(np.uint32), counts)
 
     def list_containers(self) -> list[Container]:
-        return [self._records.values, *self.postings.list_containers()]
+        containers = self._vocabulary.list_containers() + self.postings.list_containers()
+        return [self._words.values, *containers]
 
     @property
     def memory(self) -> int:
-        columns = self.lengths.memory + self._records.memory
-        return self.postings.memory + columns + self._record_bytes
+        columns = self.lengths.memory + self._words.memory + self._digests.memory
+        return self.postings.memory + self._vocabulary.memory + columns + self._word_bytes
+
+
+def _measure(words: bytes) -> int:
+    return HEADER_BYTES + len(words) if words else 0
+
+
+def _find_members(term_ids: Ids, wanted: list[int]) -> NDArray[np.bool_]:
+    """Return which elements are in ``wanted``. A comparison is much faster than `isin`."""
+    found: NDArray[np.bool_] = (
+        term_ids == wanted[0] if len(wanted) == 1 else np.isin(term_ids, wanted)
+    )
+    return found

@@ -10,13 +10,12 @@ from pyroaring import BitMap
 
 from sentrio.node.module_api import Context, key_slot
 from sentrio.node.modules.search.budget import Budget
-from sentrio.node.modules.search.fields.columns import to_ids, unite
+from sentrio.node.modules.search.fields.columns import to_bitmap, to_ids, unite
 from sentrio.node.modules.search.fields.geo import METERS_PER_UNIT
 from sentrio.node.modules.search.index import Index
 from sentrio.node.modules.search.query.lexer import get_parameter
 from sentrio.node.modules.search.query.nodes import (
     Circle,
-    Combination,
     Everything,
     Intersection,
     Knn,
@@ -33,8 +32,9 @@ from sentrio.node.modules.search.query.nodes import (
     VectorRange,
 )
 from sentrio.node.modules.search.query.options import QueryOptions
-from sentrio.node.modules.search.query.proximity import are_close
-from sentrio.node.modules.search.query.terms import find_terms, list_words
+from sentrio.node.modules.search.query.positions import locate_children
+from sentrio.node.modules.search.query.proximity import find_close
+from sentrio.node.modules.search.query.terms import find_terms
 
 NODE_NS: Final = 5000
 SLOT_NS: Final = 300
@@ -167,12 +167,12 @@ class Matches:
             within = self._match(child, within)
         if not _needs_positions(node):
             return within
-        self.charge_words(within, len(node.children))
         slop = inf if node.slop < 0 else node.slop
-        check = self.budget.check_timeout
-        return BitMap(
-            [doc for doc in within if are_close(self.locate(node, doc), slop, node.in_order, check)]
-        )
+        docs = BitMap()
+        for ids, words in locate_children(self, node, to_ids(within)):
+            is_close = find_close(words, len(ids), slop, node.in_order, self.budget.check_timeout)
+            docs |= to_bitmap(ids[is_close])
+        return docs
 
     def _match_vectors(self, node: Knn | VectorRange, within: BitMap) -> BitMap:
         vectors = self.index.vectors[node.field].index
@@ -193,30 +193,6 @@ class Matches:
         for text in self.index.texts.values():
             words = int(text.lengths.take(ids).sum())
             self.budget.charge(passes * (NODE_NS * len(ids) + WORD_NS * words))
-
-    def locate(self, group: Combination, doc: int) -> list[list[int]]:
-        """Return the word positions in a document for each child of ``group`` that has any."""
-        return [positions for child in group.children if (positions := self._locate(child, doc))]
-
-    def _locate(self, node: Node, doc: int) -> list[int]:
-        self.budget.check_timeout()
-        if doc not in self.found[node]:
-            return []
-        if isinstance(node, Optional):
-            return self._locate(node.child, doc)
-        if isinstance(node, Combination):
-            return sorted({at for positions in self.locate(node, doc) for at in positions})
-        if not isinstance(node, TextMatch):
-            return []
-        # As in Redis, positions continue from one field to the next.
-        start = 0
-        located: list[int] = []
-        for name, text in self.index.texts.items():
-            words = {w for term in self.terms[node] for w in list_words(self.index, name, term)}
-            positions, start = text.locate(doc, words, start)
-            if node.scope is None or name in node.scope:
-                located += positions
-        return located
 
 
 def _order_children(node: Intersection) -> list[Node]:

@@ -27,7 +27,8 @@ from sentrio.node.modules.search.query.nodes import (
     Union,
 )
 from sentrio.node.modules.search.query.options import QueryOptions
-from sentrio.node.modules.search.query.proximity import measure_spread
+from sentrio.node.modules.search.query.positions import locate_children
+from sentrio.node.modules.search.query.proximity import measure_spreads
 from sentrio.node.modules.search.query.statistics import Statistics, measure, name_term
 from sentrio.node.modules.search.query.terms import list_lookups
 
@@ -187,11 +188,14 @@ class _Scorer:
         root = matches.query.root
         if not isinstance(root, Combination):
             return np.ones(len(matches.docs))
-        matches.budget.charge(STEP_NS * len(matches.docs))
-        matches.charge_words(matches.docs, len(root.children))
-        spreads = [
-            measure_spread(matches.locate(root, doc), matches.budget.check_timeout)
-            or sum(doc in matches.found[child] for child in root.children) - 1
-            for doc in matches.docs
-        ]
-        return np.array(spreads, np.float64).clip(1)
+        ids = to_ids(matches.docs)
+        parts = [np.empty(0)]
+        for batch, words in locate_children(matches, root, ids):
+            parts.append(measure_spreads(words, len(batch), matches.budget.check_timeout))
+        spreads = np.concatenate(parts)
+        # Without a distance, the divisor is one less than the number of conditions that match.
+        matched = np.zeros(len(ids))
+        for child in root.children:
+            matches.budget.charge(STEP_NS + SCORE_NS * len(ids))
+            matched[ids.searchsorted(to_ids(matches.docs & matches.found[child]))] += 1
+        return np.where(spreads > 0, spreads, matched - 1).clip(1)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, Final
 
@@ -9,6 +10,7 @@ import faiss
 import numpy as np
 from numpy.typing import NDArray
 
+from sentrio.node.modules.search.records import Record, RecordReader, require
 from sentrio.node.modules.search.vectors.options import Floats, VectorOptions
 from sentrio.node.modules.search.vectors.probe import Probe
 from sentrio.node.modules.search.vectors.segment import Neighbors, Segment, estimate_scan_ns
@@ -73,10 +75,53 @@ class GraphSegment(Segment):
         if self._is_rounded:
             super()._store(vector)
         else:
-            # Use a view of the vectors that faiss stores. The view is valid until the next
-            # insertion.
-            elements = faiss.rev_swig_ptr(self._storage.get_xb(), (self.size + 1) * len(vector))
-            self._matrix = elements.reshape(-1, len(vector))
+            self._matrix = self._view_storage()
+
+    def _view_storage(self) -> Floats:
+        """Return a view of the vectors that faiss stores. It is valid until the next insertion."""
+        shape = self._storage.ntotal, self._options.dimensions
+        elements: Floats = faiss.rev_swig_ptr(self._storage.get_xb(), shape[0] * shape[1])
+        return elements.reshape(shape)
+
+    def save(self) -> Iterator[Record]:
+        """Yield the rows, and then the graph's entry point, each row's height and all links."""
+        yield from super().save()
+        hnsw = self._graph.hnsw
+        yield np.array([hnsw.entry_point], np.int32)
+        yield faiss.vector_to_array(hnsw.levels)
+        yield faiss.vector_to_array(hnsw.neighbors)
+
+    def restore(self, reader: RecordReader) -> Iterator[None]:
+        yield from super().restore(reader)
+        for rows in self._split_matrix():
+            self._storage.add(rows.astype(np.float32, copy=False))
+            yield None
+        if not self._is_rounded:
+            self._matrix = self._view_storage()
+        self._restore_links(reader)
+
+    def _restore_links(self, reader: RecordReader) -> None:
+        """Read and check the graph. faiss follows links without checking any bounds."""
+        hnsw = self._graph.hnsw
+        entry = reader.read_array(np.int32, 1).item()
+        heights = reader.read_array(np.int32, self.size)  # the number of layers that have each row
+        # A row's links in layer N lie between layer_starts[N] and layer_starts[N + 1].
+        layer_starts = faiss.vector_to_array(hnsw.cum_nneighbor_per_level)
+        top = int(heights.max())
+        require(heights.min() > 0 and top < len(layer_starts), "a graph has an invalid layer")
+        require(0 <= entry < self.size and heights[entry] == top, "a graph has no entry point")
+        offsets = np.append(0, layer_starts[heights].cumsum(dtype=np.int64))
+        links = reader.read_array(np.int32, int(offsets[-1]))  # -1 marks an unused link
+        require(links.min() >= -1 and links.max() < self.size, "a link leaves its graph")
+        for layer in range(1, top):
+            slots = np.arange(layer_starts[layer], layer_starts[layer + 1])
+            targets = links[offsets[:-1][heights > layer, None] + slots]
+            require((heights[targets[targets >= 0]] > layer).all(), "a link leaves its layer")
+        faiss.copy_array_to_vector(heights, hnsw.levels)
+        faiss.copy_array_to_vector(offsets.astype(np.uint64), hnsw.offsets)
+        faiss.copy_array_to_vector(links, hnsw.neighbors)
+        hnsw.entry_point, hnsw.max_level = entry, top - 1
+        self._graph.ntotal = self.size
 
     def _delete(self, row: int) -> None:
         self._docs[row] = TOMBSTONE

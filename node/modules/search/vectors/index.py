@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 import numpy as np
@@ -11,6 +11,7 @@ from pyroaring import BitMap
 
 from sentrio.node.module_api import ReplyError
 from sentrio.node.modules.search.fields.columns import to_ids
+from sentrio.node.modules.search.records import Record, RecordReader, require
 from sentrio.node.modules.search.vectors.options import Floats, VectorOptions
 from sentrio.node.modules.search.vectors.probe import Probe, prepare
 from sentrio.node.modules.search.vectors.segment import (
@@ -105,18 +106,40 @@ class VectorIndex:
 
     def work(self) -> None:
         """Move one of the waiting vectors (see :attr:`backlog`) into an HNSW graph."""
-        # Import faiss only now. Most indexes are too small for a graph, and so avoid the time and
-        # memory that the import takes.
-        from sentrio.node.modules.search.vectors.graph import GraphSegment
-
         source = self._list_sources()[0]
         doc, vector = source.pop()
-        segment = self._find_room(self._graphs, GraphSegment)
+        segment = self._find_room(self._graphs, _make_graph)
         if not segment.accepts(vector):
             segment = self._find_room(self._outliers, FlatSegment)
         segment.add(doc, vector)
         if not source.live:
             (self._flat if isinstance(source, FlatSegment) else self._graphs).remove(source)
+
+    # Saving.
+
+    def find_docs(self) -> BitMap:
+        """Return the documents that have vectors."""
+        segments = (*self._flat, *self._outliers, *self._graphs)
+        return BitMap().union(BitMap(), *[segment.members for segment in segments])
+
+    def save(self) -> Iterator[Record]:
+        """Yield the records of all segments."""
+        for segments in (self._flat, self._outliers, self._graphs):
+            yield np.array([len(segments)], np.uint32)
+            for segment in segments:
+                yield from segment.save()
+
+    def restore(self, reader: RecordReader) -> Iterator[None]:
+        """Read the records of :meth:`save` into this empty index in steps. Raises ValueError."""
+        for segments in (self._flat, self._outliers, self._graphs):
+            is_graph = segments is self._graphs
+            for _ in range(reader.read_array(np.uint32, 1).item()):
+                segment = _make_graph(self._options) if is_graph else FlatSegment(self._options)
+                yield from segment.restore(reader)
+                require(is_graph or segment.live == segment.size, "a flat segment has a gap")
+                segments.append(segment)
+                self._count += segment.live
+                self._max_doc = max(self._max_doc, segment.members.max())
 
     # Queries.
 
@@ -175,6 +198,14 @@ class VectorIndex:
         mask.put(to_ids(allowed), True, mode="clip")
         mask[-1] = False
         return mask
+
+
+def _make_graph(options: VectorOptions) -> Segment:
+    # Import faiss only now. Most indexes are too small for a graph, and so avoid the time and
+    # memory that the import takes.
+    from sentrio.node.modules.search.vectors.graph import GraphSegment
+
+    return GraphSegment(options)
 
 
 def _is_sparse(segment: Segment) -> bool:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Iterator
 from typing import Any, Final, TypeAlias
 
 import numpy as np
 from numpy.typing import NDArray
 from pyroaring import BitMap
 
+from sentrio.node.modules.search.fields.columns import to_bitmap
+from sentrio.node.modules.search.records import Record, RecordReader, require
 from sentrio.node.modules.search.vectors.options import Floats, VectorOptions
 from sentrio.node.modules.search.vectors.probe import Probe
 
@@ -19,6 +22,7 @@ MAX_FLAT_ELEMENTS: Final = 1 << 20
 MAX_FLAT_ROWS: Final = 1 << 14
 CHUNK_ELEMENTS: Final = 1 << 16  # so that the temporary arrays of a scan stay in the CPU cache
 NEIGHBOR_NS: Final = 1000
+RECORD_ELEMENTS: Final = 1 << 18
 
 
 def estimate_scan_ns(options: VectorOptions, rows: int) -> int:
@@ -78,6 +82,30 @@ class Segment(ABC):
         popped = self._docs.item(row), self._matrix[row].copy()
         self._delete(row)
         return popped
+
+    def save(self) -> Iterator[Record]:
+        """Yield the document and the vector of each row."""
+        yield self._docs[: self.size]
+        yield from self._split_matrix()
+
+    def restore(self, reader: RecordReader) -> Iterator[None]:
+        """Read the records of :meth:`save` into this empty segment in steps. Raises ValueError."""
+        self._docs = reader.read_array(np.int32).copy()
+        live = self._docs[self._docs >= 0]
+        self.size, self.live = len(self._docs), len(live)
+        require(self.live and self.size <= self.capacity, "a segment is empty or too large")
+        require(self._docs.min() >= -1, "a vector has a negative document ID")
+        self.members = to_bitmap(live.astype(np.uint32))
+        self._has_repeats = len(self.members) < self.live
+        self._matrix = np.empty((self.size, self._options.dimensions), self._options.dtype)
+        for rows in self._split_matrix():
+            rows[:] = reader.read_array(rows.dtype, rows.size).reshape(rows.shape)
+            yield None
+
+    def _split_matrix(self) -> list[Floats]:
+        """Return views of the rows in use, each with at most RECORD_ELEMENTS elements."""
+        matrix, step = self._matrix[: self.size], RECORD_ELEMENTS // self._options.dimensions
+        return [matrix[start : start + step] for start in range(0, self.size, step)]
 
     @abstractmethod
     def search(self, probe: Probe) -> Neighbors:

@@ -9,6 +9,7 @@ import pytest
 
 from sentrio.node.replication.sync.machine.messages import Ballot, Report, VoteRequest
 from sentrio.sentinel.machine.machine import CommandRefused
+from sentrio.sentinel.machine.selection import select_replica
 from sentrio.sentinel.machine.state import S_DOWN, InstanceAddress
 from tests.unit.sentinel.machine.stage import IP, MASTER, Stage, master_info, replica_info, run_id
 from tests.unit.sentinel.machine.sync_stage import (
@@ -384,3 +385,18 @@ def test_a_sentinel_that_is_always_late_still_finds_a_silent_master() -> None:
         stage.now += 1500
         stage.machine.tick(stage.now)
     assert stage.master.has(S_DOWN)
+
+
+@pytest.mark.parametrize(
+    ("building", "offset", "expected"),
+    [([], 10, 1001), ([1001], 10, 1002), ([1001], 11, 1001), ([1001, 1002], 10, 1001)],
+)
+def test_building_an_index_only_breaks_ties(
+    building: list[int], offset: int, expected: int
+) -> None:
+    stage = SyncStage(1001, 1002)
+    stage.set_replica(1001, offset=offset)
+    for port in building:
+        stage.infos[port] += "module_build_in_progress:1\r\n"
+    stage.run(11_000)
+    assert select_replica(stage.master, stage.machine.timings, stage.now) is stage.replica(expected)

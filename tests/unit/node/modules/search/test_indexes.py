@@ -260,7 +260,9 @@ def test_a_timeout_ends_the_work_on_one_document(
     run(client, "FT.SEARCH texts *")
     milliseconds = count()
     monkeypatch.setattr(Server, "monotonic", lambda _: next(milliseconds) / 1000)
-    assert "Timeout limit" in repr(client("FT.SEARCH", "texts", f'"{"aa bb " * 20}bb"'))
+    assert "Timeout limit" in repr(
+        client("FT.SEARCH", "texts", f'"{"aa bb " * 20}bb"', "TIMEOUT", 30)
+    )
 
 
 @pytest.mark.parametrize("rules", ["db=1 ~* +@all", "db=1 ~* +@all (db=0 ~other:* +@all)"])
