@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from math import isfinite
 from typing import Final
 
+import numpy as np
 from pyroaring import BitMap
 
 from sentrio.node.module_api import DatabaseView, parse_float
