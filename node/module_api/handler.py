@@ -15,7 +15,7 @@ from sentrio.node.module_api.packages import refuse_missing_package
 from sentrio.node.module_api.parser import Parser
 from sentrio.node.module_api.replies import make_reply
 from sentrio.node.protocol import refusals
-from sentrio.node.protocol.resp import Reply, ReplyError
+from sentrio.node.protocol.resp import Error, Reply, ReplyError
 
 if TYPE_CHECKING:
     from sentrio.node.module_api.server import Server
@@ -23,6 +23,17 @@ if TYPE_CHECKING:
 # The stall watchdog identifies a running request by the tag of the router stream on which it
 # arrived. This value replaces the tag for a request that no router sent.
 NO_STREAM: Final = -1
+
+
+def _drop_errors(reply: Reply) -> Reply:
+    """Replace a returned error, or the errors in a returned list, by null.
+
+    The function has ended normally, as it did on the master. A replica or the loader of the
+    append-only file would take an error for a sign that its data differ from the master's.
+    """
+    if isinstance(reply, list):
+        return [None if type(item) is Error else item for item in reply]
+    return None if type(reply) is Error else reply
 
 
 class Binding:
@@ -110,6 +121,8 @@ class Handler:
         try:
             result = function(*values) if options is None else function(*values, **options)
             reply = make_reply(result)
+            if session.is_replaying:
+                reply = _drop_errors(reply)
             has_failed = False
         except ModuleNotFoundError as error:
             raise refuse_missing_package(error) from None

@@ -168,9 +168,7 @@ def add(ctx: Context, key: bytes, item: bytes) -> Reply:
         is_new = None
     if is_new is not None:
         return is_new
-    (result,) = add_many(ctx, key, [item])
-    # Redis also logs a BF.ADD that has failed, and its log must load.
-    return False if isinstance(result, ReplyError) and ctx.is_replaying else result
+    return add_many(ctx, key, [item])[0]
 
 
 def add_many(

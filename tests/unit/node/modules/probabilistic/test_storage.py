@@ -213,7 +213,7 @@ def test_the_log_gives_the_same_values_under_other_directives(
         master(*request.argv)
     for argv in read_log(log):
         assert argv[0] != b"RESTORE"
-        assert not isinstance(replica(*argv), Error)
+        assert "Error" not in repr(replica(*argv))
     assert replica("DEBUG", "DIGEST") == master("DEBUG", "DIGEST")
 
 
@@ -232,11 +232,18 @@ def test_items_beyond_the_size_limit_are_not_logged(
     assert replica("DUMP", "k") == master("DUMP", "k")
 
 
-def test_a_failed_addition_in_the_log_of_redis_is_no_error(server: LocalServer) -> None:
-    assert (
-        run(connect_as_master(server), "BF.RESERVE k 0.001 1 NONSCALING; BF.MADD k a; BF.ADD k b")
-        == 0
-    )
+@pytest.mark.parametrize(
+    "requests",
+    [
+        "BF.RESERVE k 0.001 1 NONSCALING; BF.MADD k a b",
+        "BF.RESERVE k 0.001 1 NONSCALING; BF.ADD k a; BF.ADD k b",
+        "CMS.INITBYDIM k 1 1; CMS.INCRBY k a 9999999999",
+    ],
+)
+def test_a_replayed_request_has_no_errors_for_items(server: LocalServer, requests: str) -> None:
+    """Redis logs these requests. A replica would take an error for a sign of damaged data."""
+    assert "Error" in repr(run(server.connect(), requests))
+    assert "Error" not in repr(run(connect_as_master(server), requests))
 
 
 def test_changes_to_large_values_are_logged_briefly(
