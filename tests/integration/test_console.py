@@ -130,7 +130,7 @@ def test_a_document_is_indented_and_paged(cluster: Cluster, visitor: Visitor) ->
 def test_a_time_series_is_charted_and_paged(cluster: Cluster, visitor: Visitor) -> None:
     master = cluster.master_of("load")
     master.call("TS.CREATE", "load", "LABELS", "host", "<a>")
-    master.call("TS.MADD", *(word for n in range(1200) for word in ("load", n, n / 2)))
+    master.call("TS.MADD", *(word for n in range(1200) for word in ("load", n, str(n / 2))))
     page = visitor.read("/keys/value", name="load", at="1001")
     assert "Each point is the average of 2 ms." in page
     assert "host=<a> Value" in page

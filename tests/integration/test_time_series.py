@@ -21,7 +21,7 @@ def create(server: ServerProcess, key: str) -> None:
 
 
 def add(server: ServerProcess, key: str, times: range) -> None:
-    server.call("TS.MADD", *(word for at in times for word in (key, at, at / 3)))
+    server.call("TS.MADD", *(word for at in times for word in (key, at, f"{at}.3")))
 
 
 def read_counts(server: ServerProcess, key: str) -> object:
@@ -56,10 +56,10 @@ def test_replica_restart_and_slow_reads(start_node: StartServer) -> None:
     master.call("TS.ADD", "t", 999, 1)
     master.call("CONFIG", "SET", "slow-read-threshold", 0)
     long_range = ("-", "+", "AGGREGATION", "count", 1, "EMPTY")
-    samples = [[at, "1" if at < 25 or at == 999 else "0"] for at in range(1000)]
-    assert master.call("TS.RANGE", "t", *long_range) == samples
+    rows = [[at, "1" if at < 25 or at == 999 else "0"] for at in range(1000)]
+    assert master.call("TS.RANGE", "t", *long_range) == rows
     _, source = master.call("TS.MRANGE", *long_range, "FILTER", "of=s")
-    assert source == ["t", [], samples]
+    assert source == ["t", [], rows]
     assert master.info("everything")["total_slow_reads"] == "2"
 
 
@@ -70,7 +70,7 @@ def test_several_shards_through_the_router(cluster: Cluster) -> None:
         create(router, key)
     with Client(router) as client:
         missing = Error(b"ERR TSDB: the key is not a TSDB key")
-        samples = ["{a}", 1, 1, "{b}", 1, 2, "{b}x", 1, 1, "{a}", 11, 4]
+        samples: list[str | int] = ["{a}", 1, 1, "{b}", 1, 2, "{b}x", 1, 1, "{a}", 11, 4]
         assert client("TS.MADD", *samples) == [1, 1, missing, 11]
         assert client("TS.MADD", *samples[:-1]) == client("TS.MADD", "{a}", 1, 1, "{a}")
         refusal = client("TS.CREATERULE", "{a}", "{b}", "AGGREGATION", "sum", 5)

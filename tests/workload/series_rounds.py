@@ -51,7 +51,7 @@ class SeriesClient(Client):
             return
         old = self.written.pop(key)
         at = max(0, max(old, default=0) + self._draw.randint(-15, 15))
-        request: list[Word] = [self._draw.choice(["TS.ADD", "TS.MADD"]), key, at, 1.5]
+        request: list[Word] = [self._draw.choice(["TS.ADD", "TS.MADD"]), key, at, "1.5"]
         new = old | {at: old.get(at, 0) + 1.5}
         if self._draw.random() < 0.1:
             request = ["TS.DEL", key, at, at + 12]

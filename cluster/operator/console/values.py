@@ -122,7 +122,7 @@ class KeyReader:
     async def _read_samples(self, start: int) -> ValuePage:
         """Return a page of a time series, from the timestamp ``start`` on."""
         samples = await self._call("TS.RANGE", self._name, start, "+", "COUNT", PAGE_ELEMENTS + 1)
-        rows = [[str(at), format_double(float(value))] for at, value in samples[:PAGE_ELEMENTS]]
+        rows = [(str(at), format_double(float(value))) for at, value in samples[:PAGE_ELEMENTS]]
         following = str(samples[-1][0]) if len(samples) > PAGE_ELEMENTS else ""
         return ValuePage(("Timestamp", "Value"), rows, following)
 

@@ -38,7 +38,7 @@ def find_offset(block: bytes, timestamp: int) -> int:
     return low * SAMPLE_BYTES
 
 
-class Chunk:
+class SampleChunk:
     """The base class of the encodings.
 
     capacity      the bytes that the encoded samples may take
@@ -64,7 +64,7 @@ class Chunk:
         """Return all samples as a block."""
         raise NotImplementedError
 
-    def copy(self) -> Chunk:
+    def copy(self) -> SampleChunk:
         """Return a chunk that can be appended to without affecting this one."""
         raise NotImplementedError
 
@@ -83,7 +83,7 @@ class Chunk:
         self.count += 1
 
 
-class PlainChunk(Chunk):
+class PlainChunk(SampleChunk):
     """A chunk without compression, whose data are a block."""
 
     def append(self, timestamp: i64, bits: i64) -> bool:
@@ -96,7 +96,7 @@ class PlainChunk(Chunk):
     def decode(self) -> bytes:
         return bytes(self.data)
 
-    def copy(self) -> Chunk:
+    def copy(self) -> SampleChunk:
         other = PlainChunk(self.capacity)
         other.count, other.first, other.last = self.count, self.first, self.last
         other.data = self.data.copy()

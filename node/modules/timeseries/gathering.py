@@ -315,13 +315,13 @@ async def _reduce(ctx: Context, selection: SeriesSelection, members: list[Entry]
     keys, value = [entry[0] for entry in members], members[0][1]
     blocks = [entry[2] for entry in members]
     reducer = GroupReducer(blocks, selection.reducer, query.is_reversed, query.count)
-    pieces: list[bytes] = []
+    encoded: list[bytes] = []
     count = 0
     while block := reducer.step():
-        pieces.append(encode_rows(block, 1, protocol))
+        encoded.append(encode_rows(block, 1, protocol))
         count += len(block) // SAMPLE_BYTES
         await ctx.checkpoint()
-    samples = Encoded(b"".join([b"*%d\r\n" % count, *pieces]))
+    samples = Encoded(b"".join([b"*%d\r\n" % count, *encoded]))
     name = AGGREGATOR_NAMES[selection.reducer]
     labels = ((label, value), (b"__reducer__", name), (b"__source__", b",".join(keys)))
     if protocol == 2:

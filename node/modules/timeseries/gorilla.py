@@ -23,7 +23,7 @@ from typing import Final
 from librt.strings import BytesWriter, read_i64_le, write_i64_le
 from mypy_extensions import i64
 
-from sentrio.node.modules.timeseries.chunks import MAX_TIMESTAMP, Chunk
+from sentrio.node.modules.timeseries.chunks import MAX_TIMESTAMP, SampleChunk
 
 CHANGE_WIDTHS: Final = bytes([0, 5, 8, 11, 15, 32, 64])  # by the number of ones in the prefix
 MAX_PREFIX_BITS: Final = 6
@@ -34,7 +34,7 @@ MASKS: Final = b"".join([(2**width - 1).to_bytes(8, "little") for width in range
 PADDING: Final = bytes(32)  # lets the decoder read a whole sample before it checks for the end
 
 
-class GorillaChunk(Chunk):
+class GorillaChunk(SampleChunk):
     """A compressed chunk.
 
     size_bits                 the length of the stream. ``data`` has its complete 32-bit words, and
@@ -119,7 +119,7 @@ class GorillaChunk(Chunk):
     def decode(self) -> bytes:
         return GorillaDecoder(self.get_stream()).decode(self) if self.count else b""
 
-    def copy(self) -> Chunk:
+    def copy(self) -> SampleChunk:
         other = GorillaChunk(self.capacity)
         other.count, other.first, other.last = self.count, self.first, self.last
         other.data, other._pending = self.data.copy(), self._pending

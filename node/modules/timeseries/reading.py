@@ -16,7 +16,7 @@ from sentrio.node.modules.timeseries.aggregators import AGGREGATOR_NAMES
 from sentrio.node.modules.timeseries.chunks import (
     MAX_TIMESTAMP,
     SAMPLE_BYTES,
-    Chunk,
+    SampleChunk,
     find_offset,
     pack_sample,
 )
@@ -183,7 +183,7 @@ def _describe_rules(ctx: Context, key: bytes, series: Series) -> Reply:
     return rules if ctx.protocol == 3 else [[name, *rest] for name, rest in rules.items()]
 
 
-def _describe_chunk(chunk: Chunk) -> Reply:
+def _describe_chunk(chunk: SampleChunk) -> Reply:
     count, size = int(chunk.count), int(chunk.capacity)
     (single_precision,) = struct.unpack("f", struct.pack("f", size / count if count else 0.0))
     return _name_fields(

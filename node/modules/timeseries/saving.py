@@ -26,7 +26,7 @@ from sentrio.node.modules.timeseries.aggregators import (
     Accumulator,
     is_count,
 )
-from sentrio.node.modules.timeseries.chunks import MAX_TIMESTAMP, Chunk, load_plain_chunk
+from sentrio.node.modules.timeseries.chunks import MAX_TIMESTAMP, SampleChunk, load_plain_chunk
 from sentrio.node.modules.timeseries.gorilla import GorillaChunk, load_gorilla_chunk
 from sentrio.node.modules.timeseries.options import MAX_CHUNK_BYTES
 from sentrio.node.modules.timeseries.series import NO_POLICY, POLICY_NAMES, CompactionRule, Series
@@ -80,7 +80,7 @@ def _save_state(state: Accumulator) -> list[SavedField]:
     return [state.finish(0, math.nan)]
 
 
-def _save_chunk(chunk: Chunk) -> list[SavedField]:
+def _save_chunk(chunk: SampleChunk) -> list[SavedField]:
     size = max(chunk.capacity, chunk.count_bytes())
     if not isinstance(chunk, GorillaChunk):
         return [chunk.first, chunk.count, size, chunk.decode().ljust(size, b"\0")]
@@ -184,12 +184,12 @@ def _convert_count(number: float) -> int:
     return int(number)
 
 
-def _load_plain_chunk(fields: SavedFields) -> Chunk:
+def _load_plain_chunk(fields: SavedFields) -> SampleChunk:
     _, count, size = (fields.take_unsigned() for _ in range(3))
     return load_plain_chunk(count, _take_data(fields, size))
 
 
-def _load_compressed_chunk(fields: SavedFields) -> Chunk:
+def _load_compressed_chunk(fields: SavedFields) -> SampleChunk:
     size, count, size_bits, value, first, last, *_ = [fields.take_unsigned() for _ in range(10)]
     signed_value = value - (value >> 63 << 64)
     chunk = load_gorilla_chunk(count, size_bits, first, signed_value, _take_data(fields, size))

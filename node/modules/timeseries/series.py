@@ -11,8 +11,8 @@ from sentrio.node.modules.timeseries.aggregators import Accumulator, find_bucket
 from sentrio.node.modules.timeseries.chunks import (
     MAX_TIMESTAMP,
     SAMPLE_BYTES,
-    Chunk,
     PlainChunk,
+    SampleChunk,
     find_offset,
     pack_sample,
 )
@@ -81,7 +81,7 @@ class Series:
         self.labels: Labels = ()
         self.source: bytes | None = None
         self.rules: list[CompactionRule] = []
-        self.chunks: list[Chunk] = [self._make_chunk(chunk_bytes)]
+        self.chunks: list[SampleChunk] = [self._make_chunk(chunk_bytes)]
         self.count = 0
         self.last_timestamp = 0
         self.last_value = 0.0
@@ -201,7 +201,7 @@ class Series:
         self.replace_chunks(first, last + 1, self._encode(head + tail))
         return before - self.count
 
-    def replace_chunks(self, start: int, stop: int, new: list[Chunk]) -> None:
+    def replace_chunks(self, start: int, stop: int, new: list[SampleChunk]) -> None:
         """Replace a slice of the chunks by others, which must not be empty."""
         chunks = self.chunks
         has_new_end = stop == len(chunks)
@@ -229,10 +229,10 @@ class Series:
         block = chunk.decode()
         self.last_timestamp, self.last_value = int(chunk.last), read_f64_le(block, len(block) - 8)
 
-    def _make_chunk(self, capacity: int) -> Chunk:
+    def _make_chunk(self, capacity: int) -> SampleChunk:
         return GorillaChunk(capacity) if self.is_compressed else PlainChunk(capacity)
 
-    def _encode(self, block: bytes) -> list[Chunk]:
+    def _encode(self, block: bytes) -> list[SampleChunk]:
         """Return chunks for a block. As in Redis, one that is a fifth too large is halved."""
         if not block:
             return []

@@ -105,7 +105,7 @@ def test_what_telegraf_and_grafana_send(client: LocalClient) -> None:
 def test_resp3(server: LocalServer) -> None:
     client = server.connect(3)
     run(client, "TS.ADD k 1 0.5 LABELS a b; TS.CREATE empty LABELS a b")
-    sample = [1, Double(b"0.5")]
+    sample: Any = [1, Double(b"0.5")]
     assert run(client, "TS.QUERYLABELS VALUES a") == Set([b"b"])
     missing = Map([(b"z", NULL)])
     assert run(client, "TS.MGET SELECTED_LABELS z FILTER a=b") == Map(

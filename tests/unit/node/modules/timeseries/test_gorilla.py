@@ -41,7 +41,7 @@ def test_any_samples_survive_and_a_loaded_chunk_continues(seed: int) -> None:
     samples += [(MAX_TIMESTAMP - 1, -1), (MAX_TIMESTAMP, 0)]
     chunk = GorillaChunk(4096)
     assert all(chunk.append(*sample) for sample in samples[:70])
-    with_garbage = int.from_bytes(chunk.get_stream(), "little") | 31 << chunk.size_bits
+    with_garbage = int.from_bytes(chunk.get_stream(), "little") | 31 << int(chunk.size_bits)
     data = with_garbage.to_bytes(4096, "little")
     loaded = load_gorilla_chunk(70, chunk.size_bits, chunk.first, chunk.first_value, data)
     assert all(each.append(*sample) for sample in samples[70:] for each in (chunk, loaded))

@@ -55,7 +55,7 @@ def expect(rows: list[tuple[int, float]]) -> object:
     return pytest.approx([number for row in rows for number in row], abs=1e-6, nan_ok=True)
 
 
-def weigh_by_time(samples: Samples, start: int, end: int) -> float:
+def average_over_time(samples: Samples, start: int, end: int) -> float:
     """Return the mean height of the line through the samples, where it is within the bounds."""
     points = sorted(samples.items())
     start, end = max(start, points[0][0]), min(end, points[-1][0])
@@ -79,7 +79,7 @@ def aggregate(
         if not values and not (has_empty and is_between):
             continue
         if name == "twa":
-            value = weigh_by_time(samples, low, min(bucket + size, end))
+            value = average_over_time(samples, low, min(bucket + size, end))
         elif values:
             value = FORMULAS[name](values)
         else:
@@ -94,9 +94,9 @@ def write_randomly(client: LocalClient, draw: random.Random, samples: Samples) -
     at = max(0, max(samples, default=0) + draw.choice([draw.randint(1, 9), draw.randint(-60, 30)]))
     if draw.random() < 0.1:
         end = at + draw.choice([0, 5, 40])
-        doomed = [each for each in samples if at <= each <= end]
-        assert client("TS.DEL", "s", at, end) == len(doomed)
-        for each in doomed:
+        to_delete = [each for each in samples if at <= each <= end]
+        assert client("TS.DEL", "s", at, end) == len(to_delete)
+        for each in to_delete:
             del samples[each]
         return
     value, policy = draw.randint(-50, 50) / 10, draw.choice([*POLICIES, "block"])
