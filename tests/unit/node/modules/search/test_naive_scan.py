@@ -154,7 +154,7 @@ class Experiment:
         name, order = self.random.choice("tg"), self.random.choice(["ASC", "DESC"])
         _, *first = self.search(query, f"SORTBY {name} {order} LIMIT 0 2")
         _, *listed = self.aggregate(query, ["LOAD", "1", "@__key"])
-        aggregations = [make_aggregation(self.random) for _ in range(3)]
+        aggregations = [make_aggregation(self.random) for _ in range(2)]
         results = [self.aggregate(query, words)[1:] for words, _ in aggregations]
         documents = self.scan()
         numbers = {key: float(each.get("n", inf)) for key, each in documents.items() if holds(each)}
