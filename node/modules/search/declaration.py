@@ -662,6 +662,7 @@ async def rank_shard(ctx: Context, request: bytes) -> bytes:
 
 @module.command(
     "ft.profile",
+    categories="read",
     since="2.2.0",
     arity=-5,
     complexity="That of the query",

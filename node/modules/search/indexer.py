@@ -184,7 +184,7 @@ class Indexer:
         """Index one key that the scan has found, fetch the next keys, or begin to post texts."""
         texts = list(self.index.texts.values())
         is_finished = self._has_found_all and not self._found
-        if is_finished or any([text.is_batch_full for text in texts]):
+        if is_finished or any(text.is_batch_full for text in texts):
             self._posting = self._post_batches(texts)
         elif self._found:
             # During a backfill, queries already use the texts, whose postings must be complete.

@@ -11,6 +11,7 @@ from typing import Any, Final, TypeAlias
 
 from sentrio.node.module_api import Context
 from sentrio.node.modules.search.budget import Budget
+from sentrio.node.modules.search.fields.vocabulary import STEM_MARK
 from sentrio.node.modules.search.query.nodes import (
     Circle,
     Combination,
@@ -30,6 +31,7 @@ from sentrio.node.modules.search.query.nodes import (
     VectorRange,
 )
 from sentrio.node.modules.search.query.options import QueryOptions
+from sentrio.node.modules.search.query.terms import GROUP_MARK, SOUND_MARK
 from sentrio.node.modules.search.stopwatch import Stopwatch
 
 Profile: TypeAlias = dict[str, Any]
@@ -118,12 +120,15 @@ def _describe(node: Node, stopwatch: Stopwatch, depth: int = 1) -> Profile:
     return profile
 
 
+# Redis marks a stem with `+`, a group of synonyms with `~`, and a phonetic code with `<`.
+_TO_REDIS_MARKS: Final = bytes.maketrans(STEM_MARK + GROUP_MARK + SOUND_MARK, b"+~<")
+
+
 def _describe_terms(node: TextMatch | Tags, measured: Profile, sizes: dict[bytes, int]) -> Profile:
     """Describe a word, a pattern or tags. Several terms are read together, and have one time."""
     kind = "TAG" if isinstance(node, Tags) else "TEXT"
-    # The control character that marks a stem becomes Redis's mark, a plus sign.
     children = [
-        {"Type": kind, "Term": term.replace(b"\1", b"+"), "Estimated number of matches": size}
+        {"Type": kind, "Term": term.translate(_TO_REDIS_MARKS), "Estimated number of matches": size}
         for term, size in sizes.items()
         if size
     ]

@@ -42,7 +42,7 @@ MAX_BATCH_DOCS: Final = 1 << 16
 # step, and then visits each distinct term, so larger batches need less time but longer steps. Tests
 # lower this constant. It is not Final, because mypyc would then inline it.
 MAX_BATCH_WORDS = 1 << 20
-LIVE_BATCH_DIVISOR: Final = 4  # batches are this much smaller in a build, which may delay clients
+LIVE_BATCH_DIVISOR: Final = 2  # batches are this much smaller in a build, which may delay clients
 
 
 class TextIndex(FieldIndex):
