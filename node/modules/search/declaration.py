@@ -44,7 +44,7 @@ BUILD_TIMEOUT: Final = module.directive(
     minimum=0,
 )
 SAVES_INDEXES: Final = module.directive(
-    "search-save-indexes", True, "Whether snapshots contain the indexes of texts and vectors."
+    "search-save-indexes", True, "Whether snapshots contain indexes of texts, vectors and shapes."
 )
 DEFAULT_DIALECT: Final = module.directive(
     "search-default-dialect", 1, "The dialect of queries that state none.", minimum=1, maximum=4
@@ -373,14 +373,14 @@ async def search(ctx: Context, index: bytes, query: bytes, args: Arguments) -> R
     return await searching.search(ctx, index, query, args)
 
 
-@module.shard_function(unchanged_since=1)
+@module.shard_function(unchanged_since=2)
 async def search_shard(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search.searching import command as searching
 
     return await searching.search_shard(ctx, request)
 
 
-@module.shard_function(unchanged_since=1)
+@module.shard_function(unchanged_since=2)
 async def measure_shard(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search.query import statistics
 

@@ -132,10 +132,11 @@ class Indexer:
                 field.index.work()
 
     def save(self) -> Iterator[bytes]:
-        """Return the records for a snapshot. Only texts and vectors are worth saving."""
-        if self.saved or not (self.index.texts or self.index.vectors):
+        """Return the records for a snapshot. Only texts, vectors and shapes are worth saving."""
+        index = self.index
+        if self.saved or not (index.texts or index.vectors or index.shapes):
             return iter(self.saved)
-        return save_index(self.index, self.definition)
+        return save_index(index, self.definition)
 
     def _continue_restoring(self) -> None:
         if self._restoring is None:

@@ -187,6 +187,9 @@ class TextIndex(FieldIndex):
         while True:
             ids = reader.read_array(np.uint32)
             if len(ids) == 0:
+                # An index that was saved during a build may list words that no document has. Such a
+                # word must not stay, because the ID of its stem can be freed and reused.
+                self._vocabulary.sweep_all()
                 return
             batch = to_bitmap(ids)
             require(len(batch) == len(ids) and batch.issubset(unread), "a text has no document")

@@ -146,6 +146,12 @@ class Vocabulary:
                 if len(new_ids) % WORDS_PER_STEP == 0:
                     yield None
 
+    def sweep_all(self) -> None:
+        """Free the IDs of all terms without documents, also of those that were never retained."""
+        unused: list[int] = np.flatnonzero(np.frombuffer(self._uses, np.uint32) == 0).tolist()
+        self._unused.update([term_id for term_id in unused if self._languages[term_id]])
+        self.sweep()
+
     def list_containers(self) -> list[Container]:
         """Return the containers that may be too large to free at once."""
         containers: list[Container] = [self.terms, self._free_ids]

@@ -23,6 +23,7 @@ from sentrio.node.modules.search.fields import text
 from sentrio.node.modules.search.fields.vector import VectorField
 from sentrio.node.modules.search.indexer import Indexer
 from sentrio.node.modules.search.records import RecordReader, encode_records
+from sentrio.node.modules.search.schema import parse_schema
 from sentrio.node.modules.search.vectors import graph
 from sentrio.node.modules.search.vectors import index as vector_index
 from sentrio.node.persistence.loading import Loading
@@ -165,6 +166,28 @@ def test_a_restored_index_frees_its_words(shop: Shop) -> None:
     shop.client("DEL", *range(100))
     for field in shop.indexer.index.texts.values():
         assert (field.postings.memory, field.word_count, field._vocabulary.memory) == (0, 0, 0)
+
+
+def test_a_word_that_was_deleted_during_the_saved_build_keeps_its_stem() -> None:
+    schema = parse_schema([[b"SCHEMA", b"t", b"TEXT"]])
+    old, new = (text.TextIndex(schema.fields[b"t"], schema) for _ in range(2))
+    old.is_batching = True
+    old.put(0, [b"runs"])
+    old.put(1, [b"running"])
+    old.put(1, [])
+    list(new.restore(RecordReader(list(encode_records(old.save()))), BitMap([0])))
+    new.put(0, [])
+    new.put(1, [b"cats running"])
+    assert set(new.count_terms(1)) == {b"cats", b"\1cat", b"running", b"\1run"}
+
+
+def test_an_index_of_shapes_alone_is_saved(shop: Shop) -> None:
+    shop.run("FT.CREATE zones SCHEMA area GEOSHAPE")
+    shop.client("HSET", "zone", "area", "POINT(1 2)")
+    finish_tasks(shop.server)
+    shop.run("DEBUG RELOAD")
+    finish_tasks(shop.server)
+    assert "Restored the index b'zones' with 1 documents" in shop.log
 
 
 def test_a_snapshot_during_the_restoration_keeps_the_index(shop: Shop) -> None:
