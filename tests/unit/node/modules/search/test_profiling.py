@@ -75,6 +75,14 @@ def test_limited_omits_the_terms_of_a_pattern(shop: LocalServer) -> None:
     assert limited["Child iterators"] == b"The number of iterators in the union is 1"
 
 
+def test_a_shape_has_the_type_of_redis(shop: LocalServer) -> None:
+    client = shop.connect(3)
+    client(*to_words("FT.CREATE zones PREFIX 1 zone: SCHEMA area GEOSHAPE"))
+    query = "FT.PROFILE zones SEARCH QUERY '@area:[CONTAINS $p]' PARAMS 2 p 'POINT(1 2)' DIALECT 2"
+    (shard,) = to_plain(client(*to_words(query)))["Profile"]["Shards"]
+    assert shard["Iterators profile"]["Type"] == b"GEO-SHAPE"
+
+
 def test_the_depth_of_a_profile_is_limited(shop: LocalServer) -> None:
     query = "desk | lamp (" * 32 + "chair" + ")" * 32
     node, depth = profile(shop, f"SEARCH QUERY '{query}' DIALECT 2")["Iterators profile"], 1
