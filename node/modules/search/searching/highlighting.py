@@ -65,10 +65,13 @@ class Highlighter:
             hit.content = {**named, **hit.content}
         for name, origin in styled.items():
             text, field = hit.content.get(name), self._schema.fields.get(origin)
+            if text and self._schema.is_json and origin != b"__key":
+                text = source.load(origin)  # from dialect 3 on, the hit has an array of matches
             if text and origin not in self._matches.distances and _is_string(source, field, text):
                 self._matches.budget.charge(BYTE_NS * len(text))
                 marks = self._find_marks(text, field, terms, source) if field else []
-                hit.content[name] = _style(text, marks, self._markup.find_style(name))
+                if (result := _style(text, marks, self._markup.find_style(name))) is not None:
+                    hit.content[name] = result
 
     def _iter_terms(self, node: Node, doc: int) -> Iterator[bytes]:
         """Yield the terms by which a document has matched a node."""
@@ -136,10 +139,11 @@ def _is_string(source: Source, field: Field | None, text: bytes) -> bool:
     return field.type != "NUMERIC" and source.extract(field) in ([text], [decode(text)])
 
 
-def _style(text: bytes, marks: list[MarkedWord], style: Style) -> bytes:
+def _style(text: bytes, marks: list[MarkedWord], style: Style) -> bytes | None:
+    """Return the styled text, or None if the style does not apply to the text."""
     if not marks:
         # Redis shortens a text without matches only if the text is not also to be highlighted.
-        return excerpts.abridge(text, style.summary) if style.summary and not style.tags else text
+        return excerpts.abridge(text, style.summary) if style.summary and not style.tags else None
     tags = style.tags or (b"", b"")
     if style.summary:
         return excerpts.summarize(text, marks, tags, style.summary)

@@ -103,6 +103,15 @@ def test_json_strings_are_marked(client: LocalClient) -> None:
     assert "multi-value" in show(client, "tee", "RETURN 1 each SUMMARIZE", "j")
 
 
+def test_json_strings_are_marked_in_dialect_3(client: LocalClient) -> None:
+    schema = "$.name AS name TEXT $.list AS list TEXT $.note AS note TEXT"
+    client("FT.CREATE", "j", "ON", "JSON", "SCHEMA", *schema.split())
+    client("JSON.SET", "d", "$", '{"name":"green tea","list":["tea"],"note":"hot"}')
+    options = "RETURN 3 name list note HIGHLIGHT DIALECT 3"
+    reply: Any = client("FT.SEARCH", "j", "tea", *options.split())
+    assert reply[2][1::2] == [b"green <b>tea</b>", b'[["tea"]]', b'["hot"]']
+
+
 def test_errors(client: LocalClient) -> None:
     assert "Bad arguments for HIGHLIGHT" in show(client, "*", "HIGHLIGHT FIELDS 9 body")
     assert "Bad arguments for SUMMARIZE" in show(client, "*", "SUMMARIZE LEN -1")
