@@ -44,6 +44,7 @@ class IndexCatalog(Observer):
 
     def __init__(self, server: Server) -> None:
         self.indexers: dict[bytes, Indexer] = {}
+        self.drop_listeners: list[Callable[[bytes], None]] = []  # these get a dropped index's name
         self._sizes: dict[bytes, int] = {}
         self._cursor_memory = 0
         self._server = server
@@ -69,6 +70,8 @@ class IndexCatalog(Observer):
         for name, old in previous.items():
             if self.indexers.get(name) is not old:
                 self._server.spawn(old.free())
+                for listener in self.drop_listeners:
+                    listener(name)
         if self.indexers and self._observation is None:
             self._observation = self._server.observe(self)
         elif not self.indexers and self._observation is not None:

@@ -87,6 +87,7 @@ class Cursors:
         self._cursors: dict[int, _Cursor] = {}
         self._memory = 0
         self._timer: Handle | None = None
+        server.state(IndexCatalog).drop_listeners.append(self._close_all)
 
     def check_count(self, index: bytes) -> None:
         """Raise ReplyError if an index cannot have another cursor."""
@@ -157,6 +158,11 @@ class Cursors:
     def _close(self, cursor_id: int) -> None:
         cursor = self._cursors.pop(cursor_id)
         self._account(cursor, -cursor.memory)
+
+    def _close_all(self, index: bytes) -> None:
+        for cursor_id, cursor in list(self._cursors.items()):
+            if cursor.index == index:
+                self._close(cursor_id)
 
     def _account(self, cursor: _Cursor, change: int) -> None:
         cursor.memory += change

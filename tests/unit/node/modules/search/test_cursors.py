@@ -85,13 +85,16 @@ def test_each_key_is_read_once_with_its_current_content(server: LocalServer) -> 
     assert sorted(found) == sorted(expected.items())
 
 
-@pytest.mark.parametrize(
-    "changes", [["FT.DROPINDEX i", "FT.CREATE i SCHEMA n NUMERIC"], ["SWAPDB 0 1", "SWAPDB 0 1"]]
-)
-def test_a_rebuilt_index_ends_the_cursor(server: LocalServer, changes: list[str]) -> None:
+@pytest.mark.parametrize("steps", ["", "SORTBY 1 @n"])
+def test_a_new_index_lacks_the_cursors_of_its_namesake(server: LocalServer, steps: str) -> None:
+    _, cursor = call(server, f"FT.AGGREGATE i * {steps} WITHCURSOR COUNT 2")
+    assert call(server, "FT.DROPINDEX i") == call(server, "FT.CREATE i SCHEMA t TAG") == OK
+    assert call(server, f"FT.CURSOR READ i {cursor}") == Error(b"Cursor not found, id: %d" % cursor)
+
+
+def test_a_rebuilt_index_ends_the_cursor(server: LocalServer) -> None:
     _, cursor = call(server, "FT.AGGREGATE i * WITHCURSOR COUNT 2")
-    for change in changes:
-        assert call(server, change) == OK
+    assert call(server, "SWAPDB 0 1") == call(server, "SWAPDB 0 1") == OK
     assert b"Repeat the query" in call(server, f"FT.CURSOR READ i {cursor}").text
     assert call(server, f"FT.CURSOR DEL i {cursor}") == Error(b"Cursor does not exist")
 
