@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from sentrio.node.rdb.module import SavedField
 
@@ -40,6 +40,26 @@ class SavedFields:
     def take_string(self) -> bytes:
         """Return the next field, a string."""
         return self._take(bytes)
+
+    def take_columns(self, count: int, *kinds: type[SavedField]) -> list[Sequence[Any]]:
+        """Take ``count`` records that have one field of each kind, and return a column per kind.
+
+        This is much faster than taking the fields one by one.
+
+        >>> SavedFields([b"tea", 1.5, b"cup", 2.0]).take_columns(2, bytes, float)
+        [[b'tea', b'cup'], [1.5, 2.0]]
+        """
+        start, stop = self._at, self._at + count * len(kinds)
+        if not start <= stop <= len(self._fields):
+            raise ValueError(f"{count} records do not fit into the last {self.remaining()} fields")
+        columns: list[Sequence[Any]] = []
+        for first, kind in enumerate(kinds, start):
+            column = self._fields[first : stop : len(kinds)]
+            if not all(issubclass(each, kind) for each in set(map(type, column))):
+                raise ValueError(f"the column at field {first + 1} is not of type {kind.__name__}")
+            columns.append(column)
+        self._at = stop
+        return columns
 
     def _take(self, kind: type[F]) -> F:
         field = self._fields[self._at] if self.remaining() else None

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Sequence
 from copy import copy
+from itertools import compress, pairwise
 from typing import Final, NamedTuple
 
 MAX_BLOCK_ENTRIES: Final = 128
@@ -63,8 +64,12 @@ def _make_key(text: str) -> tuple[str, str]:
 
 def _find_frontier(points: Iterable[tuple[int, float]]) -> list[tuple[int, float]]:
     """Return the (length, score) pairs whose score exceeds that of all shorter strings."""
+    best: dict[int, float] = {}
+    for length, score in points:
+        if length not in best or score > best[length]:
+            best[length] = score
     frontier: list[tuple[int, float]] = []
-    for length, score in sorted(dict(sorted(points)).items()):
+    for length, score in sorted(best.items()):
         if not frontier or score > frontier[-1][1]:
             frontier.append((length, score))
     return frontier
@@ -79,15 +84,12 @@ class SuggestionBlock:
 
     __slots__ = ("texts", "scores", "payloads", "frontier", "_payload_bytes")
 
-    def __init__(self, entries: list[Suggestion]) -> None:
-        self.texts = DELIMITER.join([each.text for each in entries])
-        self.scores = array("f", [each.score for each in entries])
-        self.payloads = [each.payload for each in entries]
+    def __init__(self, texts: list[str], scores: list[float], payloads: list[bytes]) -> None:
+        self.texts = DELIMITER.join(texts)
+        self.scores = array("f", scores)
+        self.payloads = payloads
         self.frontier = _find_frontier(self._list_points())
-        self._payload_bytes = sum(map(_measure_payload, self.payloads))
-
-    def __iter__(self) -> Iterator[Suggestion]:
-        return map(Suggestion, self.texts.split(DELIMITER), self.scores, self.payloads)
+        self._payload_bytes = sum(map(_measure_payload, filter(None, payloads)))
 
     def _list_points(self) -> Iterable[tuple[int, float]]:
         return zip(map(len, self.texts.split(DELIMITER)), self.scores, strict=True)
@@ -148,21 +150,29 @@ class SuggestionDictionary:
     memory   the estimated memory in bytes
     """
 
-    def __init__(self, entries: Iterable[Suggestion] = ()) -> None:
-        """Create a dictionary from entries with distinct strings, in any order."""
-        ordered = sorted(entries, key=lambda each: _make_key(each.text))
+    def __init__(
+        self,
+        texts: Sequence[str] = (),
+        scores: Sequence[float] = (),
+        payloads: Sequence[bytes] = (),
+    ) -> None:
+        """Create a dictionary from parallel sequences, in any order.
+
+        Empty strings are left out. Of several entries with the same string, the last one is kept.
+        """
+        # These strings sort like the pairs of `_make_key`, but faster.
+        keys = [f"{fold_characters(text)}{DELIMITER}{text}" for text in texts]
+        ranked = sorted(compress(range(len(texts)), texts), key=keys.__getitem__)
+        order = [at for at, after in pairwise(ranked) if texts[at] != texts[after]] + ranked[-1:]
+        ordered = [texts[at] for at in order]
         self.blocks: list[SuggestionBlock] = []
         self.starts: list[tuple[str, str]] = []
         self.memory = DICTIONARY_BYTES
         self._size = len(ordered)
-        self._pack(0, 0, ordered)
+        self._pack(0, 0, ordered, [scores[at] for at in order], [payloads[at] for at in order])
 
     def __len__(self) -> int:
         return self._size
-
-    def __iter__(self) -> Iterator[Suggestion]:
-        for block in self.blocks:
-            yield from block
 
     def copy(self) -> SuggestionDictionary:
         """Return an independent copy."""
@@ -182,8 +192,9 @@ class SuggestionDictionary:
     def replace(self, text: str, new: Suggestion | None) -> None:
         """Store the entry for a string, or delete it (None). The string must not be empty."""
         if not self.blocks:
-            self._pack(0, 0, [] if new is None else [new])
-            self._size = len(self.blocks)
+            if new is not None:
+                self._pack(0, 0, [text], [new.score], [new.payload])
+                self._size = 1
             return
         at = self.locate(_make_key(text))
         block = self.blocks[at]
@@ -192,22 +203,32 @@ class SuggestionDictionary:
         self.memory += block.memory
         self._size += (new is not None) - (old is not None)
         if not block.scores:
-            self._pack(at, at + 1, [])
+            self._pack(at, at + 1, [], [], [])
         elif len(block.scores) > MAX_BLOCK_ENTRIES:
-            self._pack(at, at + 1, list(block))
+            self._repack(at, at + 1)
         elif new is None and len(block.scores) < MAX_BLOCK_ENTRIES // 8 and len(self.blocks) > 1:
             at = max(at - 1, 0)
-            self._pack(at, at + 2, [*self.blocks[at], *self.blocks[at + 1]])
+            self._repack(at, at + 2)
 
-    def _pack(self, start: int, stop: int, entries: list[Suggestion]) -> None:
-        """Replace a range of blocks by as few evenly filled blocks as can hold ``entries``."""
-        count = -(-len(entries) // MAX_BLOCK_ENTRIES)
-        parts = [
-            entries[len(entries) * at // count : len(entries) * (at + 1) // count]
-            for at in range(count)
+    def _repack(self, start: int, stop: int) -> None:
+        """Divide the entries of a range of blocks anew."""
+        blocks = self.blocks[start:stop]
+        texts = [text for block in blocks for text in block.texts.split(DELIMITER)]
+        scores = [score for block in blocks for score in block.scores]
+        payloads = [payload for block in blocks for payload in block.payloads]
+        self._pack(start, stop, texts, scores, payloads)
+
+    def _pack(
+        self, start: int, stop: int, texts: list[str], scores: list[float], payloads: list[bytes]
+    ) -> None:
+        """Replace a range of blocks by as few evenly filled blocks as can hold sorted entries."""
+        count = -(-len(texts) // MAX_BLOCK_ENTRIES)
+        firsts = [len(texts) * at // count for at in range(count)]
+        blocks = [
+            SuggestionBlock(texts[first:end], scores[first:end], payloads[first:end])
+            for first, end in pairwise([*firsts, len(texts)])
         ]
-        blocks = list(map(SuggestionBlock, parts))
         self.memory += sum(each.memory for each in blocks)
         self.memory -= sum(each.memory for each in self.blocks[start:stop])
         self.blocks[start:stop] = blocks
-        self.starts[start:stop] = [_make_key(part[0].text) for part in parts]
+        self.starts[start:stop] = [_make_key(texts[first]) for first in firsts]

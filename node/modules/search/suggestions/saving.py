@@ -10,7 +10,7 @@ from math import isnan
 
 from sentrio.node.module_api import SavedField, SavedFields
 from sentrio.node.modules.search.suggestions.dictionary import (
-    Suggestion,
+    DELIMITER,
     SuggestionDictionary,
     decode_entry,
     encode_entry,
@@ -20,21 +20,21 @@ from sentrio.node.modules.search.suggestions.dictionary import (
 def save(dictionary: SuggestionDictionary) -> list[SavedField]:
     """Return the fields of version 1, which all releases of Redis Stack and Redis 8 read."""
     fields: list[SavedField] = [len(dictionary)]
-    for text, score, payload in dictionary:
-        fields += encode_entry(text) + b"\0", score, payload + b"\0"
+    for block in dictionary.blocks:
+        start = len(fields)
+        fields += [b""] * (3 * len(block.scores))
+        texts = encode_entry(block.texts).split(DELIMITER.encode())
+        fields[start::3] = [text + b"\0" for text in texts]
+        fields[start + 1 :: 3] = block.scores
+        fields[start + 2 :: 3] = [payload + b"\0" for payload in block.payloads]
     return fields
 
 
 def load(version: int, fields: SavedFields) -> SuggestionDictionary:
     """Return the dictionary that was saved in version 0, 1 or 2. Raises ValueError."""
-    entries: dict[str, Suggestion] = {}
-    for _ in range(fields.take_unsigned()):
-        text, score = decode_entry(fields.take_string()[:-1]), fields.take_double()
-        payload = fields.take_string()[:-1] if version >= 1 else b""
-        if version >= 2:
-            fields.take_unsigned()
-        if isnan(score):
-            raise ValueError(f"the score of the suggestion {text!r} is not a number")
-        if text:
-            entries[text] = Suggestion(text, score, payload)
-    return SuggestionDictionary(entries.values())
+    count = fields.take_unsigned()
+    strings, scores, *rest = fields.take_columns(count, *(bytes, float, bytes, int)[: 2 + version])
+    if any(map(isnan, scores)):
+        raise ValueError("the score of a suggestion is not a number")
+    payloads = [each[:-1] for each in rest[0]] if rest else [b""] * count
+    return SuggestionDictionary([decode_entry(each[:-1]) for each in strings], scores, payloads)

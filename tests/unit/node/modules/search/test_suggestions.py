@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from itertools import chain
 from math import exp, sqrt
 from random import Random
 from typing import Any
@@ -97,6 +98,17 @@ def test_all_versions_load(client: LocalClient, version: int, rest: tuple[bytes 
     assert client("DUMP", "s") == expected
 
 
+def test_loading_sorts_the_entries_and_drops_repeated_and_empty_ones(
+    client: LocalClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(blocks, "MAX_BLOCK_ENTRIES", 2)
+    texts = [b"b\0", b"\xff\0", b"a\0", b"\0", b"B\0", b"a\0", b"C\0"]
+    entries = [(text, float(at), b"%d\0" % at) for at, text in enumerate(texts)]
+    assert client("RESTORE", "s", 0, make_payload(1, 7, *chain(*entries))) == OK
+    kept = [entries[at] for at in (5, 4, 0, 6, 1)]
+    assert client("DUMP", "s") == make_payload(1, 5, *chain(*kept))
+
+
 def test_invalid_payloads_are_refused(client: LocalClient) -> None:
     cases: list[tuple[float | bytes, ...]] = [
         (1 << 60,),
@@ -153,9 +165,8 @@ def test_random_completions_equal_a_scan(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_a_completion_reads_few_of_the_matching_entries(max_score: int) -> None:
     random = Random(2)
     texts = sorted({f"a{random.getrandbits(random.randint(20, 80)):x}" for _ in range(20_000)})
-    dictionary = SuggestionDictionary(
-        Suggestion(text, random.randint(1, max_score), b"") for text in texts
-    )
+    scores = [random.randint(1, max_score) for _ in texts]
+    dictionary = SuggestionDictionary(texts, scores, [b""] * len(texts))
     costs: list[int] = []
     assert len(Completion(dictionary, "a", False, costs.append).find_best(5)) == 5
     assert len(costs) <= 1 + 2 * 6  # the bounds, and two steps for each block that was read
