@@ -121,6 +121,9 @@ def test_a_restored_rule_across_slots_is_refused_until_it_is_deleted(
 ) -> None:
     server = start_node()
     create(server, "single")
+    create(server, "gone")
+    with Client(server) as client:
+        assert client("DEL", "gone") == 1
     expect(back_up(server, tmp_path / "backup"))
     expect(restore(cluster.nodes[0], tmp_path / "backup", "--replace", "--yes"))
     with Client(cluster.router) as client:
@@ -129,3 +132,7 @@ def test_a_restored_rule_across_slots_is_refused_until_it_is_deleted(
         assert refusal.text.startswith(b"REFUSED 'ts.add' cannot follow a link")
         assert client("TS.DELETERULE", "single", "single:counts") == OK
         assert client("TS.ADD", "single", 1, 1) == 1
+        # A destination may still name a source that was deleted before the backup.
+        assert isinstance(client("TS.GET", "gone:counts", "LATEST"), Error)
+        assert client("TS.DELETERULE", "gone", "gone:counts") == OK
+        assert client("TS.GET", "gone:counts", "LATEST") == []

@@ -165,10 +165,7 @@ def add_many(ctx: Context, samples: list[tuple[bytes, bytes, bytes]]) -> list[in
 
 
 def _follow_rules(ctx: Context, key: bytes) -> None:
-    try:
-        series = find_series(ctx, key, NOT_A_SERIES) if ctx.is_sharded else None
-    except ReplyError:
-        return
+    series = _find_if_series(ctx, key) if ctx.is_sharded else None
     if series is not None:
         compaction.find_intact_rules(ctx, key, series)
 
@@ -352,14 +349,32 @@ def _is_across_slots(ctx: Context, key: bytes, other: bytes) -> bool:
 
 def delete_rule(ctx: Context, key: bytes, other: bytes) -> Reply:
     """Execute TS.DELETERULE, also for a rule across slots from the data of a single server."""
-    source = get_series(ctx, key)
-    rule = source.find_rule(other)
-    if rule is None or not (
-        _is_across_slots(ctx, key, other) or compaction.is_intact(ctx, key, rule)
-    ):
+    if _is_across_slots(ctx, key, other):
+        is_deleted = _unlink(ctx, key, other)
+    else:
+        rule = get_series(ctx, key).find_rule(other)
+        is_intact = rule is not None and compaction.is_intact(ctx, key, rule)
+        is_deleted = is_intact and _unlink(ctx, key, other)
+    if not is_deleted:
         raise make_error("compaction rule does not exist")
-    destination = find_series(ctx, other)
-    ctx.edit(key, SERIES, None, b"ts.deleterule:src").rules.remove(rule)
-    if destination is not None and destination.source == key:
-        ctx.edit(other, SERIES, None, b"ts.deleterule:dest").source = None
     return OK
+
+
+def _unlink(ctx: Context, key: bytes, other: bytes) -> bool:
+    """Delete whichever ends of a rule are left in two keys, and return whether there were any."""
+    source, destination = _find_if_series(ctx, key), _find_if_series(ctx, other)
+    rule = None if source is None else source.find_rule(other)
+    is_fed = destination is not None and destination.source == key
+    if rule is not None:
+        ctx.edit(key, SERIES, None, b"ts.deleterule:src").rules.remove(rule)
+    if is_fed:
+        ctx.edit(other, SERIES, None, b"ts.deleterule:dest").source = None
+    return rule is not None or is_fed
+
+
+def _find_if_series(ctx: Context, key: bytes) -> Series | None:
+    """Return a key's series, or None if the key is missing or has another type."""
+    try:
+        return find_series(ctx, key)
+    except ReplyError:
+        return None
