@@ -18,7 +18,7 @@ from sentrio.node.modules.timeseries.aggregators import TWA, Accumulator
 from sentrio.node.modules.timeseries.chunks import SAMPLE_BYTES, pack_sample
 from sentrio.node.modules.timeseries.declaration import SERIES
 from sentrio.node.modules.timeseries.ranges import NO_SAMPLE, RangeBudget, RangeQuery, SampleScan
-from sentrio.node.modules.timeseries.series import CompactionRule, Series
+from sentrio.node.modules.timeseries.series import BucketPrefix, CompactionRule, Series
 
 DESTINATION_EVENT: Final = b"ts.add:dest"
 RENAME_EVENT: Final = b"ts.rename"
@@ -101,21 +101,46 @@ def _recompute(ctx: Context, series: Series, rule: CompactionRule, bucket: int) 
     """Aggregate a bucket again from the samples that are still within the retention."""
     start, end = max(0, bucket), bucket + rule.duration
     scan = SampleScan(series, RangeQuery(start, end - 1), RangeBudget(ctx), b"")
-    state = Accumulator(rule.accumulator.kind)
-    if state.kind == TWA:
-        previous = scan.find_before(start)
-        state.set_previous(previous[0], previous[1])
-    state.begin(start, end)
-    for block in scan.read(start, end - 1, False):
-        for at in range(0, len(block), SAMPLE_BYTES):
-            state.add(int(read_i64_le(block, at)), read_f64_le(block, at + 8))
-    if series.last_timestamp < end:
+    is_open = series.last_timestamp < end
+    prefix = _find_prefix(scan, rule, start, end)
+    if is_open and len(series.chunks) > 2:
+        # Most late samples fall into the last two chunks, so the cached prefix ends before these.
+        settled = int(series.chunks[-3].last)
+        if settled > prefix.last and prefix.first >= scan.horizon:
+            prefix = BucketPrefix(_extend_prefix(scan, prefix, settled), prefix.first, settled)
+            rule.prefix = prefix
+    state = _extend_prefix(scan, prefix, end - 1)
+    if is_open:
         rule.accumulator = state
     elif state.count:
         following = scan.find_after(end - 1) if state.kind == TWA else NO_SAMPLE
         _store(ctx, rule, start, state.finish(following[0], following[1]))
     else:
         _edit_destination(ctx, rule).delete(start, start)
+
+
+def _find_prefix(scan: SampleScan, rule: CompactionRule, start: int, end: int) -> BucketPrefix:
+    """Return the rule's prefix if it is valid for a bucket, or else a prefix without samples."""
+    known = rule.prefix
+    if known is not None and known.state.end == end and known.first >= scan.horizon:
+        return known
+    state = Accumulator(rule.accumulator.kind)
+    first = start
+    if state.kind == TWA:
+        previous = scan.find_before(start)
+        state.set_previous(previous[0], previous[1])
+        first = max(0, previous[0])
+    state.begin(start, end)
+    return BucketPrefix(state, first, start - 1)
+
+
+def _extend_prefix(scan: SampleScan, prefix: BucketPrefix, last: int) -> Accumulator:
+    """Return the aggregate of a prefix and of the samples after it, up to a timestamp."""
+    state = prefix.state.copy()
+    for block in scan.read(prefix.last + 1, last, False):
+        for at in range(0, len(block), SAMPLE_BYTES):
+            state.add(int(read_i64_le(block, at)), read_f64_le(block, at + 8))
+    return state
 
 
 def _edit_destination(ctx: Context, rule: CompactionRule) -> Series:

@@ -37,11 +37,24 @@ LABEL_OVERHEAD_BYTES: Final = 140
 RULE_BYTES: Final = 300
 
 
+class BucketPrefix:
+    """The aggregate of a bucket's samples up to the timestamp ``last``. It never changes.
+
+    It is valid while the samples from ``first`` to ``last`` are unchanged and within the retention.
+    """
+
+    def __init__(self, state: Accumulator, first: int, last: int) -> None:
+        self.state = state
+        self.first = first
+        self.last = last
+
+
 class CompactionRule:
     """Aggregates a series into the series at ``destination``, in buckets of ``duration`` ms.
 
     ``accumulator`` has the *open* bucket, which is that of the source's last sample. The
-    destination gets a bucket only when a later sample closes it.
+    destination gets a bucket only when a later sample closes it. ``prefix`` is a cache that spares
+    a late sample from aggregating the whole open bucket again. It is not saved.
     """
 
     def __init__(
@@ -51,6 +64,14 @@ class CompactionRule:
         self.duration = duration
         self.alignment = alignment
         self.accumulator = accumulator
+        self.prefix: BucketPrefix | None = None
+
+    def copy(self) -> CompactionRule:
+        """Return an independent rule in the same state."""
+        state = self.accumulator.copy()
+        other = CompactionRule(self.destination, self.duration, self.alignment, state)
+        other.prefix = self.prefix
+        return other
 
     def find_bucket(self, timestamp: int) -> int:
         """Return the start of a timestamp's bucket, which may be negative."""
@@ -94,10 +115,7 @@ class Series:
         other.retention, other.policy, other.source = self.retention, self.policy, self.source
         other.ignore_ms, other.ignore_difference = self.ignore_ms, self.ignore_difference
         other.labels, other._label_memory = self.labels, self._label_memory
-        other.rules = [
-            CompactionRule(each.destination, each.duration, each.alignment, each.accumulator.copy())
-            for each in self.rules
-        ]
+        other.rules = [each.copy() for each in self.rules]
         other.chunks = self.chunks.copy()
         other.chunks[-1] = self.chunks[-1].copy()
         other.count, other._closed_memory = self.count, self._closed_memory
@@ -167,6 +185,7 @@ class Series:
         """Add a sample, or replace the one that has this timestamp."""
         sample: bytes = pack_sample(timestamp, value)
         if self.is_late(timestamp):
+            self._drop_prefixes(timestamp, timestamp)
             index = self.find_chunk(timestamp)
             block = self.chunks[index].decode()
             head = block[: find_offset(block, timestamp)]
@@ -180,9 +199,17 @@ class Series:
         self.count += 1
         self.last_timestamp, self.last_value = timestamp, value
 
+    def _drop_prefixes(self, start: int, end: int) -> None:
+        """Drop the rules' prefixes that depend on an inclusive range of timestamps."""
+        for rule in self.rules:
+            prefix = rule.prefix
+            if prefix is not None and start <= prefix.last and end >= prefix.first:
+                rule.prefix = None
+
     def _begin_chunk(self) -> None:
         """Append an empty chunk, and drop the chunks that are wholly beyond the retention."""
         self._closed_memory += self.chunks[-1].measure()
+        self._drop_prefixes(0, self.horizon - 1)
         expired = self.find_chunk(self.horizon)
         for chunk in self.chunks[:expired]:
             self.count -= int(chunk.count)
@@ -194,6 +221,7 @@ class Series:
         """Delete the samples from ``start`` to ``end`` inclusive, and return their number."""
         if start > end or start > self.last_timestamp:
             return 0
+        self._drop_prefixes(start, end)
         before = self.count
         first, last = self.find_chunk(start), self.find_chunk(end)
         head, tail = self.chunks[first].decode(), self.chunks[last].decode()
