@@ -103,7 +103,9 @@ def test_loading_sorts_the_entries_and_drops_repeated_and_empty_ones(
 ) -> None:
     monkeypatch.setattr(blocks, "MAX_BLOCK_ENTRIES", 2)
     texts = [b"b\0", b"\xff\0", b"a\0", b"\0", b"B\0", b"a\0", b"C\0"]
-    entries = [(text, float(at), b"%d\0" % at) for at, text in enumerate(texts)]
+    entries: list[list[float | bytes]] = [
+        [text, float(at), b"%d\0" % at] for at, text in enumerate(texts)
+    ]
     assert client("RESTORE", "s", 0, make_payload(1, 7, *chain(*entries))) == OK
     kept = [entries[at] for at in (5, 4, 0, 6, 1)]
     assert client("DUMP", "s") == make_payload(1, 5, *chain(*kept))
