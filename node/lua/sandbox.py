@@ -8,6 +8,7 @@ without a C compiler, or with a build of lupa that hides Lua's functions.
 from __future__ import annotations
 
 import os
+import warnings
 from pathlib import Path
 from typing import Final, NoReturn, cast
 
@@ -22,15 +23,21 @@ if USE_C:
 
 
 def _connect_c_libraries() -> bool:
-    """Bind the C libraries to the Lua inside lupa. Return False if lupa does not allow that.
+    """Bind the C libraries to the Lua inside lupa. Return whether they can be used.
 
-    lupa does not promise to export Lua's functions, or to keep its version of Lua.
+    lupa does not promise to export Lua's functions. If a function is missing, issue a warning.
     """
-    if not USE_C or lua51.LUA_VERSION != (5, 1):
+    if not USE_C:
         return False
     try:
         lua_libraries.connect(lua51.__file__)
-    except ImportError:
+    except ImportError as error:
+        warnings.warn(
+            f"Scripts are 5 to 20 times slower, because lupa hides its Lua ({error}). "
+            "To fix, install the version of lupa in constraints.txt.",
+            RuntimeWarning,
+            stacklevel=1,
+        )
         return False
     return True
 

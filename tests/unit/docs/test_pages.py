@@ -137,7 +137,8 @@ def test_directives_and_metrics_exist(path: Path) -> None:
     config = make_config()
     text = path.read_text()
     for name in re.findall(r"`(redis_[a-z_]+)`", text):
-        assert name.removeprefix(PREFIX) in METRICS, name
+        # `redis_version` is a field of INFO.
+        assert name == "redis_version" or name.removeprefix(PREFIX) in METRICS, name
     if path.name in NAMING_DIRECTIVES:
         for name in re.findall(r"`((?:[a-z]+-)+[a-z]+)(?: [^`]*)?`", text):
             if name not in NO_DIRECTIVES:

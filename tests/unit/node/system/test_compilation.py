@@ -66,8 +66,8 @@ def test_no_module_falls_back_by_itself() -> None:
     catching = re.compile(r"(except|suppress)\b.*\b(Import|ModuleNotFound)Error")
     paths = [path for top in ("node", "cluster", "sentinel") for path in (ROOT / top).rglob("*.py")]
     found = sorted(path.name for path in paths if catching.search(path.read_text()))
-    # All but the first only report a module's missing package.
-    assert found == ["compilation.py", "declaration.py", "execution.py", "handler.py"]
+    # The last one warns if lupa hides its Lua. Those between report a module's missing package.
+    assert found == ["compilation.py", "declaration.py", "execution.py", "handler.py", "sandbox.py"]
 
 
 def test_the_switch_leaves_no_compiled_code() -> None:

@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from sentrio.node.system.compilation import USE_C
 from sentrio.node.system.heap import CAN_MOVE
 
 PROBE = """
@@ -63,5 +64,6 @@ sandbox = Sandbox()
 sandbox.seal({})
 print(sandbox.is_compiled, sandbox.compile(b"return cjson.encode({1, 2})", b"@probe")())
 """
-    output = subprocess.check_output([sys.executable, "-P", "-c", probe], text=True)
-    assert output.split() == ["False", "b'[1,2]'"]
+    done = subprocess.run([sys.executable, "-P", "-c", probe], capture_output=True, text=True)
+    assert done.stdout.split() == ["False", "b'[1,2]'"]
+    assert ("lupa hides its Lua" in done.stderr) == USE_C
