@@ -106,7 +106,7 @@ class Workspace:
         self._logins: dict[tuple[bytes, bytes], User] = {}
 
     def use_link(self, link: Session | None) -> None:
-        """Set the coordinator's connection, if any, for a transaction's next steps or changes."""
+        """Set the coordinator's connection, if any, on whose behalf the next commands run."""
         self._link = link
         self._has_child = False
         limit = 0 if link is None else self._engine.output_limits.find_reply_limit(link)

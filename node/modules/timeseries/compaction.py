@@ -61,7 +61,7 @@ def get_open_bucket(rule: CompactionRule | None, destination: Series) -> bytes:
 
 
 def apply_new_sample(ctx: Context, series: Series, timestamp: int, value: float) -> None:
-    """Update the rules, which must be intact, for a sample that follows all others."""
+    """Update the rules (all must pass :func:`is_intact`) for a sample that follows all others."""
     for rule in series.rules:
         state = rule.accumulator
         is_closed = state.count > 0 and timestamp >= state.end
@@ -74,13 +74,13 @@ def apply_new_sample(ctx: Context, series: Series, timestamp: int, value: float)
 
 
 def apply_late_sample(ctx: Context, series: Series, timestamp: int) -> None:
-    """Update the rules, which must be intact, for a sample that was inserted or replaced."""
+    """Update the rules (all must pass :func:`is_intact`) for a sample that was inserted or replaced."""
     for rule in series.rules:
         _recompute(ctx, series, rule, rule.find_bucket(timestamp))
 
 
 def apply_deletion(ctx: Context, series: Series, start: int, end: int, old_last: int) -> None:
-    """Update the rules, which must be intact, after the samples of a range were deleted.
+    """Update the rules (all must pass :func:`is_intact`) after the samples of a range were deleted.
 
     ``old_last`` was the series' last timestamp before. If the open bucket has lost all its samples,
     the bucket of the new last sample is opened again, and is taken out of the destination.
