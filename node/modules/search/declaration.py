@@ -123,7 +123,8 @@ def report_indexes(server: Server) -> dict[str, object]:
     complexity="O(K) for K fields. Existing keys are indexed in the background",
     syntax="index:string [ON <HASH | JSON>] [PREFIX count prefix [prefix ...]] [FILTER filter] "
     "[LANGUAGE language] [LANGUAGE_FIELD language-field] [SCORE score] [SCORE_FIELD score-field] "
-    "[PAYLOAD_FIELD payload-field] [MAXTEXTFIELDS] [NOHL] [STOPWORDS count [word [word ...]]] "
+    "[PAYLOAD_FIELD payload-field] [MAXTEXTFIELDS] [NOOFFSETS] [NOHL] [NOFIELDS] [NOFREQS] "
+    "[STOPWORDS count [word [word ...]]] "
     "[SKIPINITIALSCAN] [INDEXALL <ENABLE | DISABLE>] SCHEMA definition [definition ...]",
 )
 async def create(ctx: Context, index: bytes, args: Arguments) -> Reply:

@@ -15,7 +15,7 @@ from sentrio.node.modules.search.indexer import Indexer
 from sentrio.node.modules.search.query.explanation import explain
 from sentrio.node.modules.search.query.matching import find_visible
 from sentrio.node.modules.search.query.terms import LOOKUP_NS
-from sentrio.node.modules.search.schema import FLAGS, Field, Schema
+from sentrio.node.modules.search.schema import FLAGS, INDEX_FLAGS, Field, Schema
 from sentrio.node.modules.search.searching.request import parse_request
 from sentrio.node.modules.search.words import DEFAULT_STOPWORDS
 
@@ -41,7 +41,7 @@ async def describe_index(ctx: Context, name: bytes) -> Reply:
     replies = await ctx.gather(declaration.describe_shard, index.name)
     info = {
         "index_name": index.name,
-        "index_options": sorted(schema.flags - {b"SKIPINITIALSCAN"}),
+        "index_options": [flag for flag in INDEX_FLAGS if flag in schema.flags],
         "index_definition": _describe_definition(schema),
         "attributes": [_describe_field(field, ctx.protocol) for field in schema.fields.values()],
         **_summarize([msgpack.decode(reply, type=_Report) for reply in replies]),

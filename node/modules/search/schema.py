@@ -25,7 +25,9 @@ FLAGS: Final = {
     "GEOSHAPE": b"SORTABLE UNF NOINDEX INDEXMISSING".split(),
     "VECTOR": [b"INDEXMISSING"],
 }
-_UNSUPPORTED: Final = (b"temporary", b"nooffsets", b"nofields", b"nofreqs", b"async")
+_UNSUPPORTED: Final = (b"temporary", b"async")
+# The flags of an index that FT.INFO lists, in its order.
+INDEX_FLAGS: Final = b"NOFREQS NOFIELDS NOOFFSETS NOHL MAXTEXTFIELDS".split()
 
 
 @dataclass(slots=True, eq=False)
@@ -112,7 +114,9 @@ def _take_option(schema: Schema, option: bytes, args: Arguments) -> None:
             schema.indexes_all = args.take_choice({b"enable": True, b"disable": False}, error)
         case b"stopwords":
             schema.stopwords = frozenset(map(fold_case, take_list(args, option)))
-        case b"maxtextfields" | b"nohl" | b"skipinitialscan":
+        case b"nooffsets":
+            schema.flags |= {b"NOOFFSETS", b"NOHL"}
+        case b"maxtextfields" | b"nohl" | b"nofields" | b"nofreqs" | b"skipinitialscan":
             schema.flags.add(option.upper())
         case _:
             unknown = ReplyError(b"Unknown argument `%b`" % args.previous())

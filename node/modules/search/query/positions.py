@@ -10,7 +10,7 @@ import numpy as np
 from sentrio.node.modules.search.fields.columns import Ids, to_bitmap, to_ids
 from sentrio.node.modules.search.query.nodes import Combination, Node, Optional, TextMatch
 from sentrio.node.modules.search.query.proximity import DOC_SHIFT, Places
-from sentrio.node.modules.search.query.terms import list_words
+from sentrio.node.modules.search.query.terms import is_in_scope, list_words
 
 if TYPE_CHECKING:
     from sentrio.node.modules.search.query.matching import Matches
@@ -29,8 +29,12 @@ def locate_children(
 ) -> Iterator[tuple[Ids, list[Places]]]:
     """Split ascending document IDs into batches, and yield each with the places of each child.
 
-    Places are defined in :mod:`.proximity`. Raises ReplyError if the query times out.
+    Places are defined in :mod:`.proximity`. In an index with NOOFFSETS, words have no places.
+    Raises ReplyError if the query times out.
     """
+    if b"NOOFFSETS" in matches.index.schema.flags:
+        yield ids, [NOWHERE]
+        return
     sizes = np.ones(len(ids))
     for text in matches.index.texts.values():
         sizes += text.lengths.take(ids)
@@ -86,7 +90,7 @@ class _Batch:
         index, terms = self._matches.index, self._matches.terms[node]
         parts = []
         for name, (words, ends, shifts) in self._fields.items():
-            if node.scope is None or name in node.scope:
+            if is_in_scope(index, name, node.scope):
                 wanted = [word for term in terms for word in list_words(index, name, term)]
                 offsets = index.texts[name].locate(words, wanted)
                 parts.append(offsets + shifts[ends.searchsorted(offsets, "right")])

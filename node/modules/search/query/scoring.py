@@ -136,6 +136,8 @@ class _Scorer:
         return self._compute_idf(name_term(node, term)) * self._saturate(counts, ids)
 
     def _count(self, term: bytes, docs: BitMap, ids: Ids) -> Floats:
+        if b"NOFREQS" in self._matches.index.schema.flags:
+            return np.ones(len(ids))
         counts = np.zeros(len(ids))
         for text, word in list_lookups(self._matches.index, term, None):
             self._matches.budget.charge(STEP_NS + SCORE_NS * len(docs))

@@ -45,12 +45,17 @@ def list_words(index: Index, field: bytes, term: bytes) -> list[bytes]:
     return [term]
 
 
+def is_in_scope(index: Index, field: bytes, scope: Scope) -> bool:
+    """Return whether a condition searches a TEXT field. NOFIELDS makes all these fields one."""
+    return scope is None or field in scope or (len(scope) > 0 and b"NOFIELDS" in index.schema.flags)
+
+
 def list_lookups(index: Index, term: bytes, scope: Scope) -> list[tuple[TextIndex, bytes]]:
     """Return each field in a scope, paired with each of its :func:`list_words` for a term."""
     return [
         (text, word)
         for name, text in index.texts.items()
-        if scope is None or name in scope
+        if is_in_scope(index, name, scope)
         for word in list_words(index, name, term)
     ]
 

@@ -32,7 +32,7 @@ IN_BASE = [
     "the search index brief",
     "the auxiliary data of the module type GearsType",
 ]
-IN_LOG = ["the unknown command TOPK.ADD", "the command FT._CREATEIFNX bare (NOFREQS", '"restored"']
+IN_LOG = ["the unknown command TOPK.ADD", "the command FT._CREATEIFNX bare (ASYNC", '"restored"']
 
 
 def put_files(folder: Path, has_log: bool) -> list[str]:
@@ -44,7 +44,7 @@ def put_files(folder: Path, has_log: bool) -> list[str]:
     payload += crc64(payload).to_bytes(8, "little")
     commands = [
         wire("TOPK.ADD", "top:1", "tea"),
-        wire("FT._CREATEIFNX", "bare", "NOFREQS", "SCHEMA", "kind", "TAG"),
+        wire("FT._CREATEIFNX", "bare", "ASYNC", "SCHEMA", "kind", "TAG"),
         encode_request([b"RESTORE", b"restored", b"0", payload]),
         wire("SET", "torn", "write")[:-3],
     ]
