@@ -90,7 +90,7 @@ def take_language(args: Arguments, error: bytes) -> bytes:
     """Take the argument of LANGUAGE, or raise ``error`` if it is unknown."""
     language = take_value(args, b"language").lower()
     if language not in LANGUAGES:
-        raise refuse(b"LANGUAGE CHINESE") if language == b"chinese" else ReplyError(error)
+        raise ReplyError(error)
     return language
 
 

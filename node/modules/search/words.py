@@ -9,14 +9,16 @@ from typing import Final
 
 import Stemmer
 
+from sentrio.node.modules.search.chinese import CHINESE
+
 DEFAULT_STOPWORDS: Final = frozenset(
     b"a an and are as at be but by for if in into is it no not of on or such that the their then "
     b"there these they this to was will with".split()
 )
 LANGUAGES: Final = frozenset(
-    b"arabic armenian basque catalan danish dutch english finnish french german greek hindi "
-    b"hungarian indonesian irish italian lithuanian nepali norwegian portuguese romanian russian "
-    b"serbian spanish swedish tamil turkish yiddish".split()
+    b"arabic armenian basque catalan chinese danish dutch english finnish french german greek "
+    b"hindi hungarian indonesian irish italian lithuanian nepali norwegian portuguese romanian "
+    b"russian serbian spanish swedish tamil turkish yiddish".split()
 )
 MIN_STEMMED_BYTES: Final = 4  # Redis's MINSTEMLEN
 # Longer words are not stemmed. This bounds the memory of the cache of stems (`_find_stem`).
@@ -62,12 +64,14 @@ def split_words(text: bytes) -> list[bytes]:
 
 
 def find_stem(word: bytes, language: bytes) -> bytes:
-    """Return the Snowball stem of a word in one of LANGUAGES.
+    """Return the Snowball stem of a word in one of LANGUAGES. Chinese has no stems.
 
     >>> find_stem(b"running", b"english")
     b'run'
     """
-    return _find_stem(word, language) if len(word) <= MAX_STEMMED_BYTES else word
+    if len(word) > MAX_STEMMED_BYTES or language == CHINESE:
+        return word
+    return _find_stem(word, language)
 
 
 @lru_cache(maxsize=1 << 14)

@@ -11,6 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 from pyroaring import BitMap
 
+from sentrio.node.modules.search.chinese import CHINESE, cut_token
 from sentrio.node.modules.search.fields.base import (
     Container,
     FieldIndex,
@@ -122,7 +123,10 @@ class TextIndex(FieldIndex):
         for text in texts:
             if term_ids:
                 term_ids += _GAP
-            words = [word for word in split_words(text) if word not in stopwords]
+            tokens = split_words(text)
+            if self.language == CHINESE:
+                tokens = [word for token in tokens for word in cut_token(token)]
+            words = [word for word in tokens if word not in stopwords]
             if not text and b"INDEXEMPTY" in self.field.flags:
                 words.append(b"")
             term_ids += self._vocabulary.encode(words, self.language)

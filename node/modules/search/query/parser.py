@@ -12,6 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.node.module_api import ReplyError
+from sentrio.node.modules.search.chinese import CHINESE, cut_token
 from sentrio.node.modules.search.query import conditions
 from sentrio.node.modules.search.query.attributes import take_attributes
 from sentrio.node.modules.search.query.expansion import expand_word
@@ -81,7 +82,7 @@ class QueryParser:
         self._scope: Scope = options.fields
         self._is_in_field = False
         self._depth = 0
-        self._phrase_words = 0
+        self._inner_words = 0
         self._similarities: list[Similarity] = []
 
     def parse(self) -> Query:
@@ -279,6 +280,24 @@ class QueryParser:
         return pattern
 
     def _make_word(self, text: bytes) -> Node | None:
+        """Return the node for a token. In Chinese, a token requires all of its words."""
+        options = self._options
+        if options.verbatim or (options.language or self._schema.language) != CHINESE:
+            return self._make_term(text)
+        words = cut_token(text)
+        self._count_words(len(words) - 1)
+        node: Node | None = None
+        for word in words:
+            node = self._intersect(node, self._make_term(word))
+        return node
+
+    def _count_words(self, count: int) -> None:
+        """Count words that are parts of a token. Raises ReplyError if the query has too many."""
+        self._inner_words += count
+        if self._inner_words > MAX_TOKENS:
+            raise self._tokens.fail(b"Query is too long", back=1)
+
+    def _make_term(self, text: bytes) -> Node | None:
         word, options = fold_case(text), self._options
         if self._is_stopword(word):
             return None
@@ -298,9 +317,7 @@ class QueryParser:
         if not text:
             return self._make_word(text)
         words = split_words(text)
-        self._phrase_words += len(words)
-        if self._phrase_words > MAX_TOKENS:
-            raise self._tokens.fail(b"Query is too long", back=1)
+        self._count_words(len(words))
         nodes: list[Node] = [
             TextMatch(self._scope, word) for word in words if not self._is_stopword(word)
         ]

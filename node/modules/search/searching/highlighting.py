@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from math import floor, log2
 from typing import Final
 
+from sentrio.node.modules.search.chinese import CHINESE, cut_token
 from sentrio.node.modules.search.fields.text import STEM_MARK
 from sentrio.node.modules.search.index import READ_NS
 from sentrio.node.modules.search.query.matching import Matches
@@ -100,7 +101,7 @@ class Highlighter:
         has_stems = b"NOSTEM" not in field.flags and any(t.startswith(STEM_MARK) for t in terms)
         language = self._find_language(source)
         marks = []
-        for position, (word, start, stop) in enumerate(self._iter_words(text)):
+        for position, (word, start, stop) in enumerate(self._iter_words(text, language)):
             number = numbers.get(word)
             if number is None and has_stems and len(word) >= MIN_STEMMED_BYTES:
                 number = numbers.get(STEM_MARK + find_stem(word, language))
@@ -110,13 +111,17 @@ class Highlighter:
                 )
         return marks
 
-    def _iter_words(self, text: bytes) -> Iterator[tuple[bytes, int, int]]:
+    def _iter_words(self, text: bytes, language: bytes) -> Iterator[tuple[bytes, int, int]]:
         """Yield the indexed words of a text, each with its first and its end offset in bytes."""
         stopwords = self._schema.stopwords
         for token in excerpts.iter_tokens(text):
-            for word in split_words(token[0])[:1]:
-                if word not in stopwords:
-                    yield word, token.start(), token.end()
+            stop = token.start()
+            for part in cut_token(token[0]) if language == CHINESE else [token[0]]:
+                start = text.index(part, stop)
+                stop = start + len(part)
+                for word in split_words(part)[:1]:
+                    if word not in stopwords:
+                        yield word, start, stop
 
     def _find_language(self, source: Source) -> bytes:
         schema = self._schema
