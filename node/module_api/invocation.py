@@ -15,7 +15,7 @@ from mypy_extensions import mypyc_attr
 from sentrio.node.engine.admission import check_rights
 from sentrio.node.engine.arguments import WRONG_TYPE, arity_error
 from sentrio.node.engine.cluster_view import ClusterView
-from sentrio.node.engine.command import MAY_REPLICATE, MODULE, NOSCRIPT, READONLY, WRITE, Command
+from sentrio.node.engine.command import ADMIN, MAY_REPLICATE, MODULE, NOSCRIPT, READONLY, WRITE, Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.session import GATE_READS, GATE_RESTRICTED, MODULE_ADDRESS, Session
@@ -315,7 +315,9 @@ class Invocation:
         return command
 
     def _check_request(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        if command.flags & NOSCRIPT or command.name == b"select" or command.name == b"migrate":
+        is_setting = command.name == b"config|set" and self.command.flags & ADMIN != 0
+        is_forbidden = command.flags & NOSCRIPT != 0 and not is_setting
+        if is_forbidden or command.name == b"select" or command.name == b"migrate":
             raise ReplyError(NOT_CALLABLE % (self.command.name, command.name))
         if not self.command.spec.keys:
             self._admit(session, command, argv)

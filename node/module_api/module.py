@@ -24,6 +24,8 @@ from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER
 from sentrio.node.rdb.module import SavedField, name_format
 
 F = TypeVar("F", bound=Callable[..., Any])
+
+_TO_ALL_NODES: Final = ["request_policy:all_nodes", "response_policy:all_succeeded"]
 Callback = Callable[[Server], None]
 InfoCallback = Callable[[Server], Mapping[str, object]]
 PlacementCallback = Callable[[Context, bytes, bytes | None], None]
@@ -100,6 +102,7 @@ class Module:
         deterministic: bool = False,
         allow_oom: bool = False,
         fast: bool = False,
+        configures: bool = False,
         categories: str | None = None,
         group: str = "",
         counted_keys: int = 0,
@@ -119,6 +122,8 @@ class Module:
                         can repeat the request instead of receiving whole values
         allow_oom       it may write even if `maxmemory` is exceeded, because it frees memory
         fast            it takes O(1) or O(log N), and gets the ACL category ``@fast``
+        configures      it may call CONFIG SET, with its user's rights. Scripts cannot call such a
+                        command, and a router sends it to all nodes
         categories      its ACL categories besides the module's, such as ``"write dangerous"``.
                         They replace those that ``write`` and ``fast`` imply
         group           replaces the module's ACL category and its group in COMMAND DOCS
@@ -144,7 +149,7 @@ class Module:
         words = name.lower().split(" ", 1)
         for word in words:
             _check_name("command", word)
-        flags = ["module", "write" if write else "readonly"]
+        flags = ["module", "admin noscript" if configures else "write" if write else "readonly"]
         flags += ["denyoom"] * (write and not allow_oom) + ["fast"] * fast
 
         def declare(function: F) -> F:
@@ -159,7 +164,7 @@ class Module:
                 )
             if deterministic and not keys:
                 raise TypeError(f"The command {name} needs a Key parameter to be deterministic")
-            if not is_async and not keys:
+            if not (is_async or keys or configures):
                 flags.append("touches_arbitrary_keys")
             self._reserve(words, since)
             self._declared.group.command(
@@ -172,6 +177,7 @@ class Module:
                 complexity=complexity,
                 summary=(function.__doc__ or "").strip().partition("\n")[0],
                 syntax=syntax or describe_syntax(parser),
+                tips=_TO_ALL_NODES if configures else [],
                 categories="" if categories is None else f"-read -write -fast -slow {categories}",
             )(Handler(function, parser, deterministic, is_async).execute)
             return function

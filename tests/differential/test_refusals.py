@@ -117,7 +117,7 @@ REFUSED: Final = [
     ["COPY", "a", "{a}2", "DB", "1"],
     ["EVAL", "return redis.call('MOVE', KEYS[1], 1)", "1", "{a}"],
     ["EVAL", "return redis.call('SWAPDB', 0, 1)", "0"],
-    ["FT.CONFIG", "SET", "TIMEOUT", "1"],
+    ["FT.CONFIG", "SET", "MINPREFIX", "1"],
 ]
 
 

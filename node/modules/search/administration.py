@@ -132,10 +132,10 @@ def get_options(ctx: Context, option: bytes) -> Reply:
     return values if ctx.protocol == 3 else list(values.items())
 
 
-def refuse_option(option: bytes, value: bytes) -> ReplyError:
-    """Return the error for FT.CONFIG SET. Supporting it would bypass the ACL rules for CONFIG."""
+def set_option(ctx: Context, option: bytes, value: bytes) -> Reply:
+    """Execute FT.CONFIG SET. The user also needs the right to CONFIG SET."""
     setting = _OPTIONS.get(option.upper())
     if setting is None:
-        return refuse(option)
-    remedy = b"CONFIG SET %b %b" % (setting.name.encode(), value)
-    return ReplyError(b"REFUSED FT.CONFIG SET is not supported: use %b" % remedy)
+        raise refuse(option)
+    ctx.call("CONFIG", "SET", setting.name, value)
+    return OK

@@ -342,12 +342,12 @@ def get_options(ctx: Context, option: bytes) -> Reply:
     return administration.get_options(ctx, option)
 
 
-@module.command("ft.config set", categories="admin", complexity="O(1)")
+@module.command("ft.config set", configures=True, categories="admin", complexity="O(1)")
 def set_option(ctx: Context, option: bytes, value: bytes) -> Reply:
-    """Fails, and names the CONFIG SET that replaces it."""
+    """Sets a directive of search by its former name."""
     from sentrio.node.modules.search import administration
 
-    raise administration.refuse_option(option, value)
+    return administration.set_option(ctx, option, value)
 
 
 # Queries.

@@ -51,7 +51,8 @@ def fill(client: LocalClient, size: int) -> None:
         ("FT.ALTER i SCHEMA ADD t TAG", "Duplicate field"),
         ("FT.INFO j", "Unknown index name"),
         ("FT.TAGVALS i t", "Not a tag field"),
-        ("FT.CONFIG SET TIMEOUT 1", "use CONFIG SET search-timeout 1"),
+        ("FT.CONFIG SET DEFAULT_DIALECT 0", "between 1 and 4"),
+        ("FT.CONFIG SET MINPREFIX 1", "MINPREFIX is not supported"),
     ],
 )
 def test_errors(client: LocalClient, line: str, error: str) -> None:
@@ -242,6 +243,16 @@ def test_timeouts_are_errors(
     assert run(client, "FT.CONFIG GET timeout") == [[b"TIMEOUT", b"500"]]
     assert "Timeout limit was reached" in repr(run(client, "FT.SEARCH i word*"))
     assert run(client, "FT.SEARCH i word* TIMEOUT 0")[0] == 100
+
+
+def test_setting_an_option_needs_the_right_to_set_directives(client: LocalClient) -> None:
+    assert run(client, "FT.CONFIG SET timeout 7") == OK
+    script = "return redis.call('FT.CONFIG', 'SET', 'TIMEOUT', 8)"
+    assert "not allowed from script" in repr(client("EVAL", script, 0))
+    run(client, "ACL SETUSER u on nopass ~* +@all -config|set")
+    run(client, "AUTH u x")
+    assert "NOPERM" in repr(run(client, "FT.CONFIG SET TIMEOUT 9"))
+    assert run(client, "CONFIG GET search-timeout") == [b"search-timeout", b"7"]
 
 
 def test_one_selector_must_allow_both_the_query_and_the_keys(client: LocalClient) -> None:
