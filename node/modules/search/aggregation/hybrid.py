@@ -9,6 +9,7 @@ from typing import Final
 
 import numpy as np
 from msgspec import Struct, msgpack
+from msgspec.structs import replace
 
 from sentrio.node.module_api import Arguments, Context, Reply, ReplyError
 from sentrio.node.modules.search import declaration
@@ -19,7 +20,7 @@ from sentrio.node.modules.search.aggregation.plan import Plan
 from sentrio.node.modules.search.aggregation.rows import Result, encode_rows, format_rows
 from sentrio.node.modules.search.aggregation.steps import run_steps
 from sentrio.node.modules.search.aggregation.table import Row, RowTable, list_rows, make_table
-from sentrio.node.modules.search.budget import Budget
+from sentrio.node.modules.search.budget import TIMED_OUT, Budget
 from sentrio.node.modules.search.catalog import find_index, open_index
 from sentrio.node.modules.search.fields.columns import to_ids
 from sentrio.node.modules.search.index import VALUE_NS, Index
@@ -44,10 +45,14 @@ class RankedHit(Struct, array_like=True, gc=False):
 
 
 class _Rankings(Struct):
-    """A shard's two rankings, by text and by vector, each with the best hit first."""
+    """A shard's two rankings, by text and by vector, each with the best hit first.
+
+    ``late`` has those of SIDES whose search has timed out. Their rankings are empty.
+    """
 
     hits: list[list[RankedHit]]
     profile: Profile
+    late: list[str]
 
 
 async def search(ctx: Context, name: bytes, args: Arguments) -> Reply:
@@ -72,10 +77,11 @@ async def combine(ctx: Context, request: HybridRequest) -> tuple[dict[bytes, obj
     waited_ms = (ctx.server.monotonic() - started) * 1000
     encoded = await ctx.call_offloadable(partial(_finish, ctx, request, shards, waited_ms))
     result, profile = msgpack.decode(encoded, type=tuple[Result, Profile])
+    late = [side for side in SIDES if any(side in shard.late for shard in shards)]
     reply: dict[bytes, object] = {
         b"total_results": result.total,
         b"results": await format_rows(ctx, result.rows),
-        b"warnings": [],
+        b"warnings": [b"%b (%b)" % (TIMED_OUT, side.encode()) for side in late],
         b"execution_time": (ctx.server.monotonic() - started) * 1000,
     }
     return reply, Profiles([shard.profile for shard in shards], profile)
@@ -136,7 +142,10 @@ def _finish(
     ctx: Context, request: HybridRequest, shards: list[_Rankings], waited_ms: float
 ) -> bytes:
     """Fuse the rankings and run the steps. Return the encoded result and its profile."""
-    budget = make_budget(ctx, request.options, request.is_profiled, waited_ms)
+    # A short TIMEOUT limits only the searches, so that what they have found can still be returned.
+    timeouts = request.options.timeout_ms, ctx.server.get(declaration.TIMEOUT)
+    options = replace(request.options, timeout_ms=max(timeouts) if all(timeouts) else 0)
+    budget = make_budget(ctx, options, request.is_profiled, waited_ms)
     plan = _make_plan(ctx, find_index(ctx, request.index), request)
     limit = plan.arrange()
     table = _fuse(_merge(request, shards, budget), request, plan)
@@ -199,33 +208,46 @@ async def rank_shard(ctx: Context, message: bytes) -> bytes:
     """Return this shard's encoded rankings by text and by vector for an FT.HYBRID request."""
     request = msgpack.decode(message, type=HybridRequest)
     index = await open_index(ctx, request.index, partial(_list_fields, ctx, request))
-    budget = Budget(ctx, request.options.timeout_ms)
-    loader = _make_plan(ctx, index, request).loader
-    rankings = _Rankings([], {})
-    searches = ((request.text, _rank_texts), (request.vector.filter, _rank_vectors))
-    for side, (text, rank) in zip(SIDES, searches, strict=True):
-        if request.is_profiled:
-            budget.stopwatch = Stopwatch(ctx.server.monotonic, 0.0)
-        query = index.parse(text, request.options)
-        if query.knn is not None:
-            raise ReplyError("Vector expressions are not allowed in FT.HYBRID SEARCH or FILTER")
-        budget.end_parsing()
-        matches = Matches(ctx, index, query, request.options, budget)
-        budget.end_stage(b"Index", matches.total)
-        scores = rank(matches, request)
-        budget.end_stage(b"Scorer", len(scores))
-        budget.charge(HIT_NS * len(scores))
-        table = loader.open(index, np.fromiter(scores, np.uint32), {}, budget)
-        rows = map(msgpack.encode, list_rows(table, lambda array: array.to_list()))
-        rankings.hits.append(
-            [
-                RankedHit(score, doc, index.keys[doc], row)
-                for (doc, score), row in zip(scores.items(), rows, strict=True)
-            ]
-        )
-        budget.end_stage(b"Loader", len(scores))
-        rankings.profile[side] = make_profile(budget, query)
+    rankings = _Rankings([], {}, [])
+    for side in SIDES:
+        try:
+            hits, rankings.profile[side] = _rank_side(ctx, index, request, side)
+        except ReplyError as error:
+            # The replies with cursors or profiles have no place for a warning.
+            if error.text != TIMED_OUT or request.cursor is not None or request.is_profiled:
+                raise
+            hits = []
+            rankings.late.append(side)
+        rankings.hits.append(hits)
     return msgpack.encode(rankings)
+
+
+def _rank_side(
+    ctx: Context, index: Index, request: HybridRequest, side: str
+) -> tuple[list[RankedHit], Profile]:
+    """Return the ranking and the profile of one of SIDES, which gets the whole timeout."""
+    is_text = side == "SEARCH"
+    loader = _make_plan(ctx, index, request).loader
+    budget = Budget(ctx, request.options.timeout_ms)
+    if request.is_profiled:
+        budget.stopwatch = Stopwatch(ctx.server.monotonic, 0.0)
+    query = index.parse(request.text if is_text else request.vector.filter, request.options)
+    if query.knn is not None:
+        raise ReplyError("Vector expressions are not allowed in FT.HYBRID SEARCH or FILTER")
+    budget.end_parsing()
+    matches = Matches(ctx, index, query, request.options, budget)
+    budget.end_stage(b"Index", matches.total)
+    scores = _rank_texts(matches, request) if is_text else _rank_vectors(matches, request)
+    budget.end_stage(b"Scorer", len(scores))
+    budget.charge(HIT_NS * len(scores))
+    table = loader.open(index, np.fromiter(scores, np.uint32), {}, budget)
+    rows = map(msgpack.encode, list_rows(table, lambda array: array.to_list()))
+    hits = [
+        RankedHit(score, doc, index.keys[doc], row)
+        for (doc, score), row in zip(scores.items(), rows, strict=True)
+    ]
+    budget.end_stage(b"Loader", len(scores))
+    return hits, make_profile(budget, query)
 
 
 def _list_fields(ctx: Context, request: HybridRequest, index: Index) -> set[bytes]:

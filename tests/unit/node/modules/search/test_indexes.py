@@ -245,6 +245,22 @@ def test_timeouts_are_errors(
     assert run(client, "FT.SEARCH i word* TIMEOUT 0")[0] == 100
 
 
+def test_a_hybrid_query_warns_of_the_search_that_has_timed_out(
+    server: LocalServer, client: LocalClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run(client, "FT.CREATE h SCHEMA t TEXT v VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2")
+    run(client, "HSET text t green,tea")
+    run(client, "HSET vector v ab")
+    finish_tasks(server)
+    milliseconds = count(step=2)
+    monkeypatch.setattr(Server, "monotonic", lambda _: next(milliseconds) / 1000)
+    query = 'FT.HYBRID h SEARCH "green,tea" VSIM @v $v PARAMS 2 v ab TIMEOUT'
+    for timeout, total, warnings in ((0, 2, []), (1, 1, [b"Timeout limit was reached (SEARCH)"])):
+        reply = dict(run(server.connect(3), f"{query} {timeout}").pairs)
+        assert (reply[b"total_results"], reply[b"warnings"]) == (total, warnings)
+    assert "Timeout limit" in repr(run(client, f"{query} 1 WITHCURSOR").text)
+
+
 def test_setting_an_option_needs_the_right_to_set_directives(client: LocalClient) -> None:
     assert run(client, "FT.CONFIG SET timeout 7") == OK
     script = "return redis.call('FT.CONFIG', 'SET', 'TIMEOUT', 8)"
