@@ -8,6 +8,7 @@ import pytest
 
 from sentrio.testing import Cluster, Server, ServerProcess, scale_timeout
 from tests.support.clients.wire import Client, Error, Reply
+from tests.support.samples.phonetics import PHONETIC
 
 FILLER: Final = "one two three four five six seven eight nine ten"
 QUERIES: Final = [
@@ -23,7 +24,7 @@ QUERIES: Final = [
 def fill(server: ServerProcess) -> None:
     """Store documents, and so many terms that later changes are logged as deltas."""
     requests = [
-        ["FT.CREATE", "help", "SCHEMA", "body", "TEXT", "PHONETIC", "dm:en", "n", "NUMERIC"],
+        ["FT.CREATE", "help", "SCHEMA", "body", "TEXT", *PHONETIC.split(), "n", "NUMERIC"],
         ["FT.DICTADD", "words", *(f"term{number}" for number in range(500))],
         ["FT.SYNUPDATE", "help", "money", "invoice", "bill"],
         ["FT.DICTDEL", "words", "term1"],

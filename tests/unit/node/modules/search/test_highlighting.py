@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.clients.wire import OK
 from tests.support.engine.inprocess import LocalClient
+from tests.support.samples.phonetics import PHONETIC, needs_phonetics
 
 TITLE: Final = "Running shoes, by Smyth"
 BODY: Final = "The runner runs in red shoes.  Red is fast"
@@ -17,7 +18,7 @@ FILLER: Final = " one two three four five six seven eight nine ten "
 @pytest.fixture(autouse=True)
 def _index(client: LocalClient) -> None:
     client("CONFIG", "SET", "slow-read-threshold", -1, "search-timeout", 0)
-    schema = "title TEXT PHONETIC dm:en body TEXT year NUMERIC"
+    schema = f"title TEXT {PHONETIC} body TEXT year NUMERIC"
     assert client("FT.CREATE", "i", "SCHEMA", *schema.split()) == OK
     client("HSET", "k", "title", TITLE, "body", BODY, "year", 2024, "note", "red note")
 
@@ -38,7 +39,7 @@ def show(client: LocalClient, query: str, options: str, index: str = "i") -> Any
         ('"red shoes"', "shoes red shoes Red"),
         ("run*", "Running runner runs"),
         ("%fest%", "fast"),
-        ("smith", "Smyth"),
+        pytest.param("smith", "Smyth", marks=needs_phonetics),
         ("quick", "fast"),
         ("@title:shoe", "shoes shoes"),
         ("fast | (red missing)", "fast"),

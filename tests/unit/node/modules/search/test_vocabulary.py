@@ -10,8 +10,9 @@ from msgspec import msgpack
 from sentrio.node.module_api.metadata import Revision
 from tests.support.clients.wire import OK, Double, Map, Set, Simple
 from tests.support.engine.inprocess import LocalClient, LocalServer, follow_log, read_log
+from tests.support.samples.phonetics import PHONETIC, needs_phonetics
 
-CREATE: Final = "FT.CREATE i SCHEMA name TEXT NOSTEM PHONETIC dm:en body TEXT NOSTEM"
+CREATE: Final = f"FT.CREATE i SCHEMA name TEXT NOSTEM {PHONETIC} body TEXT NOSTEM"
 DOCUMENTS: Final = {
     "a": ("Jon Smith", "print your invoice"),
     "b": ("John Smyth", "pay the bill, print the bill"),
@@ -72,6 +73,7 @@ def test_a_group_scores_like_one_word(client: LocalClient) -> None:
     assert grouped == run(client, "FT.SEARCH i @body:bill WITHSCORES NOCONTENT VERBATIM")
 
 
+@needs_phonetics
 def test_phonetic_fields_match_by_sound(client: LocalClient) -> None:
     expected = {"smith": "ab", "smyth": "abc", "@body:smith": "", '"smith"': "a", "2024": ""}
     expected |= {"smith=>{$phonetic:false}": "a", "@name:(smith=>{$phonetic:true})": "ab"}
