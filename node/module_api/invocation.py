@@ -15,7 +15,15 @@ from mypy_extensions import mypyc_attr
 from sentrio.node.engine.admission import check_rights
 from sentrio.node.engine.arguments import WRONG_TYPE, arity_error
 from sentrio.node.engine.cluster_view import ClusterView
-from sentrio.node.engine.command import ADMIN, MAY_REPLICATE, MODULE, NOSCRIPT, READONLY, WRITE, Command
+from sentrio.node.engine.command import (
+    ADMIN,
+    MAY_REPLICATE,
+    MODULE,
+    NOSCRIPT,
+    READONLY,
+    WRITE,
+    Command,
+)
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.session import GATE_READS, GATE_RESTRICTED, MODULE_ADDRESS, Session

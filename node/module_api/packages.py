@@ -9,7 +9,15 @@ from typing import Final
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError
 
-SEARCH_PACKAGES: Final = "faiss numpy pyroaring rapidfuzz rjieba shapely Stemmer".split()
+SEARCH_PACKAGES: Final = [
+    "faiss",
+    "numpy",
+    "pyroaring",
+    "rapidfuzz",
+    "rjieba",
+    "shapely",
+    "Stemmer",
+]
 """The import names of the optional packages that the extra `search` installs."""
 
 

@@ -22,7 +22,7 @@ from sentrio.node.modules.search.declaration import ALIAS_PREFIX, INDEX_PREFIX
 from sentrio.node.modules.search.errors import refuse
 from sentrio.node.modules.search.query.matching import find_visible
 from sentrio.node.modules.search.schema import parse_schema
-from sentrio.node.modules.search.word_tables import SYNONYMS_PREFIX, WordTable
+from sentrio.node.modules.search.word_tables import SKIPPED_PREFIX, SYNONYMS_PREFIX, WordTable
 
 DELETE_BATCH_KEYS: Final = 128
 _UNFINISHED: Final = b"unfinished"
@@ -80,7 +80,8 @@ async def drop(ctx: Context, name: bytes, option: bytes) -> Reply:
         entry for entry, value in entries if entry.startswith(ALIAS_PREFIX) and value == name
     ]
     synonyms = WordTable(ctx.server.metadata, SYNONYMS_PREFIX + name).list_entries()
-    await ctx.update_metadata(dict.fromkeys([INDEX_PREFIX + name, *aliases, *synonyms]))
+    own = [INDEX_PREFIX + name, SKIPPED_PREFIX + name]
+    await ctx.update_metadata(dict.fromkeys([*own, *aliases, *synonyms]))
     return OK
 
 

@@ -23,6 +23,7 @@ from sentrio.node.modules.search.declaration import (
 from sentrio.node.modules.search.index import Index
 from sentrio.node.modules.search.indexer import Indexer
 from sentrio.node.modules.search.schema import Schema, parse_schema
+from sentrio.node.modules.search.word_tables import SKIPPED_PREFIX
 
 # If more keys than this wait to be indexed, each background step also indexes as many keys as were
 # written since the last step. This applies backpressure to the writers.
@@ -54,18 +55,17 @@ class IndexCatalog(Observer):
     def apply_definitions(self) -> None:
         """Create, extend and drop indexes to match the definitions in the metadata."""
         previous, self.indexers = self.indexers, {}
+        unchanged: set[bytes] = set()
         for entry, definition in sorted(self._server.metadata.items()):
             if entry.startswith(INDEX_PREFIX):
                 name = entry.removeprefix(INDEX_PREFIX)
                 if name in previous and previous[name].definition == definition:
                     self.indexers[name] = previous[name]
+                    unchanged.add(name)
                 else:
                     self._define(name, definition, previous.get(name))
         for name, indexer in self.indexers.items():
-            try:
-                indexer.index.schema.synonyms.update(self._server.metadata, name)
-            except DecodeError as error:
-                self._server.log(f"Ignoring malformed synonyms of the index {name!r}: {error}")
+            self._apply_synonyms(indexer.index, name in unchanged)
         for name, old in previous.items():
             if self.indexers.get(name) is not old:
                 self._server.spawn(old.free())
@@ -75,6 +75,18 @@ class IndexCatalog(Observer):
             self._observation.cancel()
             self._observation = None
         self._follow_up_all()
+
+    def _apply_synonyms(self, index: Index, may_skip_scan: bool) -> None:
+        metadata = self._server.metadata
+        try:
+            added = index.schema.synonyms.update(metadata, index.name)
+        except DecodeError as error:
+            self._server.log(f"Ignoring malformed synonyms of the index {index.name!r}: {error}")
+            return
+        if may_skip_scan and SKIPPED_PREFIX + index.name in metadata:
+            index.skipped.add(added)
+        else:
+            index.skipped.added.clear()
 
     def _define(self, name: bytes, definition: bytes, old: Indexer | None) -> None:
         try:

@@ -27,6 +27,7 @@ from sentrio.node.modules.search.query.options import QueryOptions
 from sentrio.node.modules.search.records import Record, RecordReader, require, split_strings
 from sentrio.node.modules.search.removals import RemovalLogs
 from sentrio.node.modules.search.schema import Field, Schema
+from sentrio.node.modules.search.skipped_scans import SkippedScans
 from sentrio.node.modules.search.source import Source, read_source
 from sentrio.node.modules.search.words import LANGUAGES
 
@@ -65,6 +66,7 @@ class Index:
         self.sort_keys: dict[bytes, SortKeys] = {}
         self.strings: dict[bytes, StringColumn] = {}
         self.removals = RemovalLogs()
+        self.skipped = SkippedScans()
         self.missing: dict[bytes, BitMap] = {}
         self._db = db
         self._queries = QueryCache(schema)
@@ -218,7 +220,7 @@ class Index:
         own = self.key_memory + self.scores.memory + self.schema.synonyms.memory
         parts = sum([part.memory for _, part in self._parts])
         strings = sum([column.memory for column in self.strings.values()])
-        return own + parts + strings + self.removals.memory
+        return own + parts + strings + self.removals.memory + self.skipped.written.memory
 
 
 def _name_part(field: Field, part: FieldIndex) -> list[bytes]:

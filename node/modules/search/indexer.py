@@ -34,7 +34,8 @@ class Indexer:
     definition   the metadata entry from which the index was built
     added        the fields that FT.ALTER has added, while they are being backfilled and all other
                  fields can already be queried. Otherwise empty
-    pending      the keys to reindex, in the order of their first change
+    pending      the keys to reindex, in the order of their first change. Each has the index's
+                 count of skipped scans at its last change
     failures     the number of times that a document could not be indexed
     last_error   the reason and the key of the last failure
     saved        the records of a saved index, until they are restored. That is the first part of
@@ -54,7 +55,7 @@ class Indexer:
         self.index = Index(name, schema, self._db)
         self.is_scanning = len(self._db) > 0
         self.added: set[bytes] = set()
-        self.pending: OrderedDict[bytes, None] = OrderedDict()
+        self.pending: OrderedDict[bytes, int] = OrderedDict()
         self.failures = 0
         self.last_error = b"N/A", b"N/A"
         self.uses = 0
@@ -82,7 +83,7 @@ class Indexer:
 
     def note_change(self, key: bytes) -> None:
         """Queue a changed key for reindexing. The key must have one of the index's prefixes."""
-        self.pending[key] = None
+        self.pending[key] = self.index.skipped.count
 
     def is_deleted(self, key: bytes) -> bool:
         """Return whether a key is no longer in the database, and can be removed from the index."""
@@ -116,7 +117,7 @@ class Indexer:
         else:
             if keeps_pace and self._posting is None:
                 for _ in range(min(len(self.pending) - self._backlog, MAX_PACING_KEYS)):
-                    self._update(self.pending.popitem(last=False)[0], now)
+                    self._update_pending(now)
             self._read_keys(now)
         self._backlog = len(self.pending)
 
@@ -170,7 +171,7 @@ class Indexer:
             if self._posting is not None:
                 next(self._posting, None)
             elif pending:
-                self._update(pending.popitem(last=False)[0], now)
+                self._update_pending(now)
             elif self._deadlines.is_due(now):
                 self._update(self._deadlines.pop(), now)
             elif self.is_scanning:
@@ -208,6 +209,12 @@ class Indexer:
         if self._has_found_all and not self._found:
             self.is_scanning = False
             self.added.clear()
+
+    def _update_pending(self, now: int) -> None:
+        key, skipped_count = self.pending.popitem(last=False)
+        self._update(key, now)
+        if skipped_count > 0 and key in self.index.ids:
+            self.index.skipped.written.put(self.index.ids[key], float(skipped_count))
 
     def _update(self, key: bytes, now: int) -> None:
         db, index = self._db, self.index

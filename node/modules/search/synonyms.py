@@ -30,9 +30,10 @@ class Synonyms:
         self.memory = 0
         self._buckets: dict[bytes, bytes] = {}
 
-    def update(self, metadata: Mapping[bytes, bytes], index: bytes) -> None:
+    def update(self, metadata: Mapping[bytes, bytes], index: bytes) -> list[tuple[bytes, bytes]]:
         """Adopt the index's table in the module's metadata. Only changed buckets are decoded.
 
+        Return the new pairs of a word and a group.
         Raises DecodeError, and changes nothing, if a bucket is malformed.
         """
         entries = WordTable(metadata, SYNONYMS_PREFIX + index).list_entries()
@@ -44,6 +45,8 @@ class Synonyms:
             self._add(word, groups)
         self._buckets = new
         self.version += old != new
+        pairs = [(word, group) for word, groups in added.items() for group in groups]
+        return [(word, group) for word, group in pairs if group not in removed.get(word, ())]
 
     def _add(self, word: bytes, groups: list[bytes]) -> None:
         self.groups[word] = groups

@@ -9,19 +9,27 @@ from sentrio.node.module_api import OK, Context, Reply, ReplyError
 from sentrio.node.modules.search.catalog import find_index
 from sentrio.node.modules.search.declaration import INDEXED_DB
 from sentrio.node.modules.search.suggestions.dictionary import decode_entry, encode_entry
-from sentrio.node.modules.search.word_tables import DICTIONARY_PREFIX, SYNONYMS_PREFIX, WordTable
+from sentrio.node.modules.search.word_tables import (
+    DICTIONARY_PREFIX,
+    SKIPPED_PREFIX,
+    SYNONYMS_PREFIX,
+    WordTable,
+)
 from sentrio.node.modules.search.words import fold_case
 
 DUMP_NS: Final = 3000
 
 
 async def update_synonyms(ctx: Context, name: bytes, group: bytes, terms: list[bytes]) -> Reply:
-    """Execute FT.SYNUPDATE. SKIPINITIALSCAN has no effect, because no document is reindexed."""
-    table = WordTable(ctx.server.metadata, SYNONYMS_PREFIX + find_index(ctx, name).name)
-    words = list(map(fold_case, terms[1:] if terms[0].lower() == b"skipinitialscan" else terms))
+    """Execute FT.SYNUPDATE."""
+    name = find_index(ctx, name).name
+    table = WordTable(ctx.server.metadata, SYNONYMS_PREFIX + name)
+    skips_scan = terms[0].lower() == b"skipinitialscan"
+    words = list(map(fold_case, terms[1:] if skips_scan else terms))
     old = table.find(words)
     new = {word: list(dict.fromkeys([*old.get(word, ()), group])) for word in words}
-    await ctx.update_metadata(table.change(new))
+    marker = b"1" if skips_scan else None
+    await ctx.update_metadata({**table.change(new), SKIPPED_PREFIX + name: marker})
     return OK
 
 

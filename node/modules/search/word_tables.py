@@ -18,6 +18,8 @@ from zlib import crc32
 from msgspec import msgpack
 
 SYNONYMS_PREFIX: Final = b"synonyms:"
+# The entry `skipped-scan:INDEX` exists if the index's last FT.SYNUPDATE had SKIPINITIALSCAN.
+SKIPPED_PREFIX: Final = b"skipped-scan:"
 DICTIONARY_PREFIX: Final = b"dictionary:"
 BUCKETS: Final = 256
 READING_NS_PER_BYTE: Final = 100

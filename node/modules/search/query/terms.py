@@ -15,6 +15,7 @@ from sentrio.node.modules.search.query.nodes import Pattern, Scope, Tags, TextMa
 from sentrio.node.modules.search.query.patterns import expand
 
 LOOKUP_NS: Final = 3000
+FILTER_NS: Final = 20
 # The prefixes of the terms for a synonym group and for a phonetic code. These terms have no
 # postings of their own, and stand for the words that `list_words` returns.
 GROUP_MARK: Final = b"\3"
@@ -33,7 +34,20 @@ def find_terms(index: Index, node: TextMatch | Tags, budget: Budget) -> dict[byt
     terms = list_terms(index, node, budget)
     lookups = [list_lookups(index, term, node.scope) for term in terms]
     budget.charge(LOOKUP_NS * sum([len(each) for each in lookups]))
-    return {term: find_docs(lookups[at]) for at, term in enumerate(terms)}
+    return {term: _find_term(index, term, lookups[at], budget) for at, term in enumerate(terms)}
+
+
+def _find_term(
+    index: Index, term: bytes, lookups: list[tuple[TextIndex, bytes]], budget: Budget
+) -> BitMap:
+    if not index.skipped.added or not term.startswith(GROUP_MARK):
+        return find_docs(lookups)
+    parts: list[BitMap] = []
+    for text, word in lookups:
+        docs = text.postings.find(word)
+        budget.charge(FILTER_NS * len(docs))
+        parts.append(index.skipped.restrict(docs, word, term[1:]))
+    return unite(parts)
 
 
 def list_words(index: Index, field: bytes, term: bytes) -> list[bytes]:

@@ -57,7 +57,9 @@ def test_chinese_documents_and_queries_are_split_into_words(client: LocalClient)
     create(client, "LANGUAGE chinese", a="我喜欢编程。Redis支持同步", b="编程很难")
     expected = {"编程": "ab", "喜欢编程": "a", "编程喜欢": "a", "redis": "a", "程": "", "。": ""}
     assert {query: find(client, query, "SCORER DOCSCORE") for query in expected} == expected
-    assert find(client, "喜欢编程", "VERBATIM") == find(client, "喜欢编程", "LANGUAGE english") == ""
+    assert (
+        find(client, "喜欢编程", "VERBATIM") == find(client, "喜欢编程", "LANGUAGE english") == ""
+    )
     marked = "我喜欢<b>编程</b>。<b>Redis</b>支持同步".encode()
     assert client("FT.SEARCH", "i", "redis编程", "HIGHLIGHT") == [1, b"a", [b"t", marked]]
     assert "too long" in repr(client("FT.SEARCH", "i", "编程" * 40_000))

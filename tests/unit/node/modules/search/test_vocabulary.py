@@ -42,7 +42,7 @@ def find(client: LocalClient, query: str, options: str = "") -> str:
 def test_synonyms_apply_to_existing_documents_and_cached_queries(client: LocalClient) -> None:
     assert find(client, "invoice") == "a"
     run(client, "FT.ALIASADD alias i")
-    assert run(client, "FT.SYNUPDATE alias money SKIPINITIALSCAN Invoice bill") == OK
+    assert run(client, "FT.SYNUPDATE alias money Invoice bill") == OK
     assert run(client, "FT.SYNUPDATE i birds bill beak bill") == OK
     dump = [b"beak", [b"birds"], b"bill", [b"money", b"birds"], b"invoice", [b"money"]]
     assert run(client, "FT.SYNDUMP i") == dump
@@ -55,6 +55,20 @@ def test_synonyms_apply_to_existing_documents_and_cached_queries(client: LocalCl
     run(client, "FT.DROPINDEX i")
     run(client, CREATE)
     assert run(client, "FT.SYNDUMP i") == []
+
+
+@pytest.mark.parametrize("rescan", ["FT.SYNUPDATE i money bill", "FT.ALTER i SCHEMA ADD n TAG"])
+def test_a_skipped_scan_leaves_older_documents_without_new_synonyms(
+    client: LocalClient, rescan: str
+) -> None:
+    assert run(client, "FT.SYNUPDATE i money SKIPINITIALSCAN cash invoice") == OK
+    run(client, "HSET e body invoice")
+    run(client, "HSET f body bill")  # which is not indexed before the next update
+    run(client, "FT.SYNUPDATE i money SKIPINITIALSCAN bill invoice")
+    run(client, "HSET d name Bill")
+    assert (find(client, "cash"), find(client, "bill")) == ("de", "bdef")
+    assert run(client, rescan) == OK
+    assert find(client, "cash") == "abdef"
 
 
 def test_malformed_synonyms_do_not_stop_indexing(client: LocalClient) -> None:
