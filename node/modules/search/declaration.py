@@ -123,7 +123,8 @@ def report_indexes(server: Server) -> dict[str, object]:
     complexity="O(K) for K fields. Existing keys are indexed in the background",
     syntax="index:string [ON <HASH | JSON>] [PREFIX count prefix [prefix ...]] [FILTER filter] "
     "[LANGUAGE language] [LANGUAGE_FIELD language-field] [SCORE score] [SCORE_FIELD score-field] "
-    "[PAYLOAD_FIELD payload-field] [MAXTEXTFIELDS] [NOHL] [STOPWORDS count [word [word ...]]] "
+    "[PAYLOAD_FIELD payload-field] [MAXTEXTFIELDS] [NOOFFSETS] [NOHL] [NOFIELDS] [NOFREQS] "
+    "[STOPWORDS count [word [word ...]]] "
     "[SKIPINITIALSCAN] [INDEXALL <ENABLE | DISABLE>] SCHEMA definition [definition ...]",
 )
 async def create(ctx: Context, index: bytes, args: Arguments) -> Reply:
@@ -341,12 +342,12 @@ def get_options(ctx: Context, option: bytes) -> Reply:
     return administration.get_options(ctx, option)
 
 
-@module.command("ft.config set", categories="admin", complexity="O(1)")
+@module.command("ft.config set", configures=True, categories="admin", complexity="O(1)")
 def set_option(ctx: Context, option: bytes, value: bytes) -> Reply:
-    """Fails, and names the CONFIG SET that replaces it."""
+    """Sets a directive of search by its former name."""
     from sentrio.node.modules.search import administration
 
-    raise administration.refuse_option(option, value)
+    return administration.set_option(ctx, option, value)
 
 
 # Queries.

@@ -15,6 +15,7 @@ from sentrio.node.modules.search.query.nodes import Pattern, Scope, Tags, TextMa
 from sentrio.node.modules.search.query.patterns import expand
 
 LOOKUP_NS: Final = 3000
+FILTER_NS: Final = 20
 # The prefixes of the terms for a synonym group and for a phonetic code. These terms have no
 # postings of their own, and stand for the words that `list_words` returns.
 GROUP_MARK: Final = b"\3"
@@ -33,7 +34,20 @@ def find_terms(index: Index, node: TextMatch | Tags, budget: Budget) -> dict[byt
     terms = list_terms(index, node, budget)
     lookups = [list_lookups(index, term, node.scope) for term in terms]
     budget.charge(LOOKUP_NS * sum([len(each) for each in lookups]))
-    return {term: find_docs(lookups[at]) for at, term in enumerate(terms)}
+    return {term: _find_term(index, term, lookups[at], budget) for at, term in enumerate(terms)}
+
+
+def _find_term(
+    index: Index, term: bytes, lookups: list[tuple[TextIndex, bytes]], budget: Budget
+) -> BitMap:
+    if not index.skipped.added or not term.startswith(GROUP_MARK):
+        return find_docs(lookups)
+    parts: list[BitMap] = []
+    for text, word in lookups:
+        docs = text.postings.find(word)
+        budget.charge(FILTER_NS * len(docs))
+        parts.append(index.skipped.restrict(docs, word, term[1:]))
+    return unite(parts)
 
 
 def list_words(index: Index, field: bytes, term: bytes) -> list[bytes]:
@@ -45,12 +59,17 @@ def list_words(index: Index, field: bytes, term: bytes) -> list[bytes]:
     return [term]
 
 
+def is_in_scope(index: Index, field: bytes, scope: Scope) -> bool:
+    """Return whether a condition searches a TEXT field. NOFIELDS makes all these fields one."""
+    return scope is None or field in scope or (len(scope) > 0 and b"NOFIELDS" in index.schema.flags)
+
+
 def list_lookups(index: Index, term: bytes, scope: Scope) -> list[tuple[TextIndex, bytes]]:
     """Return each field in a scope, paired with each of its :func:`list_words` for a term."""
     return [
         (text, word)
         for name, text in index.texts.items()
-        if scope is None or name in scope
+        if is_in_scope(index, name, scope)
         for word in list_words(index, name, term)
     ]
 
