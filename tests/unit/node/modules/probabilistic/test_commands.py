@@ -121,6 +121,7 @@ def test_sketches(client: LocalClient) -> None:
         ("CF.INSERT c ITEMS 4 5", b"*2 :1 :-1", b"*2 #t #f"),
         ("CF.INSERTNX c ITEMS 1 4 5", b"*3 :0 :1 :-1", b"*3 :0 :1 :-1"),
         ("CF.COUNT string x", b":0", b":0"),
+        ("CF.EXISTS missing x", b":0", b"#f"),
         ("CF.SCANDUMP c 5", b"*2 :0 $-1", b"*2 :0 _"),
     ],
 )
@@ -143,6 +144,7 @@ ERRORS = {
     "BF.RESERVE k 0.1 1 EXPANSION 2 NONSCALING": "Nonscaling filters cannot expand",
     "BF.RESERVE k 5e-324 1": "ERR could not create filter",
     "BF.RESERVE k 1e-300 1000000000": "ERR Insufficient memory to create filter: it needs",
+    "BF.SCANDUMP missing 0": "ERR not found",
     "BF.RESERVE bf 0.1 1": "ERR item exists",
     "BF.ADD cf x": WRONG_TYPE,
     "BF.INSERT k NOCREATE ITEMS x": "ERR not found",

@@ -102,6 +102,11 @@ def test_what_telegraf_and_grafana_send(client: LocalClient) -> None:
     assert describe(client, "idle")["labels"] == labels
 
 
+def test_a_decrement_starts_from_the_last_sample(client: LocalClient) -> None:
+    run(client, "TS.DECRBY k 2 TIMESTAMP 1; TS.DECRBY k 3 TIMESTAMP 2; TS.DECRBY k -1 TIMESTAMP 2")
+    assert run(client, "TS.RANGE k - +") == rows((1, "-2"), (2, "-4"))
+
+
 def test_resp3(server: LocalServer) -> None:
     client = server.connect(3)
     run(client, "TS.ADD k 1 0.5 LABELS a b; TS.CREATE empty LABELS a b")
