@@ -74,7 +74,7 @@ def apply_new_sample(ctx: Context, series: Series, timestamp: int, value: float)
 
 
 def apply_late_sample(ctx: Context, series: Series, timestamp: int) -> None:
-    """Update the rules (all must pass :func:`is_intact`) for a sample that was inserted or replaced."""
+    """Update the rules (all must pass :func:`is_intact`) for an inserted or replaced sample."""
     for rule in series.rules:
         _recompute(ctx, series, rule, rule.find_bucket(timestamp))
 

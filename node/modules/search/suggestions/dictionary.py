@@ -211,7 +211,7 @@ class SuggestionDictionary:
             self._repack(at, at + 2)
 
     def _repack(self, start: int, stop: int) -> None:
-        """Divide the entries of a range of blocks anew."""
+        """Redistribute the entries of a range of blocks."""
         blocks = self.blocks[start:stop]
         texts = [text for block in blocks for text in block.texts.split(DELIMITER)]
         scores = [score for block in blocks for score in block.scores]

@@ -64,6 +64,7 @@ sandbox = Sandbox()
 sandbox.seal({})
 print(sandbox.is_compiled, sandbox.compile(b"return cjson.encode({1, 2})", b"@probe")())
 """
-    done = subprocess.run([sys.executable, "-P", "-c", probe], capture_output=True, text=True)
+    command = [sys.executable, "-P", "-c", probe]
+    done = subprocess.run(command, capture_output=True, text=True, check=True)
     assert done.stdout.split() == ["False", "b'[1,2]'"]
     assert ("lupa hides its Lua" in done.stderr) == USE_C
