@@ -593,7 +593,14 @@ class Group:
         return declare
 
     def container(
-        self, name: str, *, arity: int = -2, flags: str = "", since: str, summary: str
+        self,
+        name: str,
+        *,
+        arity: int = -2,
+        flags: str = "",
+        categories: str = "",
+        since: str,
+        summary: str,
     ) -> None:
         """Declare a command that only has subcommands (CLIENT, CONFIG …)."""
         self._add(
@@ -605,6 +612,7 @@ class Group:
             summary=summary,
             group=self.name,
             complexity="Depends on subcommand.",
+            categories=categories,
         )
 
     def _add(

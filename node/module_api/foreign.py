@@ -22,6 +22,7 @@ from sentrio.node.module_api.metadata import (
 )
 from sentrio.node.module_api.packages import refuse_missing_package
 from sentrio.node.module_api.saved_fields import SavedFields
+from sentrio.node.protocol.refusals import REFUSED
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.rdb.input import IncompleteInput, RdbInput
 from sentrio.node.rdb.module import END
@@ -128,4 +129,4 @@ def _explain(error: Exception) -> str:
     if isinstance(error, ModuleNotFoundError):
         error = refuse_missing_package(error)
     text = error.text.decode(errors="replace") if isinstance(error, ReplyError) else str(error)
-    return " ".join(text.removeprefix("REFUSED ").splitlines())
+    return " ".join(text.removeprefix(REFUSED.decode()).splitlines())

@@ -193,7 +193,11 @@ class Module:
             raise ValueError(f"The command {words[0]} is declared twice: rename one of them")
         if len(words) > 1 and container is None:
             summary = f"A container for {words[0].upper()} commands."
-            group.container(words[0], flags="module", since=since, summary=summary)
+            # A rule for one of a container's categories applies to all its subcommands, so `+@slow`
+            # would also grant the subcommands that are not in that category.
+            group.container(
+                words[0], flags="module", categories="-slow", since=since, summary=summary
+            )
 
     def data_type(
         self,

@@ -67,7 +67,7 @@ def test_commands_for_any_key(server: ServerProcess, start_node: StartServer) ->
 
 
 def test_acl_category(server: ServerProcess) -> None:
-    assert server.call("ACL", "CAT")[-1] == "tally"
+    assert "tally" in server.call("ACL", "CAT")
     assert server.call("ACL", "CAT", "tally") == ["tally.add", "tally.merge", "tally.top"]
     assert server.call("COMMAND", "INFO", "tally.top")[0][6] == ["@read", "@slow", "@tally"]
     server.call("ACL", "SETUSER", "teller", "on", "nopass", "~*", "+@tally")
