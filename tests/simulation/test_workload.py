@@ -14,6 +14,8 @@ from tests.workload.serializability import Transaction, find_serial_order
 JOURNAL = b"{a}journal"
 # Nodes send these to each other when the operator moves a slot key by key.
 OF_THE_OPERATOR = {b"migrate", b"restore-asking"}
+# This command needs an index, so `SearchClient` sends it instead.
+OF_SEARCH = {b"ft.del"}
 
 
 def test_every_command_that_writes_keys_takes_part() -> None:
@@ -26,7 +28,7 @@ def test_every_command_that_writes_keys_takes_part() -> None:
             templates = (find_template(family, line, variant) for variant in range(3))
             if (template := next(filter(None, templates), None)) is not None:
                 wanted.discard(template.command.name)
-    assert wanted <= OF_THE_OPERATOR
+    assert wanted <= OF_THE_OPERATOR | OF_SEARCH
 
 
 def write_twice(ledger: Ledger) -> tuple[Write, Write]:

@@ -91,7 +91,7 @@ class SearchClient(Client):
         place = f"POINT(0 {price})"
         request: tuple[Word, ...] = ("HSET", key, "price", price, "place", place)
         if price < 0:
-            request = ("DEL", key)
+            request = ("DEL", key) if self._serial % 2 else ("FT.DEL", kind, key)
         elif kind == b"JSON":
             request = ("JSON.SET", key, "$", f'{{"price":{price},"place":"{place}"}}')
         old = self._prices.pop(key, -1)
