@@ -245,6 +245,7 @@ def test_implied_rights(at_node: Client, rules: str, allowed: list[bytes]) -> No
 
 def test_module_commands_for_data_follow_the_database_rule(at_node: Client) -> None:
     names = [name for name, command in COMMANDS.items() if command.flags & MODULE]
+    names.remove(b"ft.config|set")  # like CONFIG SET, it reads and writes no data
     assert find_denied(at_node, "db=1", names) == names
 
 

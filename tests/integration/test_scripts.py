@@ -312,7 +312,7 @@ def test_replica_catches_up_after_its_own_busy_script_is_killed(start_node: Star
         "local t = {} t[1] = t return cmsgpack.pack(t)",
         "return ('x'):rep(1000):gsub('x', ('y'):rep(2 ^ 20))",
         "return loadstring(('('):rep(2 ^ 20))",
-        "return load(function() return 'x' end)",
+        "local s = ('x'):rep(1024) return load(function() return s end)",
         "return unpack({}, 1, 2 ^ 26)",
         "return assert(loadstring(('return (function() '):rep(300)))",
         "return string.format('%99999d', 1)",
