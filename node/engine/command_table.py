@@ -149,7 +149,10 @@ class CommandTable:
         return command.subcommands.get(argv[1].lower(), found)
 
     def prefer_foreign(self, argv: Sequence[bytes], found: Command | Error) -> Command | Error:
-        """Return the ``foreign`` command that a replayed request names, or else ``found``."""
+        """Return the translation of a command that a Redis module has logged, or else ``found``.
+
+        ``found`` is the result of the usual lookup of ``argv``. A built-in command always wins.
+        """
         if isinstance(found, Command) and not found.flags & MODULE:
             return found
         command = self.foreign.get(argv[0].lower())

@@ -38,7 +38,7 @@ class Warmup:
             self._waiting.pop(0)()
 
     def list_fields(self) -> Fields:
-        """Return the fields of INFO, which are absent while no module is building."""
+        """Return the INFO fields that report modules' index builds, or none if no build runs."""
         if not self._builds:
             return []
         is_delayed = any(self._builds.values())
