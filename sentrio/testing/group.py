@@ -34,7 +34,7 @@ from sentrio.testing.programs import (
 from sentrio.testing.sentinel_process import SentinelProcess
 from sentrio.testing.target import FaultTarget
 from sentrio.testing.threads import run_in_thread
-from sentrio.testing.waiting import TIMEOUT, poll, wait_until
+from sentrio.testing.waiting import TIMEOUT, poll, scale_timeout, wait_until
 
 N = TypeVar("N", bound=ServerProcess)
 P = TypeVar("P", bound=ServerProcess)
@@ -342,7 +342,7 @@ class ServerGroup(FaultTarget, Generic[N]):
         self,
         commands: Sequence[Command] = (SENTINEL,) * 3,
         *directives: str,
-        down_after_ms: int = DOWN_AFTER_MS,
+        down_after_ms: int | None = None,
         failover_timeout_ms: int = FAILOVER_TIMEOUT_MS,
         statements: Sequence[str] = (),
         periods: Mapping[str, int] | None = None,
@@ -355,7 +355,8 @@ class ServerGroup(FaultTarget, Generic[N]):
         together with any existing ones.
 
         ``down_after_ms`` and ``failover_timeout_ms`` set `down-after-milliseconds` and
-        `failover-timeout`. :class:`SentinelProcess` describes the other arguments. Return the
+        `failover-timeout`. The default of ``down_after_ms`` is 2000, scaled by
+        :func:`scale_timeout`. :class:`SentinelProcess` describes the other arguments. Return the
         group. Raises StartFailed and NotWhole.
 
         Example::
@@ -385,10 +386,13 @@ class ServerGroup(FaultTarget, Generic[N]):
     def _create_sentinels(
         self,
         commands: Sequence[Command],
-        down_after_ms: int = DOWN_AFTER_MS,
+        down_after_ms: int | None = None,
         failover_timeout_ms: int = FAILOVER_TIMEOUT_MS,
     ) -> list[SentinelProcess]:
         """Add a sentinel for each command, without starting it, and return the new sentinels."""
+        if down_after_ms is None:
+            # On a slow machine, a healthy master stalls for longer, as when it imports numpy.
+            down_after_ms = round(scale_timeout(DOWN_AFTER_MS))
         existing = len(self.sentinels)
         first = self._list_masters(list_available(self.nodes))[0] if existing else self.nodes[0]
         quorum = (existing + len(commands)) // 2 + 1

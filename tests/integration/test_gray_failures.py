@@ -18,13 +18,12 @@ from redis.exceptions import ResponseError
 from redis.retry import Retry
 
 from sentrio.testing import Cluster, Sentinels, ServerProcess, scale_timeout, wait_until
+from sentrio.testing.group import DOWN_AFTER_MS
 from tests.plugins.suites import long
 from tests.support.clients.wire import Client, ask
 
-DOWN_AFTER_MS: Final = round(scale_timeout(2) * 1000)
-LONG_SECONDS: Final = (
-    DOWN_AFTER_MS // 1000 + 3
-)  # more than the timeout and the second between two PINGs
+# This is more than the sentinels' timeout plus the second between two PINGs.
+LONG_SECONDS: Final = int(scale_timeout(DOWN_AFTER_MS / 1000)) + 3
 NO_RETRIES: Final = {"retry": Retry(NoBackoff(), 0), "socket_timeout": scale_timeout(60)}
 MODULE: Final = '''
 import ctypes, threading, time
@@ -67,11 +66,6 @@ def module(tmp_path: Path) -> str:
     return str(path)
 
 
-def set_down_after(group: Cluster | Sentinels) -> None:
-    for sentinel in group.sentinels:
-        sentinel.call("SENTINEL", "SET", group.service, "down-after-milliseconds", DOWN_AFTER_MS)
-
-
 def count_failovers(group: Cluster | Sentinels) -> int:
     return group.sentinels[0].log.count("+switch-master")
 
@@ -81,7 +75,6 @@ def start_cluster(module: str, busy_timeout_ms: int, shards: int = 1) -> Iterato
     directives = {"loadmodule": module, "sync-busy-timeout": busy_timeout_ms, "appendonly": "yes"}
     directives["cluster-node-timeout"] = 60_000
     with Cluster(shards=shards, directives=directives, sync_replication=True) as cluster:
-        set_down_after(cluster)
         yield cluster
 
 
@@ -90,7 +83,6 @@ def start_cluster(module: str, busy_timeout_ms: int, shards: int = 1) -> Iterato
 )
 def test_a_busy_master_is_not_replaced(module: str, how: str, tls: bool) -> None:
     with Sentinels(replicas=1, directives={"loadmodule": module}, password="pw", tls=tls) as group:
-        set_down_after(group)
         with group.master.client(**NO_RETRIES) as client:
             assert client.execute_command("HOLD.WRITE", "k", how, LONG_SECONDS) == 1
         assert not any("+sdown master" in sentinel.log for sentinel in group.sentinels)

@@ -57,6 +57,10 @@ def test_pattern(node: LocalServer) -> None:
     client = node.connect()
     assert client("DEBUG", "STRINGMATCH-LEN", "h[a-e]llo*", "hello world") == 1
     assert client("DEBUG", "STRINGMATCH-LEN", "h[^a-e]llo*", "hello world") == 0
+    # The differential tests leave this subcommand out, because Redis takes ten seconds for it.
+    assert client("DEBUG", "STRINGMATCH-TEST") == Simple(
+        b"Apparently Redis did not crash: test passed"
+    )
 
 
 def test_populate_keeps_existing_keys(node: LocalServer) -> None:
