@@ -18,6 +18,7 @@ import redis.cluster
 from packaging.utils import canonicalize_name
 
 from sentrio.node.client.topology import NodeLine, parse_view
+from sentrio.node.module_api.packages import SEARCH_PACKAGES
 from sentrio.testing import scale_timeout, wait_until
 from tests.conftest import require_program
 from tests.support.checkout.installation import ROOT
@@ -179,6 +180,12 @@ def check_versions(stack: Stack) -> None:
     assert unlocked - {"setuptools"} == {"sentrio"}
 
 
+def check_search_packages(stack: Stack) -> None:
+    """Check that the image has the system libraries that the packages of search load."""
+    program = f"import {', '.join(SEARCH_PACKAGES)}, doublemetaphone"
+    stack.compose("exec", "-T", "console", "python3", "-c", program)
+
+
 def start(stack: Stack) -> None:
     """Build the image and start the cluster as the documentation says, and write the keys."""
     stack.compose("up", "-d", "--build")
@@ -196,6 +203,7 @@ def test_the_services_keep_all_data_while_masters_are_killed(stack: Stack) -> No
     check_from_container(stack)
     check_at_router()
     check_versions(stack)
+    check_search_packages(stack)
 
     # The master stays down until the sentinels have replaced it. The script fails if its clients
     # find a lost, duplicated or stale operation.
