@@ -3,7 +3,8 @@
 There are three ways (``repl-diskless-load``):
 
 - By a file (``disabled``): the snapshot is written to a file while clients read the old data. Then
-  the file replaces ``dbfilename``, and is loaded as at start.
+  the file replaces ``dbfilename``, and is loaded as at start. If the snapshot of another product
+  cannot be loaded, the old data and the old file remain (:mod:`.snapshot_check`).
 - In place (``on-empty-db``, if there are no keys): the snapshot is loaded from the socket.
 - Aside (``swapdb``): the snapshot is loaded from the socket into a second keyspace, which replaces
   the old one when it is complete. If that fails, the old data remain. Clients can read the old data
@@ -24,10 +25,12 @@ import trio
 from sentrio.node.persistence.aof import OFF
 from sentrio.node.persistence.child import KIND_SNAPSHOT
 from sentrio.node.persistence.dataset import DatasetError, RecordInserter
+from sentrio.node.persistence.unsupported import SKIP_DIRECTIVE
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.replication.history import read_failures
 from sentrio.node.replication.payload import Payload, PayloadError
+from sentrio.node.replication.snapshot_check import SnapshotCheck
 from sentrio.node.server.waiting import wait_for_script
 from sentrio.node.system.files import FileWriter, explain
 
@@ -210,16 +213,23 @@ class Transfer:
                 files.remove(name)
 
     async def _fill(self, sink: FileWriter, chunk: bytes) -> None:
-        """Write the snapshot to the file. Raises TransferError and PayloadError."""
+        """Write the snapshot to the file, and check it. Raises TransferError and PayloadError."""
         payload = self.payload
+        check = SnapshotCheck(self._loader, self._config.boolean(SKIP_DIRECTIVE))
         try:
             while True:
                 if chunk:
                     sink.write(chunk)
+                    check.feed(chunk)
                 if payload.complete:
                     break
                 chunk = payload.feed(await self._receive())
+            check.finish()
             sink.finish()
+        except (RdbError, DatasetError) as error:
+            self._log_refusal(error)
+            self._log.warning("The MASTER synchronization DB is refused. The old data are kept.")
+            raise TransferError from None
         except OSError as error:
             self._log.warning(
                 "Write error or short write writing to the DB dump file needed for "
@@ -321,10 +331,7 @@ class Transfer:
             if reader.rest:
                 raise RdbError("Unexpected data after the end of the snapshot", reader.offset)
         except (RdbError, DatasetError) as error:
-            if isinstance(error, RdbError):
-                log.warning(f"{error.message}, at offset {error.offset} of what the master sent")
-            else:
-                log.warning(str(error))
+            self._log_refusal(error)
             log.warning(
                 "Failed trying to load the MASTER synchronization DB from socket, check server "
                 "logs."
@@ -334,6 +341,12 @@ class Transfer:
             self.loading = False
 
     # Steps that all ways of loading share.
+
+    def _log_refusal(self, error: RdbError | DatasetError) -> None:
+        if isinstance(error, RdbError):
+            self._log.warning(f"{error.message}, at offset {error.offset} of what the master sent")
+        else:
+            self._log.warning(f"The master's snapshot cannot be loaded: {error}")
 
     def _stop_aof(self) -> None:
         if self._aof.state != OFF:

@@ -74,3 +74,13 @@ def test_the_rest_loads_on_request(folder: Path, has_log: bool) -> None:
     assert (client("DBSIZE"), client("TTL", "boat:2"), client("FT._LIST")) == (2, -1, [b"boats"])
     assert client("FT.SEARCH", "ships", "@kind:{kayak}", "NOCONTENT") == [1, b"boat:2"]
     made.close()
+
+
+def test_debug_reload_keeps_the_data_if_it_refuses_the_file(folder: Path) -> None:
+    made = LoggedNode("--appendonly", "no", "--enable-debug-command", "yes")
+    made.client("SET", "own", "key")
+    texts = put_files(folder, False)
+    assert "Error trying to load" in repr(made.client("DEBUG", "RELOAD", "NOSAVE"))
+    assert [text for text in texts if text not in made.log] == []
+    assert (made.client("KEYS", "*"), made.client("FT._LIST")) == ([b"own"], [])
+    made.close()

@@ -22,6 +22,7 @@ from sentrio.node.composition import compose
 from sentrio.node.config import make_config
 from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.protocol.resp import encode_request
+from sentrio.node.rdb.format import CHECKSUM_FIELD
 from sentrio.node.rdb.writer import RdbWriter
 from sentrio.node.replication.link import MasterLink
 from sentrio.node.replication.replication import Replication
@@ -43,10 +44,10 @@ UNIT = (
 
 
 def snapshot(value: int, **others: bytes) -> bytes:
-    """Return an RDB file with the counter and other strings."""
+    """Return an RDB file of Sentrio with the counter and other strings."""
     parts: list[bytes] = []
     writer = RdbWriter(CODECS, parts.append, compress=True, checksum=True)
-    writer.begin({b"redis-ver": b"7.2.4", b"repl-stream-db": b"0"})
+    writer.begin({b"redis-ver": b"7.2.4", b"repl-stream-db": b"0", CHECKSUM_FIELD: b"1"})
     writer.select(0, 1 + len(others), 0)
     writer.entry(b"counter", b"%d" % value, None, None, None)
     for key, text in others.items():
@@ -703,7 +704,8 @@ async def test_no_sentinel_promotes_a_replica_that_a_resync_has_emptied(
         await master.close()
         master = await network.accept()
         await master.introduce()
-        await master.say(b"+FULLRESYNC %b 0\r\n$9\r\nREDIS9999" % OTHER_ID)
+        data = snapshot(2)[:-1]
+        await master.say(b"+FULLRESYNC %b 0\r\n$%d\r\n%b" % (OTHER_ID, len(data), data))
         await network.accept()
         assert dict(replica.link.fields())["slave_priority"] == 0
         assert replica.replication.history.lacks_data

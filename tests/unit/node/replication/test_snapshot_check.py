@@ -1,0 +1,61 @@
+"""A replica keeps its data and its files if it refuses the snapshot of another product."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import trio.testing
+
+from tests.support.samples.search_records import TEMPORARY, make_stack_snapshot, module_key
+from tests.unit.node.replication.test_link import (
+    ID,
+    OTHER_ID,
+    Network,
+    come_back,
+    list_files,
+    read_file,
+    running,
+    snapshot,
+    wait_until,
+)
+
+UNSUPPORTED = make_stack_snapshot(module_key(b"trends", "TopK-TYPE"), indexes=[TEMPORARY])
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def offer(data: bytes) -> bytes:
+    return b"+FULLRESYNC %b 0\r\n$%d\r\n%b" % (OTHER_ID, len(data), data)
+
+
+@pytest.mark.parametrize("how", ["disabled", "on-empty-db", "swapdb"])
+@pytest.mark.parametrize(
+    ("data", "texts"),
+    [
+        (UNSUPPORTED, ['TopK-TYPE: "trends"', "the search index brief", "skip-unsupported-data"]),
+        (b"REDIS9999", ["RDB format version 9999"]),
+    ],
+    ids=["unsupported", "newer"],
+)
+async def test_a_refused_snapshot_replaces_nothing(
+    autojump_clock: trio.testing.MockClock, how: str, data: bytes, texts: list[str]
+) -> None:
+    network = Network()
+    async with running(network, "--repl-diskless-load", how) as replica:
+        master = await come_back(network, replica, 7, 0)
+        files = list_files()
+        await master.say(offer(data))
+        master = await network.accept()
+        assert [text for text in texts if text not in replica.log] == []
+        assert (replica.counter, replica.client("DBSIZE"), list_files()) == (7, 1, files)
+        assert how != "disabled" or read_file("dump.rdb") == snapshot(7)
+        assert await master.introduce() == [b"PSYNC", ID, b"1"]
+
+        replica.client("CONFIG", "SET", "skip-unsupported-data", "yes")
+        await master.say(offer(UNSUPPORTED))
+        await wait_until(lambda: replica.link.connected)
+        assert (replica.client("DBSIZE"), replica.client("FT._LIST")) == (2, [b"boats"])
