@@ -154,9 +154,12 @@ def test_a_flush_is_undone_with_all_kinds_of_data(archive: Archive) -> None:
             archive.wait_for_mark()
             stop(archiver)
     with make_cluster(3) as target, Client(target.router) as client:
-        expect(archive.restore(target[0], time), 4, "--loadmodule")
+        error = expect(archive.restore(target[0], time), 4, "--loadmodule").document["error"]
+        assert all(name in error for name in ("old:tally", "TALLY.ADD", "--skip-unsupported"))
         flushed = expect(archive.restore(target[0], "latest", "--loadmodule", TALLY))
         assert flushed.document["keys"] == 0
+        rest = expect(archive.restore(target[0], time, "--skip-unsupported")).document
+        assert (rest["keys"], len(rest["unsupported"])) == (6, 2)
         expect(archive.restore(target[0], time, "--loadmodule", TALLY, "--flush"))
         assert client("FCALL", "answer", 0) == 42
         wait_until(

@@ -820,8 +820,10 @@ def restore(
             return await load([Path(source) for source in sources])
         from sentrio.cluster.operator.tool.archive.recovery import rebuild_backup
 
-        async with rebuild_backup(sources[0], time, modules, display) as backup:
-            return await load([backup])
+        rebuilding = rebuild_backup(sources[0], time, modules, skip_unsupported, display)
+        async with rebuilding as (backup, skipped):
+            document = await load([backup])
+        return {**document, "unsupported": [*skipped, *document["unsupported"]]}
 
     if runner is None:
         run_command(work, display)

@@ -40,6 +40,7 @@ from sentrio.cluster.operator.tool.backup.manifest import (
     ManifestEntry,
 )
 from sentrio.node.protocol.slots import parse_slots
+from sentrio.node.rdb.omissions import Omissions
 
 CONCURRENT_SEGMENTS: Final = 8
 POLL_INTERVAL_SECONDS: Final = 0.5
@@ -48,12 +49,14 @@ MAX_RANGES_SHOWN: Final = 20
 
 @asynccontextmanager
 async def rebuild_backup(
-    location: str, time: int | None, modules: Sequence[str], display: Display
-) -> AsyncIterator[Path]:
+    location: str, time: int | None, modules: Sequence[str], may_skip: bool, display: Display
+) -> AsyncIterator[tuple[Path, list[str]]]:
     """Yield a temporary folder with a backup of the last mark (restore point) up to ``time``.
 
     ``time`` is in Unix milliseconds, and None chooses the newest mark. ``modules`` are loaded as by
-    `loadmodule`. Raises Refused if the archive lacks that time or is damaged, and Failed.
+    `loadmodule`. With ``may_skip``, the data of other modules are left out, and their descriptions
+    are yielded with the folder. Raises Refused if the archive lacks that time, is damaged, or has
+    data that may not be skipped. Can also raise Failed.
     """
     store = open_store(location)
     listing, segment = await _find_segment(store, time)
@@ -68,10 +71,13 @@ async def rebuild_backup(
     display.say(f"Rebuilding the data of {format_time(mark.time)} from {location}.")
     with tempfile.TemporaryDirectory(prefix="sentrio-restore-") as name:
         folder = Path(name)
+        omissions = Omissions()
         try:
             await _join_streams(store, lineage, mark, tracks, folder)
             shards = [
-                await _rebuild_shard(store, shard, tracks[shard.track], folder, number, modules)
+                await _rebuild_shard(
+                    store, shard, tracks[shard.track], folder, number, modules, omissions
+                )
                 for number, shard in enumerate(mark.shards, 1)
                 if shard.slots or shard.importing
             ]
@@ -82,7 +88,15 @@ async def rebuild_backup(
                 f"Cannot write to {folder}: {errors.exceptions[0]}. Set TMPDIR to a folder with "
                 "room for the data and the log."
             ) from None
-        yield folder
+        if omissions and not may_skip:
+            raise Refused(
+                f"The archive has {'; '.join(omissions.describe())}. Name each module of the "
+                "archived servers with --loadmodule, or pass --skip-unsupported to leave all this "
+                "out."
+            )
+        for line in omissions.describe():
+            display.warn(f"Skipping {line}.")
+        yield folder, omissions.describe()
 
 
 async def _find_segment(store: Store, time: int | None) -> tuple[SegmentListing, SegmentName]:
@@ -157,7 +171,13 @@ async def _join_streams(
 
 
 async def _rebuild_shard(
-    store: Store, shard: ShardMark, track: Track, folder: Path, number: int, modules: Sequence[str]
+    store: Store,
+    shard: ShardMark,
+    track: Track,
+    folder: Path,
+    number: int,
+    modules: Sequence[str],
+    omissions: Omissions,
 ) -> ManifestEntry:
     snapshot, stream = folder / "snapshot", _stream_path(folder, track.name)
     with snapshot.open("wb") as file:
@@ -166,7 +186,7 @@ async def _rebuild_shard(
         raise _refuse_damage(store, track.name, "its checksum does not match")
     result = folder / SHARD_NAME.format(number)
     with result.open("wb") as file:
-        keys = await replay_track(snapshot, stream, file, track.databases, modules)
+        keys = await replay_track(snapshot, stream, file, track.databases, modules, omissions)
     # Free the server object that `replay_track` created. It holds a whole shard's data, and
     # reference cycles keep it alive until a collection.
     gc.collect()

@@ -2,7 +2,7 @@
 
 The replay uses a server object that is never started. The stream is executed like an AOF: no key
 expires meanwhile, since the stream has the master's deletions. Any command that fails ends the
-restore.
+restore, unless it belongs to a missing module.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from sentrio.node.persistence.dataset import (
 from sentrio.node.persistence.loading import Loading
 from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES
 from sentrio.node.rdb.format import RdbError
+from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.rdb.writer import RdbWriter
 from sentrio.node.replication.stream import StreamError, StreamParser
 from sentrio.node.server.server import Server
@@ -42,18 +43,24 @@ SKIPPED: Final = frozenset((b"CLUSTER", b"PING", b"REPLCONF", b"PUBLISH", b"SPUB
 
 
 async def replay_track(
-    snapshot: Path, stream: Path, result: IO[bytes], databases: int, modules: Sequence[str]
+    snapshot: Path,
+    stream: Path,
+    result: IO[bytes],
+    databases: int,
+    modules: Sequence[str],
+    omissions: Omissions,
 ) -> int:
     """Write the data of a snapshot and a stream to ``result``, and return the number of keys.
 
-    ``modules`` are loaded as by `loadmodule`. Raises Refused and OSError.
+    ``modules`` are loaded as by `loadmodule`. The keys and commands of other modules are skipped,
+    and added to ``omissions``. Raises Refused and OSError.
     """
     server, loading = _compose(databases, modules)
     keyspace = server.engine.keyspace
     try:
         loading.enter()
-        await _load_snapshot(loading, snapshot)
-        await _execute_stream(server, stream)
+        await _load_snapshot(loading, snapshot, omissions)
+        await _execute_stream(server, stream, omissions)
         writer = RdbWriter(keyspace.types.codecs, result.write, False, False)
         fields = make_aux_fields(keyspace, server.clock.wall(), base=False, has_checksum=False)
         writer.begin(fields, find_version(keyspace))
@@ -93,19 +100,20 @@ def _compose(databases: int, modules: Sequence[str]) -> tuple[Server, Loading]:
     return server, nodes[0].loading
 
 
-async def _load_snapshot(loading: Loading, path: Path) -> None:
+async def _load_snapshot(loading: Loading, path: Path, omissions: Omissions) -> None:
     reader, inserter = loading.open_reader(keep_expired=True)
+    reader.omissions = omissions
     with path.open("rb") as file:
         while data := file.read(READ_BYTES):
             inserter.insert(loading.feed(reader, inserter, data))
             await trio.lowlevel.checkpoint()
-    loading.admit_omissions(loading.end_reading(reader))
+    loading.end_reading(reader)
     loading.finish_file(reader, inserter)
 
 
-async def _execute_stream(server: Server, path: Path) -> None:
+async def _execute_stream(server: Server, path: Path, omissions: Omissions) -> None:
     parser = StreamParser()
-    replay = AofReplay(server.engine)
+    replay = AofReplay(server.engine, omissions)
     with path.open("rb") as file:
         while data := file.read(READ_BYTES):
             requests = [argv for argv in parser.feed(data) if argv[0].upper() not in SKIPPED]
