@@ -90,3 +90,17 @@ def test_a_replica_that_cannot_load_the_data_is_not_promoted(cluster: Cluster) -
         result = CliRunner().invoke(tool, words)
         assert result.exit_code
         assert f"{new.id[:8]}) is not connected to its master" in " ".join(result.output.split())
+
+
+def test_a_new_replica_may_leave_out_unknown_types(cluster: Cluster) -> None:
+    second = cluster.nodes[1]
+    call(second, "VADD", "{foo}points", "VALUES", 2, 1, 0, "east")
+    call(second, "SET", "{foo}kept", 1)
+    new = cluster.add(node_command())
+    entry, address = (f"127.0.0.1:{node.port}" for node in (second, new))
+    words = ["add-node", address, entry, "--master-id", entry, "--yes"]
+    assert "skip-unsupported-data" in CliRunner().invoke(tool, words).output
+    call(new, "CONFIG", "SET", "skip-unsupported-data", "yes")
+    result = CliRunner().invoke(tool, words)
+    assert (result.exit_code, "'{foo}points'" in result.output) == (0, True), result.output
+    cluster.wait_until(lambda: ask(new, "KEYS", "*") == [b"{foo}kept"], "the other key")

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
+from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.topology import Member, Topology
@@ -23,7 +24,8 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from sentrio.node.composition import BUNDLED_MODULES
-from sentrio.node.protocol.slots import key_slot
+from sentrio.node.persistence.unsupported import SKIP_DIRECTIVE
+from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.node.rdb.format import HASH_LISTPACK_EX, HASH_METADATA, VALKEY_HASH
 
 Check: TypeAlias = Callable[[AsyncConnection, Container[int]], Awaitable[None]]
@@ -56,6 +58,19 @@ async def check_moves(pool: NodePool, topology: Topology, moves: Sequence[Move])
         if source in members and target in members
     ]
     await check_transfers(pool, transfers)
+
+
+async def check_replica(pool: NodePool, master: Member, replica: Address, display: Display) -> None:
+    """Like :func:`check_moves`, for a new replica. Only warn if the replica may skip the keys."""
+    try:
+        await check_transfers(pool, [(master, replica, range(SLOTS))])
+    except Refused as error:
+        (reply,) = await pool.pipeline(replica, [["CONFIG", "GET", SKIP_DIRECTIVE]])
+        if not isinstance(reply, list) or not reply:  # other products lack the directive
+            raise
+        if reply[1] != b"yes":
+            raise Refused(f"{error} Or set `{SKIP_DIRECTIVE} yes` on {replica}.") from None
+        display.warn(f"{error} Otherwise the replica leaves them out.")
 
 
 async def check_transfers(

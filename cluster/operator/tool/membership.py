@@ -25,7 +25,7 @@ from sentrio.cluster.operator.deployment.node_pool import (
 )
 from sentrio.cluster.operator.deployment.ranges import format_ranges
 from sentrio.cluster.operator.deployment.topology import Member, Topology
-from sentrio.cluster.operator.tool.data_types import check_transfers
+from sentrio.cluster.operator.tool.data_types import check_replica
 from sentrio.cluster.operator.tool.layout import (
     MIN_MASTERS,
     Assignment,
@@ -440,7 +440,7 @@ async def add_node(
             "Send it FLUSHALL and CLUSTER RESET, or use another node."
         )
     if wanted:
-        await check_transfers(pool, [(topology.members[wanted], address, range(SLOTS))])
+        await check_replica(pool, topology.members[wanted], address, display)
     display.say(f"{new.name} will be {role}")
     if display.dry_run:
         return document
