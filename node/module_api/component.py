@@ -290,7 +290,7 @@ class Modules(Component):
         Raises ReplyError if the command cannot be carried over.
         """
         try:
-            revision = self._translations.import_command(self.metadata.revision, argv)
+            revision = self._translations.import_commands(self.metadata.revision, [argv])
         except ValueError as error:
             raise ReplyError(UNSUPPORTED + str(error).encode()) from None
         if revision is not self.metadata.revision:
@@ -414,6 +414,19 @@ class Modules(Component):
         except ModuleError as error:
             raise ReplyError(f"ERR Error unloading module: {error}") from None
         return OK
+
+    @GROUP.command(
+        "module|dump",
+        2,
+        "admin noscript",
+        since="8.8.0",
+        complexity="O(N), N being the size of the metadata",
+        summary="Returns the metadata of modules, for MODULE RESTORE.",
+        doc_flags=("syscmd",),
+    )
+    def dump_metadata(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return this node's module metadata as a serialized :class:`Revision`."""
+        return self.metadata.revision.encode()
 
     @GROUP.command(
         "module|restore",

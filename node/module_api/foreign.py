@@ -17,6 +17,7 @@ from sentrio.node.module_api.metadata import (
     MAX_METADATA_BYTES,
     RANDOM_BITS,
     Changes,
+    Entries,
     Revision,
     apply_changes,
 )
@@ -59,7 +60,8 @@ class Translations:
             # Many modules always write a record: without fields, or with a count of 0.
             if record.fields not in ([], [0]):
                 try:
-                    revision = _derive(revision, self._translate(record, omissions))
+                    changes = self._translate(record, omissions)
+                    revision = _derive(revision, apply_changes(revision.entries, changes))
                 except TRANSLATION_ERRORS as error:
                     subject = f"the auxiliary data of the module type {record.name}"
                     omissions.add(f"{subject} ({_explain(error)})")
@@ -75,15 +77,19 @@ class Translations:
             raise ValueError(f"{fields.remaining()} fields are left over")
         return {module: entries}
 
-    def import_command(self, base: Revision, argv: list[bytes]) -> Revision:
-        """Return the metadata after one of ``commands``, which is ``base`` if nothing changes.
+    def import_commands(self, base: Revision, commands: Iterable[list[bytes]]) -> Revision:
+        """Return the metadata after logged commands, which is ``base`` if nothing changes.
 
-        Raises ValueError with a noun phrase that says what cannot be carried over.
+        Raises ValueError with a noun phrase that says which command cannot be carried over.
         """
-        module, translate = self.commands[argv[0].lower()]
+        entries = base.entries
+        argv = [b""]
         try:
-            changes = translate(base.entries.get(module, {}), ArgumentCursor(argv, 1))
-            return _derive(base, {module: changes})
+            for argv in commands:
+                module, translate = self.commands[argv[0].lower()]
+                changes = translate(entries.get(module, {}), ArgumentCursor(argv, 1))
+                entries = apply_changes(entries, {module: changes})
+            return _derive(base, entries)
         except TRANSLATION_ERRORS as error:
             words = b" ".join([argv[0].upper(), *argv[1:2]])[:MAX_NAME_BYTES]
             subject = f"the command {words.decode(errors='backslashreplace')}"
@@ -109,13 +115,12 @@ def parse_saved_fields(data: bytes) -> SavedFields:
     return SavedFields(record.fields)
 
 
-def _derive(base: Revision, changes: Changes) -> Revision:
-    """Return a revision with ``changes`` applied. Raises ValueError if it is too large.
+def _derive(base: Revision, entries: Entries) -> Revision:
+    """Return a successor of ``base`` with ``entries``. Raises ValueError if it is too large.
 
     The version depends only on ``base`` and the result, and not on the time. A node that loads the
     same file again therefore does not override later changes that other shards have made.
     """
-    entries = apply_changes(base.entries, changes)
     if entries == base.entries:
         return base
     data = Revision(base.lineage, entries).encode()

@@ -97,7 +97,7 @@ NEW: Final = frozenset(
         *(b"cluster|catalog", b"cluster|wait_rank"),
         *(b"cluster|transaction", b"cluster|transaction_ro", b"cluster|transaction_recovery"),
         *(b"cluster|transaction_forget", b"cluster|transaction_status", b"cluster|slot_memory"),
-        *(b"cluster|module", b"cluster|module_ro", b"module|restore"),
+        *(b"cluster|module", b"cluster|module_ro", b"module|dump", b"module|restore"),
         *(b"cluster|migrateslots", b"cluster|getslotmigrations"),  # of Valkey 9
         *(b"cluster|cancelslotmigrations", b"cluster|syncslots"),
         *(b"cluster|migration", b"trimslots"),  # of Redis 8.4

@@ -8,13 +8,17 @@ from pathlib import Path
 
 import pytest
 
+from sentrio.node.protocol.resp import encode_request
 from sentrio.testing import Cluster, ServerProcess, wait_until
 from tests.conftest import StartServer, require_newest
 from tests.support.deployments.servers import node_command
 from tests.support.operator.backups import expect, restore
+from tests.support.operator.disguise import disguise
 from tests.support.operator.migrations import IN_SYNC, LIMIT, QUICK_SYNC, Migration
 from tests.support.samples.modules import LOAD_EXAMPLES
 from tests.support.samples.search_records import TEMPORARY, make_stack_snapshot, module_key
+
+RULE = ("TS.CREATE {t}", "TS.CREATE {t}:sum", "TS.CREATERULE {t} {t}:sum AGGREGATION sum 10")
 
 
 @pytest.fixture(scope="module")
@@ -72,6 +76,89 @@ def test_migrate_follows_indexes_and_skips_unknown_types(
     assert "votes" in json.dumps(document["not_carried_over"])
     assert (count_keys(target), node.call("FT._LIST")) == (1, ["new"])
     assert node.call("FT.SEARCH", "new", "@kind:{canoe}", "NOCONTENT") == [1, "boat:1"]
+
+
+def test_migrate_translates_the_records_and_commands_of_redis(
+    target: Cluster, start_node: StartServer, tmp_path: Path
+) -> None:
+    snapshot = make_stack_snapshot(module_key(b"trends", "TopK-TYPE"), indexes=[TEMPORARY])
+    lines = b"_FT._CREATEIFNX new SCHEMA kind TAG", b"FT.ALIASUPDATE ships new"
+    stream = b"".join(encode_request(line.split()) for line in lines)
+    node = target.nodes[1]
+    with disguise(start_node(), snapshot, stream) as address:
+        for options in (["--dry-run"], []):
+            with Migration(tmp_path, address, node.endpoint, *options) as migration:
+                error = migration.finish(code=4)["error"]
+            assert ("trends" in error, "index brief" in error) == (True, True)
+        assert (count_keys(target), node.call("FT._LIST")) == (0, [])
+        with Migration(tmp_path, address, node.endpoint, "--skip-unsupported") as migration:
+            migration.expect(IN_SYNC)
+            wait_until(lambda: len(node.call("FT._LIST")) == 2, "the new index", LIMIT)
+            migration.finish("finish\n")
+    assert (node.call("FT.INFO", "ships")[1], node.call("FT.DICTDUMP", "slang")) == ("new", ["yak"])
+    assert node.call("FT.SEARCH", "boats", "@kind:{canoe}", "NOCONTENT") == [1, "boat:1"]
+
+
+def test_a_scan_copies_all_definitions_of_sentrio(
+    target: Cluster, start_node: StartServer, tmp_path: Path
+) -> None:
+    source, node = start_node("--notify-keyspace-events", "EA"), target.nodes[1]
+    source.call("HSET", "boat:1", "name", "Jon")
+    source.call("FT.CREATE", "old", "SCHEMA", "name", "TAG")
+    source.call("FT.DICTADD", "slang", "yak")
+    with Migration(tmp_path, source.endpoint, node.endpoint, "--scan") as migration:
+        migration.expect(IN_SYNC)
+        assert node.call("FT._LIST") == ["old"]
+        source.call("FT.DROPINDEX", "old")
+        source.call("FT.CREATE", "new", "SCHEMA", "name", "TEXT", "PHONETIC", "dm:en")
+        source.call("FT.ALIASADD", "ships", "new")
+        migration.finish("finish\n")
+    assert (node.call("FT._LIST"), node.call("FT.DICTDUMP", "slang")) == (["new"], ["yak"])
+    assert node.call("FT.SEARCH", "ships", "John", "NOCONTENT") == [1, "boat:1"]
+
+
+def test_a_scan_rebuilds_indexes_from_replies_and_names_what_they_lack(
+    target: Cluster, start_node: StartServer, tmp_path: Path
+) -> None:
+    source, node = start_node(*LOAD_EXAMPLES), target.nodes[1]
+    for line in (
+        "TALLY.ADD votes tea",
+        "ACL SETUSER default -module|dump",
+        "FT.CREATE boats PREFIX 1 boat: NOFREQS STOPWORDS 1 der SCHEMA name TEXT WEIGHT 2 kind TAG "
+        "v VECTOR HNSW 8 TYPE FLOAT32 DIM 4 DISTANCE_METRIC L2 M 8 place GEOSHAPE FLAT",
+        "FT.SYNUPDATE boats g1 canoe kayak",
+        "FT.CREATE sounds SCHEMA name TEXT NOSTEM PHONETIC dm:en",
+        "HSET boat:1 name canoe",
+        *RULE,
+    ):
+        source.call(*line.split())
+    with disguise(source) as address:
+        words = tmp_path, address, node.endpoint, "--scan", "--no-follow"
+        texts = ["PHONETIC of the search index sounds", "rules of '{t}'", "rules of '{t}:sum'"]
+        for options in (["--dry-run"], []):
+            with Migration(*words, *options) as migration:
+                error = migration.finish(code=4)["error"]
+            assert [text for text in [*texts, 'tally-map: "votes"'] if text not in error] == []
+        assert ("boats" in error, count_keys(target), node.call("FT._LIST")) == (False, 0, [])
+        with Migration(*words, "--skip-unsupported") as migration:
+            assert "aliases" in json.dumps(migration.finish()["not_carried_over"])
+    assert node.call("FT.INFO", "boats")[:8] == source.call("FT.INFO", "boats")[:8]
+    assert node.call("FT.SEARCH", "boats", "kayak", "NOCONTENT") == [1, "boat:1"]
+
+
+def test_a_rule_that_dump_would_lose_comes_from_a_new_snapshot(
+    start_node: StartServer, tmp_path: Path
+) -> None:
+    source, node = start_node(*QUICK_SYNC), start_node()
+    with disguise(source) as address, Migration(tmp_path, address, node.endpoint) as migration:
+        migration.expect(IN_SYNC)
+        for line in RULE:
+            source.call(*line.split())
+        migration.expect("Only a snapshot has the compaction rules")
+        migration.expect(IN_SYNC)
+        source.call("TS.MADD", "{t}", 1, 2, "{t}", 2, 3, "{t}", 10, 1)
+        assert migration.finish("finish\n")["copies"] == 2
+    assert node.call("TS.RANGE", "{t}:sum", "-", "+") == [[0, "5"]]
 
 
 @pytest.mark.parametrize("diskless", ["disabled", "swapdb"])

@@ -25,7 +25,8 @@ UNSHAREABLE: Final = frozenset(
     (
         *(b"failover", b"hotkeys|get", b"hotkeys|reset", b"hotkeys|start", b"hotkeys|stop"),
         *(b"psync", b"replconf", b"replicaof", b"script|debug", b"shutdown", b"slaveof", b"sync"),
-        *(b"module|load", b"module|loadex", b"module|unload", b"module|restore", b"trimslots"),
+        *(b"module|load", b"module|loadex", b"module|unload", b"trimslots"),
+        *(b"module|dump", b"module|restore"),
     )
 )
 NO_SWAP: Final = Error(refusals.NO_SWAPDB)

@@ -5,6 +5,9 @@ Each master has a *feed* (:mod:`.feeds`) that spools its changes to disk: the re
 keyspace notifications where PSYNC is forbidden. :mod:`.mirror` loads the snapshots with the loader
 of `restore`, and then applies the feeds.
 
+Without snapshots, :mod:`.definitions` asks the source for its search indexes, and
+:mod:`.module_keys` finds the keys that cannot be carried over.
+
 The target is not a replica of the source. It is sharded differently, expires keys by its own clock,
 and may fail over. So a command is *replayed* there only if it has one key, and is never sent twice
 (:mod:`.changes`). A move between two lists is replayed as a pop, and a push of the element that the

@@ -66,6 +66,8 @@ def split_command(
 
     >>> [change.command for change in split_command(0, [b"DEL", b"a", b"b"], frozenset())]
     [[b'UNLINK', b'a'], [b'UNLINK', b'b']]
+    >>> split_command(0, b"TS.MADD a 1 5 b 2 6".split(), frozenset())[1].command
+    [b'TS.ADD', b'b', b'2', b'6']
     >>> split_command(0, b"XTRIM s MINID = 5-0 acked".split(), frozenset([b"XTRIM"]))
     [KeyChange(database=0, key=b's', command=None, pops=None, pushes=None)]
     """
@@ -77,6 +79,9 @@ def split_command(
     if name in (b"MSET", b"MSETNX"):
         pairs = zip(argv[1::2], argv[2::2], strict=True)
         return [KeyChange(database, key, [b"SET", key, value]) for key, value in pairs]
+    if name == b"TS.MADD":
+        samples = zip(argv[1::3], argv[2::3], argv[3::3], strict=True)
+        return [KeyChange(database, sample[0], [b"TS.ADD", *sample]) for sample in samples]
     if name == b"MOVE":
         return [KeyChange(database, argv[1]), KeyChange(int(argv[2]), argv[1])]
     if name == b"COPY":

@@ -311,7 +311,7 @@ def _apply_definition(metadata: Revision, argv: list[bytes]) -> Revision:
     """Return the definitions of modules after a command that changes them. Raises ValueError."""
     if argv[0] == b"ECHO":
         return parse_revision(argv[1].partition(b":")[2])
-    return TRANSLATIONS.import_command(metadata, argv)
+    return TRANSLATIONS.import_commands(metadata, [argv])
 
 
 class NotificationFeed(ChangeSource):

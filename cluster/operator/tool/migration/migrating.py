@@ -7,6 +7,7 @@ import os
 import shutil
 import sqlite3
 import sys
+import tempfile
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
@@ -87,8 +88,7 @@ async def migrate(
             migration = _Migration(source, target, folder, request, display)
             try:
                 await migration.plan()
-                if not display.dry_run:
-                    await migration.run()
+                await (migration.check() if display.dry_run else migration.run())
             finally:
                 is_unused = ledger.is_empty and not (folder / CUTOVER_MARKER).exists()
                 if is_unused or migration.document["done"]:
@@ -143,7 +143,7 @@ class _Migration:
             if self._uses_psync and not await source.allows_psync(master):
                 display.say(f"{master.name} does not allow PSYNC.")
                 self._uses_psync = False
-        left = await report.report(source, sources, pool, targets, self._uses_psync, display)
+        left = await report.report(source, sources, pool, targets, display)
         if not self._uses_psync and request.follow:
             check = partial(report.check_notifications, source, sources, Refused)
             for master in await retry(check, request.stall_timeout, display):
@@ -152,9 +152,9 @@ class _Migration:
                     "the letters E and A, and keeps them. Otherwise changes are missed."
                 )
             display.warn(report.WEAKER_GUARANTEE)
-        # A real run with PSYNC skips this scan for types that the target cannot read, because the
-        # snapshots reveal such types sooner.
-        if display.dry_run or not self._uses_psync:
+        # Other products may lack even built-in types, such as hashes with fields that expire. A
+        # real run with PSYNC skips this scan, because the snapshots reveal such types sooner.
+        if (display.dry_run or not self._uses_psync) and not targets[0].is_sentrio:
             try:
                 await report.check_types(source, sources, pool, targets)
             except Refused as error:
@@ -194,14 +194,26 @@ class _Migration:
             self._target.check_consent(has)
             self._display.say(f"The target has {has}. The source's will overwrite their namesakes.")
 
+    def _make_mirror(self) -> Mirror:
+        request = self._request
+        settings = request.skip_unsupported, request.stall_timeout, self._display
+        return Mirror(self._source, self._target, *settings)
+
+    async def check(self) -> None:
+        """Check the source's data as a real run does before it writes. Raises Refused."""
+        mirror = self._make_mirror()
+        # Use a folder of its own, because a real run may be using the migration's folder.
+        with tempfile.TemporaryDirectory(dir=self._folder) as name:
+            async with mirror.receive(Path(name), self._uses_psync):
+                await mirror.check()
+        self.document["not_carried_over"] += mirror.omissions
+
     async def run(self) -> None:
         """Run the migration, and restart the copy whenever that is necessary."""
         request, display = self._request, self._display
         backoff = Backoff(request.stall_timeout)
         while True:
-            mirror = Mirror(
-                self._source, self._target, request.skip_unsupported, request.stall_timeout, display
-            )
+            mirror = self._make_mirror()
             try:
                 await self._mirror(mirror, backoff)
                 break
@@ -324,6 +336,7 @@ class _Migration:
             raise CopyAgain("The source has failed over")
         await self._check_notifications(mirror)
         await mirror.copy_libraries()
+        await mirror.copy_definitions()
         targets = await self._target.survey()
         self._target.check_evictions()
         check_counts(sources, targets, mirror.skipped_keys, self._display)

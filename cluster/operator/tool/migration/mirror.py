@@ -23,11 +23,18 @@ from sentrio.cluster.operator.tool.backup.unsupported import (
 )
 from sentrio.cluster.operator.tool.backup.verification import TYPES, Contents, RdbFile
 from sentrio.cluster.operator.tool.migration.changes import FIELD_EXPIRY, CopyAgain, Name
+from sentrio.cluster.operator.tool.migration.definitions import read_definitions
 from sentrio.cluster.operator.tool.migration.feeds import (
     ROUND_BYTES,
     ChangeSource,
     NotificationFeed,
     ReplicationFeed,
+)
+from sentrio.cluster.operator.tool.migration.module_keys import (
+    SERIES_TYPE,
+    find_module_keys,
+    find_series_with_rules,
+    may_have_module_keys,
 )
 from sentrio.cluster.operator.tool.migration.report import check_types
 from sentrio.cluster.operator.tool.migration.source import (
@@ -41,6 +48,7 @@ from sentrio.cluster.operator.tool.mover import format_key
 from sentrio.node.client.info import count_keys, parse_info, parse_subfields
 from sentrio.node.module_api.metadata import Entries, apply_changes
 from sentrio.node.protocol.slots import key_slot
+from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.rdb.reader import RdbRecord
 from sentrio.node.structures.module_value import ModuleValue
 
@@ -70,7 +78,7 @@ class Mirror:
         self.target = target
         self.feeds: list[ChangeSource] = []
         self.copied = self.replayed = self.refetched = 0
-        self.omissions: list[str] = []
+        self.omissions: dict[str, None] = {}  # an ordered set
         self._may_skip = may_skip
         self._is_loadable: dict[str, bool] = {}  # whether the target has a module type, by name
         self._skipped_in_snapshots = 0  # the number of keys
@@ -115,9 +123,19 @@ class Mirror:
         """Call ``attempt``, and retry it after transient errors."""
         return await retry(attempt, self._stall_timeout, self._display)
 
+    async def check(self) -> dict[ChangeSource, RdbFile]:
+        """Find what cannot be carried over, without writing. Return the snapshots, if any.
+
+        Raises Refused unless all of it may be skipped.
+        """
+        if self.feeds[0].has_offsets:
+            return await self._verify_snapshots()
+        self._admit([*await self._check_keys(), *await self._read_definitions()], Refused)
+        return {}
+
     async def copy(self) -> None:
         """Remove the keys of earlier attempts, then copy the source's keys and libraries."""
-        files = await self._verify_snapshots()
+        files = await self.check()
         self.target.accept_masters()
         await self.target.survey()
         if not self.target.ledger.is_empty:
@@ -147,6 +165,27 @@ class Mirror:
         )
         await self.target.set_libraries(libraries)
 
+    async def copy_definitions(self) -> None:
+        """Copy the source's current definitions of modules, unless the feeds deliver them."""
+        if not self.feeds[0].has_offsets:
+            self._admit(await self._read_definitions(), Failed)
+            await self._copy_metadata()
+
+    async def _read_definitions(self) -> list[str]:
+        """Read each shard's definitions of modules into its feed. Return what is left out."""
+        omissions = []
+        targets = await self.retry(self.target.servers.find_masters)
+        for feed in self.feeds if targets[0].is_sentrio else ():
+            read = partial(read_definitions, self.source.pool, feed.master.address)
+            found = await self.retry(read)
+            feed.metadata = found.metadata
+            omissions += found.omissions
+            for line in found.hidden:
+                if line not in self.omissions:
+                    self.omissions[line] = None
+                    self._display.warn(f"Not carried over: {line}.")
+        return omissions
+
     async def _copy_metadata(self) -> None:
         """Copy the definitions of modules. If the shards differ, the first shard wins."""
         entries: Entries = {}
@@ -158,7 +197,7 @@ class Mirror:
         """Show those omissions that are new. Raises ``failure`` unless they may be skipped."""
         new = [line for line in dict.fromkeys(omissions) if line not in self.omissions]
         admit_omissions(new, self._may_skip, self._display, failure)
-        self.omissions += new
+        self.omissions |= dict.fromkeys(new)
 
     async def follow(self) -> None:
         """Apply the changes from all shards of the source to the target, until cancelled."""
@@ -240,16 +279,74 @@ class Mirror:
         if record is None or not isinstance(record.value, ModuleValue):
             return fetched
         name = record.value.type_name
-        if name not in self._is_loadable:
-            probe = partial(can_load, self.target.servers.pool, await self.target.survey())
-            self._is_loadable[name] = await self.retry(partial(probe, record.value))
-            if not self._is_loadable[name]:
-                example = format_key(record.key)
-                self._admit([f"the keys of the type {name}, such as {example}"], Failed)
-        if self._is_loadable[name]:
+        is_new = name not in self._is_loadable
+        if await self._can_load(record.value):
             return fetched
+        if is_new:
+            self._admit([f"the keys of the type {name}, such as {format_key(record.key)}"], Failed)
         self._skipped_later.add((record.db, record.key))
         return fetched._replace(record=None)
+
+    async def _can_load(self, value: ModuleValue) -> bool:
+        """Return whether the target has the type of a value."""
+        if value.type_name not in self._is_loadable:
+            servers = self.target.servers
+            probe = partial(can_load, servers.pool, await self.retry(servers.find_masters), value)
+            self._is_loadable[value.type_name] = await self.retry(probe)
+        return self._is_loadable[value.type_name]
+
+    async def _check_keys(self) -> list[str]:
+        """Scan the source's keys of module types. Return what a copy by DUMP would leave out."""
+        omissions = Omissions()
+        pool = self.source.pool
+        for feed in [each for each in self.feeds if may_have_module_keys(each.master.info)]:
+            async for database, keys in self.scan(feed):
+                find = partial(find_module_keys, pool, feed.master, database, keys)
+                for name, members in (await self.retry(find)).items():
+                    if not await self._has_type(feed, database, name, members):
+                        for key in members:
+                            omissions.add_key(name, key)
+                    elif name == SERIES_TYPE:
+                        for key in await self._find_lost_rules(feed, database, members):
+                            omissions.add(_describe_rules(key))
+        return omissions.describe()
+
+    async def _has_type(
+        self, feed: ChangeSource, database: int, name: str, keys: Sequence[bytes]
+    ) -> bool:
+        """Return whether the target has the module type ``name`` of these keys of the source."""
+        for key in keys:
+            if name in self._is_loadable:
+                break
+            fetch = partial(self.source.fetch, feed.master, database, [key], False)
+            ((_, record, _),) = await self.retry(fetch)
+            if record is not None and isinstance(record.value, ModuleValue):
+                self._is_loadable[name] = await self._can_load(record.value)
+        return self._is_loadable.get(name, True)  # the keys may all be gone
+
+    async def _find_lost_rules(
+        self, feed: ChangeSource, database: int, series: Sequence[bytes]
+    ) -> list[bytes]:
+        """Return those time series that would lose compaction rules if they were fetched."""
+        find = partial(find_series_with_rules, self.source.pool, feed.master, database, series)
+        return await self.retry(find)
+
+    async def _protect_rules(
+        self, feed: ChangeSource, database: int, records: Sequence[RdbRecord]
+    ) -> None:
+        """Raise CopyAgain or Failed if fetched time series lack their compaction rules.
+
+        A new snapshot has the rules. Without snapshots, the operator may agree to the loss.
+        """
+        series = [
+            each.key
+            for each in records
+            if isinstance(each.value, ModuleValue) and each.value.type_name == SERIES_TYPE
+        ]
+        keys = await self._find_lost_rules(feed, database, series)
+        if keys and feed.has_offsets:
+            raise CopyAgain(f"Only a snapshot has the compaction rules of {format_key(keys[0])}")
+        self._admit([*map(_describe_rules, keys)], Failed)
 
     async def _scan_step(
         self, feed: ChangeSource, database: int, cursor: bytes
@@ -283,12 +380,9 @@ class Mirror:
             for feed in self.feeds
             if isinstance(feed, ReplicationFeed)
         }
-        if not files:
-            return files
         sources = [feed.master for feed in self.feeds]
         pool = self.target.servers.pool
-        self.target.accept_masters()
-        masters = await self.target.survey()
+        masters = await self.retry(self.target.servers.find_masters)
         try:
             with self._display.progress("Checking", 0, sum(m.keys for m in sources)) as meter:
                 for file in files.values():
@@ -299,7 +393,7 @@ class Mirror:
             # If types of a newer server are the cause, `check_types` raises a better error that
             # names the keys and their types.
             await check_types(self.source, sources, pool, masters)
-            raise Refused(f"{error}. With --scan, only the keys are read.") from None
+            raise Refused(f"{error}. With --scan, no snapshot is read.") from None
         contents = Contents(None, [*files.values()])
         await self.retry(partial(check_target, pool, masters, contents))
         await self.retry(partial(skip_unknown_types, pool, masters, contents))
@@ -403,12 +497,17 @@ class Mirror:
         for database, keys in by_database.items():
             for at in range(0, len(keys), at_once):
                 fetched = await self.fetch(feed, database, keys[at : at + at_once])
+                records = [each.record for each in fetched if each.record]
+                await self._protect_rules(feed, database, records)
                 await self.target.replace(
-                    [each.record for each in fetched if each.record],
-                    [(database, each.key) for each in fetched if not each.record],
+                    records, [(database, each.key) for each in fetched if not each.record]
                 )
                 feed.fetched |= {(database, each.key): each.offset for each in fetched}
         self.refetched += len(names)
+
+
+def _describe_rules(key: bytes) -> str:
+    return f"the compaction rules of {format_key(key)} (the source's DUMP lacks them)"
 
 
 def _remove_snapshots(folder: Path) -> None:

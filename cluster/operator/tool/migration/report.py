@@ -95,7 +95,6 @@ async def report(
     sources: Sequence[ShardMaster],
     pool: NodePool,
     targets: Sequence[ShardMaster],
-    uses_psync: bool,
     display: Display,
 ) -> list[str]:
     """Print and return what will not be migrated.
@@ -119,7 +118,7 @@ async def report(
         left.append(f"the users {b', '.join(names).decode(errors='replace')}")
     if isinstance(indexes, list) and indexes:
         listed = f"the search indexes {b', '.join(indexes).decode(errors='replace')}"
-        if uses_psync and targets[0].is_sentrio:
+        if targets[0].is_sentrio:
             display.say(f"The definitions of {listed} are checked before anything is written.")
         else:
             left.append(listed)

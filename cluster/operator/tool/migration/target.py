@@ -313,12 +313,12 @@ class Target:
                 if is_transient(error):
                     raise
                 raise Failed(
-                    f"{master.name} refuses the definitions of modules: {error.text}. With --scan, "
-                    "only the keys are copied."
+                    f"{master.name} refuses the definitions of modules: {error.text}. Check the "
+                    "rights of the target's user, and run the command again."
                 ) from None
 
         async with self._lock:
-            if entries or self._metadata:
+            if entries != self._metadata:
                 await self._loader.run(update)
             self._metadata = entries
 
