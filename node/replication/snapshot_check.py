@@ -1,7 +1,7 @@
 """Checks that a replica can load the snapshot of another product, before it deletes its own data.
 
-The snapshot is parsed while it is written to disk, and its keys are discarded. That takes about as
-long as loading it, so the snapshots of Sentrio are exempt.
+The snapshot is parsed while it is written to disk, and its keys are discarded. That can take
+longer than loading it, so the snapshots of Sentrio are exempt.
 """
 
 from __future__ import annotations

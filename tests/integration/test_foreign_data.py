@@ -124,8 +124,9 @@ def test_a_scan_rebuilds_indexes_from_replies_and_names_what_they_lack(
     for line in (
         "TALLY.ADD votes tea",
         "ACL SETUSER default -module|dump",
-        "FT.CREATE boats PREFIX 1 boat: NOFREQS STOPWORDS 1 der SCHEMA name TEXT WEIGHT 2 kind TAG "
-        "v VECTOR HNSW 8 TYPE FLOAT32 DIM 4 DISTANCE_METRIC L2 M 8 place GEOSHAPE FLAT",
+        "FT.CREATE boats PREFIX 1 boat: NOFREQS STOPWORDS 1 der SCHEMA name TEXT WEIGHT 2 kind TAG",
+        "FT.ALTER boats SCHEMA ADD v VECTOR HNSW 8 TYPE FLOAT32 DIM 4 DISTANCE_METRIC L2 M 8",
+        "FT.ALTER boats SCHEMA ADD place GEOSHAPE FLAT",
         "FT.SYNUPDATE boats g1 canoe kayak",
         "FT.CREATE sounds SCHEMA name TEXT NOSTEM PHONETIC dm:en",
         "HSET boat:1 name canoe",
@@ -139,7 +140,8 @@ def test_a_scan_rebuilds_indexes_from_replies_and_names_what_they_lack(
             with Migration(*words, *options) as migration:
                 error = migration.finish(code=4)["error"]
             assert [text for text in [*texts, 'tally-map: "votes"'] if text not in error] == []
-        assert ("boats" in error, count_keys(target), node.call("FT._LIST")) == (False, 0, [])
+            assert "boats" not in error
+        assert (count_keys(target), node.call("FT._LIST")) == (0, [])
         with Migration(*words, "--skip-unsupported") as migration:
             assert "aliases" in json.dumps(migration.finish()["not_carried_over"])
     assert node.call("FT.INFO", "boats")[:8] == source.call("FT.INFO", "boats")[:8]

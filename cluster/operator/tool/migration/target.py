@@ -318,7 +318,7 @@ class Target:
                 ) from None
 
         async with self._lock:
-            if entries != self._metadata:
+            if entries or self._metadata:
                 await self._loader.run(update)
             self._metadata = entries
 

@@ -63,7 +63,9 @@ def test_a_field_becomes_words_of_create(attributes: str, words: str) -> None:
 def test_options_aliases_and_synonyms_are_kept() -> None:
     definition = (b"filter", b"@f>1", b"default_language", b"german", b"default_score", b"0.5")
     other = [b"identifier", b"weight", b"attribute", b"weight", b"type", b"GEO"]
-    info = make_info(make_field("NUMERIC"), other, definition=(*definition, b"indexes_all", b"true"))
+    info = make_info(
+        make_field("NUMERIC"), other, definition=(*definition, b"indexes_all", b"true")
+    )
     info[3] = [b"NOOFFSETS", b"NOHL"]
     assert restate([*info, b"stopwords_list", []], [b"tub", [b"g1", b"g2"]], [b"ships"]) == [
         (
