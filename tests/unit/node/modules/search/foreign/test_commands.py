@@ -106,3 +106,12 @@ def test_a_replica_fails_unless_it_may_skip(line: str, is_skippable: bool, skip:
         assert len(failures) == (0 if is_skippable and skip == "yes" else 1)
         assert list(get_entries(server)) == [b"index:boats"]
         assert server.connect()("GET", "after") == b"1"
+
+
+def test_module_dump_and_restore_copy_the_definitions() -> None:
+    with LocalServer() as source, LocalServer() as target:
+        replay_stream(source, encode(CREATE, "FT._ALIASADDIFNX ships boats"))
+        payload = source.connect()("MODULE", "DUMP")
+        assert isinstance(payload, bytes)
+        target.connect()("MODULE", "RESTORE", payload)
+        assert list(get_entries(target)) == [b"index:boats", b"alias:ships"]
