@@ -23,6 +23,7 @@ from sentrio.cluster.machine.state import ClusterNode, State, slot_bits
 from sentrio.cluster.mode.endpoints import ENDPOINT_IP, find_audience, find_host_and_port
 from sentrio.node.engine.command import (
     MAY_REPLICATE,
+    MODULE,
     MOVABLEKEYS,
     NO_MANDATORY_KEYS,
     READONLY,
@@ -143,6 +144,8 @@ class Redirector:
                 return None if session.from_master else DOWN
             if self._engine.tentative.is_open and self._may_be_overtaken(command, argv):
                 return DISTRIBUTED
+            if session.is_proxy and command.flags & MODULE and command.flags & READONLY:
+                return self._refer_to_master(session)
             return None
         if kind == TRANSACTION:
             return (
@@ -168,6 +171,17 @@ class Redirector:
             return None
         flags = self._engine.table.find_flags(command, argv)
         return self._route(session, kind, flags, [(command, argv)], asking)
+
+    def _refer_to_master(self, session: Session) -> Error | None:
+        """Return MOVED if this node is a replica of a master with slots, and otherwise None.
+
+        A router may not know yet that this node has been demoted. A module's command could leave
+        state here, such as a cursor, that the router's later requests would not find.
+        """
+        master = self.state.myself.master
+        if master is None or not master.slot_count:
+            return None
+        return self.redirect(session, b"MOVED", slot_bits(master.slots).bit_length() - 1, master)
 
     def _find_common_slot(self, kind: int, command: Command, argv: list[bytes]) -> int:
         """Return the slot of a request's keys, or -1 if it has no keys or they span slots."""

@@ -591,7 +591,7 @@ async def aggregate_shard(ctx: Context, request: bytes) -> bytes:
     return await execution.aggregate_shard(ctx, request)
 
 
-@module.shard_function(unchanged_since=1)
+@module.shard_function(unchanged_since=2)
 async def match_for_cursor(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search.aggregation import streaming
 
@@ -613,11 +613,13 @@ def forget_cursor(ctx: Context, request: bytes) -> bytes:
 
 
 @module.command("ft.cursor read", categories="read", since="1.1.0", complexity="O(N) for N rows")
-async def read_cursor(ctx: Context, index: bytes, cursor_id: int, *, count: int = 0) -> Reply:
+async def read_cursor(
+    ctx: Context, index: bytes, cursor_id: int, *, count: int = 0, token: int = 0
+) -> Reply:
     """Returns the next rows of a cursor."""
     from sentrio.node.modules.search.aggregation import cursors
 
-    return await cursors.read(ctx, index, cursor_id, count)
+    return await cursors.read(ctx, index, cursor_id, count, token)
 
 
 @module.command(
@@ -630,7 +632,7 @@ async def delete_cursor(ctx: Context, index: bytes, cursor_id: int) -> Reply:
     return await cursors.delete(ctx, index, cursor_id)
 
 
-@module.shard_function(unchanged_since=2)
+@module.shard_function(unchanged_since=3)
 def advance_cursor(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search.aggregation import cursors
 

@@ -56,7 +56,12 @@ class BlockingRouter:
         """
         if client.try_fence(call, False):
             is_read = bool(call.command.flags & READONLY)
-            request = self._dispatcher.make(call.argv, client.home_slot, is_read, client)
+            argv = call.argv
+            if call.command.name == b"ft.cursor|read":
+                # A read is resent if its reply is lost. The token keeps it from skipping a page.
+                token = self._dispatcher.engine.keyspace.random.getrandbits(62) + 1
+                argv = [*argv, b"TOKEN", b"%d" % token]
+            request = self._dispatcher.make(argv, client.home_slot, is_read, client)
             request.any_node = True
             request.batch, request.index = client.add()
             self._dispatcher.send(self.pools.borrow(client), request)

@@ -5,7 +5,12 @@ from __future__ import annotations
 from contextlib import suppress
 
 from sentrio.node.module_api import Arguments, Context, Reply, ReplyError
-from sentrio.node.modules.search.aggregation.cursors import Cursors, delete, read_page
+from sentrio.node.modules.search.aggregation.cursors import (
+    CursorRead,
+    Cursors,
+    close_cursor,
+    read_page,
+)
 from sentrio.node.modules.search.aggregation.execution import compute_result, make_plan
 from sentrio.node.modules.search.aggregation.multivalue import carry_matches
 from sentrio.node.modules.search.aggregation.request import (
@@ -36,7 +41,7 @@ async def aggregate(ctx: Context, name: bytes, text: bytes, args: Arguments) -> 
         result, _ = await compute_result(ctx, request)
         return await format_result(ctx, result)
     while True:
-        # Start over if a shard is replaced before the client has any rows.
+        # Start over if the index is built again before the client has any rows.
         with suppress(CursorLost):
             return await _open_cursor(ctx, request, request.cursor)
 
@@ -52,9 +57,9 @@ async def _open_cursor(ctx: Context, request: AggregateRequest, options: CursorO
         result, _ = await compute_result(ctx, request)
         cursor_id = cursors.open(request.index, result, options)
     try:
-        return await read_page(ctx, request.index, cursor_id, 0)
+        return await read_page(ctx, CursorRead(request.index, cursor_id, 0))
     except ReplyError:
         # The client does not learn the ID, so it could not close the cursor.
         with suppress(ReplyError):
-            await delete(ctx, request.index, cursor_id)
+            await close_cursor(ctx, request.index, cursor_id)
         raise

@@ -3,14 +3,19 @@
 A cursor has finished rows, and possibly a source of more rows (:mod:`.streaming`). A shard function
 cannot call other shards, so the node that received FT.CURSOR READ computes further rows, and hands
 them to the node that keeps the cursor.
+
+A read takes its page out of the cursor, so repeating it would skip a page. A read that may be sent
+twice therefore has a token, and the cursor answers the same token with the same page.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections import deque
+from dataclasses import dataclass, field
 from typing import Final
 
 from msgspec import Struct, msgpack
+from msgspec.structs import replace
 
 from sentrio.node.module_api import OK, Context, Handle, Reply, ReplyError, Server
 from sentrio.node.modules.search import declaration
@@ -18,9 +23,11 @@ from sentrio.node.modules.search.aggregation.request import CursorOptions
 from sentrio.node.modules.search.aggregation.rows import Result, format_result, measure_rows
 from sentrio.node.modules.search.aggregation.streaming import (
     CursorLost,
+    RowBatch,
     RowSource,
     close_stream,
     compute_batch,
+    match_unvisited,
 )
 from sentrio.node.modules.search.catalog import IndexCatalog, find_index
 
@@ -33,20 +40,33 @@ MAX_MEMORY_SHARE: Final = 0.25
 # practically never pick the same random ID.
 MAX_ID: Final = 1 << 53
 SWEEP_SECONDS: Final = 1.0
+# The limit for a cursor's compressed keys, which travel to each shard in one message.
+MAX_VISITED_BYTES: Final = 64 << 20
+VISITED_BATCH_BYTES: Final = 48  # the overhead of each batch of these keys
+MAX_TOKENS: Final = 1024
+
+NOT_REPEATABLE: Final = (
+    "REFUSED FT.CURSOR cannot be part of a transaction or a script that spans shards, because a "
+    "cursor cannot be rolled back. Send it by itself."
+)
 
 
 class CursorRead(Struct):
     """A request for a cursor's next page, possibly with a batch that the reader has computed.
 
     A ``count`` of 0 reuses the previous count, and None closes the cursor. A read that
-    ``is_late`` takes the rows that are finished, even if they are fewer than ``count``.
+    ``is_late`` takes the rows that are finished, even if they are fewer than ``count``. A read
+    that ``is_recovering`` needs the visited keys along with the source. A ``token`` other than 0
+    identifies the read.
     """
 
     index: bytes
     cursor_id: int
     count: int | None
-    batch: tuple[list[bytes], RowSource] | None = None
+    batch: RowBatch | None = None
     is_late: bool = False
+    is_recovering: bool = False
+    token: int = 0
 
 
 class CursorPage(Struct):
@@ -55,12 +75,14 @@ class CursorPage(Struct):
     result     the rows, or None if the reader must first compute a batch from ``source``
     wanted     the number of rows that the batch should have
     is_last    whether the cursor is closed now. The reader must then close ``source``
+    visited    for a read that is recovering, the keys of all batches. None if they are not known
     """
 
     result: Result | None
     source: RowSource | None = None
     wanted: int = 0
     is_last: bool = False
+    visited: list[bytes] | None = None
 
 
 @dataclass(slots=True)
@@ -74,6 +96,12 @@ class _Cursor:
     used_at: float
     refilled_at: float
     memory: int = 0
+    # The keys of all batches, or None after they have exceeded a limit. Only a cluster has any.
+    visited: list[bytes] | None = field(default_factory=list)
+    visited_memory: int = 0
+    # The tokens of the latest reads that have taken a page, and the page of the last such read.
+    tokens: deque[int] = field(default_factory=lambda: deque(maxlen=MAX_TOKENS))
+    last_rows: list[bytes] = field(default_factory=list)
 
     def has_expired(self, now: float) -> bool:
         return now - self.used_at > self.max_idle_seconds
@@ -118,8 +146,7 @@ class Cursors:
 
     def _refill(self, cursor: _Cursor, rows: list[bytes], source: RowSource | None) -> None:
         growth = measure_rows(rows) + _measure_source(source) - _measure_source(cursor.source)
-        share = int(self._server.max_memory * MAX_MEMORY_SHARE)
-        if self._memory + growth > (limit := min(share or MAX_TOTAL_BYTES, MAX_TOTAL_BYTES)):
+        if self._memory + growth > (limit := self._find_limit()):
             raise ReplyError(
                 f"The open cursors would hold more than {limit} bytes. Load fewer rows or fields, "
                 "or close others with FT.CURSOR DEL"
@@ -127,6 +154,21 @@ class Cursors:
         cursor.rows[:0] = reversed(rows)
         cursor.source, cursor.refilled_at = source, self._server.monotonic()
         self._account(cursor, growth)
+
+    def _find_limit(self) -> int:
+        share = int(self._server.max_memory * MAX_MEMORY_SHARE)
+        return min(share or MAX_TOTAL_BYTES, MAX_TOTAL_BYTES)
+
+    def _note_visited(self, cursor: _Cursor, keys: bytes) -> None:
+        """Remember the keys of a batch, or forget all keys before they crowd out cursors' rows."""
+        if cursor.visited is None:
+            return
+        cursor.visited.append(keys)
+        cursor.visited_memory += len(keys) + VISITED_BATCH_BYTES
+        self._account(cursor, len(keys) + VISITED_BATCH_BYTES)
+        if cursor.visited_memory > MAX_VISITED_BYTES or self._memory > self._find_limit() // 2:
+            cursor.visited = None
+            self._account(cursor, -cursor.visited_memory)
 
     def advance(self, request: CursorRead) -> CursorPage | None:
         """Answer a read, or return None if there is no such cursor. Raises ReplyError."""
@@ -139,17 +181,30 @@ class Cursors:
             self._close(request.cursor_id)
             return CursorPage(Result(), cursor.source, is_last=True)
         cursor.count, cursor.used_at = request.count or cursor.count, now
+        if request.token in cursor.tokens:
+            if request.token == cursor.tokens[-1]:
+                return CursorPage(Result(cursor.total, cursor.last_rows))
+            self._close(request.cursor_id)  # the page of this read is gone
+            return None
         # Ignore a batch if another reader has been faster, or if the call has been repeated.
-        if request.batch and cursor.source and request.batch[1].batches > cursor.source.batches:
-            self._refill(cursor, *request.batch)
+        batch = request.batch
+        if batch and cursor.source and batch.source.batches > cursor.source.batches:
+            self._refill(cursor, batch.rows, batch.source)
+            if batch.visited:
+                self._note_visited(cursor, batch.visited)
         has_more = cursor.source is not None and not cursor.source.is_exhausted
         wanted = 0 if request.is_late else max(cursor.count - len(cursor.rows), 0)
         # Even an empty batch is needed from time to time, because it renews the shards' leases.
         if has_more and (wanted or now - cursor.refilled_at > cursor.max_idle_seconds):
-            return CursorPage(None, cursor.source, wanted)
+            visited = cursor.visited if request.is_recovering else None
+            return CursorPage(None, cursor.source, wanted, visited=visited)
         result = Result(cursor.total, cursor.rows[-cursor.count :][::-1])
         del cursor.rows[-cursor.count :]
-        self._account(cursor, -measure_rows(result.rows))
+        freed = result.rows
+        if request.token:
+            cursor.tokens.append(request.token)
+            freed, cursor.last_rows = cursor.last_rows, result.rows
+        self._account(cursor, -measure_rows(freed))
         if cursor.rows or has_more:
             return CursorPage(result)
         self._close(request.cursor_id)
@@ -183,33 +238,42 @@ def _measure_source(source: RowSource | None) -> int:
     return 0 if source is None else len(msgpack.encode(source))
 
 
-async def read(ctx: Context, name: bytes, cursor_id: int, count: int) -> Reply:
+async def read(ctx: Context, name: bytes, cursor_id: int, count: int, token: int) -> Reply:
     """Execute FT.CURSOR READ."""
+    if ctx.may_roll_back:
+        raise ReplyError(NOT_REPEATABLE)
     if count < 0:
         raise ReplyError(f"Bad value for COUNT: `{count}`")
+    request = CursorRead(find_index(ctx, name).name, cursor_id, count, token=token)
     try:
-        return await read_page(ctx, find_index(ctx, name).name, cursor_id, count)
+        return await read_page(ctx, request)
     except CursorLost:
         raise ReplyError(
-            f"Cursor not found, id: {cursor_id}. A shard has been replaced, or has built the index "
+            f"Cursor not found, id: {cursor_id}. A shard has failed, or has built the index "
             "again. Repeat the query"
         ) from None
 
 
-async def read_page(ctx: Context, index: bytes, cursor_id: int, count: int) -> Reply:
-    """Return a cursor's next rows and its ID. Raises ReplyError, or closes it with CursorLost."""
-    request = CursorRead(index, cursor_id, count)
-    started = ctx.server.monotonic()
+async def read_page(ctx: Context, request: CursorRead) -> Reply:
+    """Return a cursor's next rows and its ID. Raises ReplyError and CursorLost."""
+    cursor_id, started = request.cursor_id, ctx.server.monotonic()
     while (page := await _advance_anywhere(ctx, request)) is not None:
         if page.result is not None:
             return [await format_result(ctx, page.result), 0 if page.is_last else cursor_id]
-        assert page.source is not None
+        source = page.source
+        assert source is not None
+        if page.visited is not None:
+            _, source = await match_unvisited(ctx, source, page.visited)
         try:
-            request.batch = await compute_batch(ctx, page.source, page.wanted)
+            request.batch = await compute_batch(ctx, source, page.wanted)
         except CursorLost:
-            await _advance_anywhere(ctx, CursorRead(request.index, cursor_id, None))
-            raise
-        timeout_ms = page.source.request.options.timeout_ms
+            if not ctx.is_sharded or (request.is_recovering and page.visited is None):
+                await close_cursor(ctx, request.index, cursor_id)
+                raise
+            request.is_recovering = True
+            continue
+        request.is_recovering = False
+        timeout_ms = source.request.options.timeout_ms
         request.is_late = 0 < timeout_ms < (ctx.server.monotonic() - started) * 1000
         await ctx.checkpoint()
     raise ReplyError(f"Cursor not found, id: {cursor_id}")
@@ -217,22 +281,47 @@ async def read_page(ctx: Context, index: bytes, cursor_id: int, count: int) -> R
 
 async def delete(ctx: Context, name: bytes, cursor_id: int) -> Reply:
     """Execute FT.CURSOR DEL."""
-    if (
-        await _advance_anywhere(ctx, CursorRead(find_index(ctx, name).name, cursor_id, None))
-        is None
-    ):
+    if ctx.may_roll_back:
+        raise ReplyError(NOT_REPEATABLE)
+    if not await close_cursor(ctx, find_index(ctx, name).name, cursor_id):
         raise ReplyError("Cursor does not exist")
     return OK
+
+
+async def close_cursor(ctx: Context, index: bytes, cursor_id: int) -> bool:
+    """Close a cursor on any node, and return whether it existed. Raises ReplyError."""
+    return await _advance_anywhere(ctx, CursorRead(index, cursor_id, None)) is not None
 
 
 async def _advance_anywhere(ctx: Context, request: CursorRead) -> CursorPage | None:
     page = ctx.server.state(Cursors).advance(request)
     if page is None and ctx.is_sharded:
-        replies = await ctx.gather(declaration.advance_cursor, msgpack.encode(request))
-        page = next((msgpack.decode(reply, type=CursorPage) for reply in replies if reply), None)
+        is_repeatable = request.token or request.count is None
+        page = await (_ask_shards if is_repeatable else _ask_shards_once)(ctx, request)
     if page is not None and page.is_last and page.source is not None:
         await close_stream(ctx, request.index, page.source.token)
     return page
+
+
+async def _ask_shards(ctx: Context, request: CursorRead) -> CursorPage | None:
+    replies = await ctx.gather(declaration.advance_cursor, msgpack.encode(request))
+    return next((msgpack.decode(reply, type=CursorPage) for reply in replies if reply), None)
+
+
+async def _ask_shards_once(ctx: Context, request: CursorRead) -> CursorPage | None:
+    """Send the shards a read that has no token. Raises ReplyError and CursorLost.
+
+    A client retries after CLUSTERDOWN, so that error is allowed only while no page can have been
+    taken. A read of the ID 0, which no cursor has, first finds the shards that are down already.
+    """
+    await _ask_shards(ctx, CursorRead(request.index, 0, 0))
+    token = ctx.server.random.randrange(1, MAX_ID)  # `gather` may repeat a call
+    try:
+        return await _ask_shards(ctx, replace(request, token=token))
+    except ReplyError as error:
+        if error.text.startswith(b"CLUSTERDOWN"):
+            raise CursorLost from None
+        raise
 
 
 def advance_on_shard(ctx: Context, message: bytes) -> bytes:

@@ -4,10 +4,14 @@ Opening a stream only matches the query, and keeps each shard's bitmap of docume
 rows, the shards translate the next IDs to the keys that they stood for at the start. Then the
 aggregation runs for these keys alone, wherever they are by now. So each key is visited once, even
 if its ID is reused or its slot moves.
+
+Document IDs mean nothing to a shard's next master. So a cursor in a cluster also remembers the keys
+that it has visited. When a bitmap is lost, the query is matched again without these keys.
 """
 
 from __future__ import annotations
 
+import zlib
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -30,11 +34,14 @@ from sentrio.node.modules.search.aggregation.steps import (
 )
 from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.catalog import IndexCatalog, find_index, find_indexer, open_index
+from sentrio.node.modules.search.index import Index
 from sentrio.node.modules.search.query.matching import Matches
 from sentrio.node.modules.search.query.nodes import Query
 
 MAX_BATCH_KEYS: Final = 4096  # bounds the time for which one batch keeps a node busy
 LEASE_MARGIN_SECONDS: Final = 30.0
+NO_LIMIT: Final = 1 << 53
+COMPRESSED_BYTE_NS: Final = 100  # the time to look up the keys in a byte of `RowBatch.visited`
 
 
 class _ShardMatches(Struct, array_like=True):
@@ -63,8 +70,16 @@ class RowSource(Struct):
         return not (self.unread and self.count)
 
 
+class RowBatch(Struct):
+    """The encoded rows of some documents, and the source of the rows after them."""
+
+    rows: list[bytes]
+    source: RowSource
+    visited: bytes  # the documents' keys in compressed MessagePack. Empty on a single server
+
+
 class CursorLost(Exception):
-    """A shard no longer knows what the document IDs of a cursor mean."""
+    """A cursor cannot continue, as when a shard no longer knows what its document IDs mean."""
 
 
 def can_stream(query: Query, plan: Plan) -> bool:
@@ -82,24 +97,32 @@ async def open_stream(
     token = ctx.server.random.getrandbits(62)
     # A read renews the lease once MAXIDLE has passed, and the next read follows within MAXIDLE.
     lease_seconds = 2 * options.max_idle_ms / 1000 + LEASE_MARGIN_SECONDS
-    message = msgpack.encode((request, token, lease_seconds))
+    source = RowSource(request, token, lease_seconds, [], 0, 0)
     try:
-        replies = await ctx.gather(declaration.match_for_cursor, message)
+        total, source = await match_unvisited(ctx, source, [])
     except ReplyError:
         await close_stream(ctx, request.index, token)
         raise
+    limit = find_arrangement(plan.steps) or Arrange(count=NO_LIMIT)
+    return total, replace(source, offset=limit.offset, count=limit.count)
+
+
+async def match_unvisited(
+    ctx: Context, source: RowSource, visited: list[bytes]
+) -> tuple[int, RowSource]:
+    """Match a source's query on all shards, without the keys of earlier batches (``visited``).
+
+    Return the number of matches, and the source with these matches. Raises ReplyError.
+    """
+    message = msgpack.encode((source.request, source.token, source.lease_seconds, visited))
+    replies = await ctx.gather(declaration.match_for_cursor, message)
     shards = [msgpack.decode(reply, type=tuple[int, _ShardMatches]) for reply in replies]
-    total = sum(count for count, _ in shards)
-    limit = find_arrangement(plan.steps) or Arrange(count=total)
-    request = replace(request, options=replace(request.options, keys=None))
     unread = [matches for count, matches in shards if count]
-    return total, RowSource(request, token, lease_seconds, unread, limit.offset, limit.count)
+    return sum(count for count, _ in shards), replace(source, unread=unread)
 
 
-async def compute_batch(
-    ctx: Context, source: RowSource, wanted: int
-) -> tuple[list[bytes], RowSource]:
-    """Return about ``wanted`` encoded rows, and the source of the rest. Renew the shards' leases.
+async def compute_batch(ctx: Context, source: RowSource, wanted: int) -> RowBatch:
+    """Compute about ``wanted`` rows, and renew the shards' leases.
 
     Raises CursorLost and ReplyError. The old source then remains unchanged.
     """
@@ -116,7 +139,7 @@ async def compute_batch(
     if keys := [key for each in found.values() for key in each]:
         result, _ = await compute_result(ctx, _restrict(source, keys))
     skipped = min(source.offset, result.total)
-    return result.rows, replace(
+    rest = replace(
         source,
         unread=unread,
         offset=source.offset - skipped,
@@ -124,6 +147,8 @@ async def compute_batch(
         batches=source.batches + 1,
         min_keys=2 * size if len(result.rows) < wanted else 0,
     )
+    visited = zlib.compress(msgpack.encode(keys), 1) if keys and ctx.is_sharded else b""
+    return RowBatch(result.rows, rest, visited)
 
 
 def _restrict(source: RowSource, keys: list[bytes]) -> AggregateRequest:
@@ -159,14 +184,27 @@ async def close_stream(ctx: Context, index: bytes, token: int) -> None:
 
 async def match_shard(ctx: Context, message: bytes) -> bytes:
     """Return the number and the IDs of a query's matches, and start to log removed documents."""
-    request, token, seconds = msgpack.decode(message, type=tuple[AggregateRequest, int, float])
+    request, token, seconds, visited = msgpack.decode(
+        message, type=tuple[AggregateRequest, int, float, list[bytes]]
+    )
     index = await open_index(ctx, request.index, partial(list_fields, ctx, request))
     # Open the log first, because a slow query continues in a forked child, whose changes are lost.
     log = index.removals.open(ctx.server, token, seconds)
     query = index.parse(request.text, request.options)
+    # The query's timeout does not apply to the visited keys, whose number grows with each page.
+    skipped = _find_visited(index, visited, Budget(ctx, 0))
     budget = Budget(ctx, request.options.timeout_ms)
-    docs = Matches(ctx, index, query, request.options, budget).docs
+    docs = Matches(ctx, index, query, request.options, budget).docs - skipped
     return msgpack.encode((len(docs), _ShardMatches(log, docs.serialize())))
+
+
+def _find_visited(index: Index, visited: list[bytes], budget: Budget) -> BitMap:
+    budget.charge(COMPRESSED_BYTE_NS * sum(map(len, visited)))
+    docs = BitMap()
+    for batch in visited:
+        keys = msgpack.decode(zlib.decompress(batch), type=list[bytes])
+        docs.update([index.ids[key] for key in keys if key in index.ids])
+    return docs
 
 
 def list_shard_keys(ctx: Context, message: bytes) -> bytes:
