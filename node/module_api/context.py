@@ -284,8 +284,9 @@ class Context:
         uses :meth:`find_exclusions`.
 
         Raises ReplyError if a shard stays unavailable, if the function writes but the command is
-        read-only, or if other shards are needed in a transaction or a script. Raises RuntimeError
-        outside an async command, and inside a shard function.
+        read-only, or if other shards are needed in a transaction or a script. Through a router,
+        those may use functions that only read. Raises RuntimeError outside an async command, and
+        inside a shard function.
 
         Example::
 
@@ -318,8 +319,9 @@ class Context:
         metadata can be changed.
 
         Raises ReplyError if the command is read-only, if the metadata of all modules would exceed 4
-        MiB, if the shards cannot store the change, or if other shards are needed in a transaction
-        or a script. Raises RuntimeError outside an async command, and inside a shard function.
+        MiB, if the shards cannot store the change, or if other shards are needed in a script, or in
+        a transaction that no router runs. Raises RuntimeError outside an async command, and inside
+        a shard function.
 
         Example::
 

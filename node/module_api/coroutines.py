@@ -12,6 +12,7 @@ read is cancelled, but its write continues.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -22,7 +23,7 @@ from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_PAUSE, STAGE_SHUTDOWN, STAGE_SYNC
 from sentrio.node.engine.proxies import CANCELLED
 from sentrio.node.engine.session import Session
-from sentrio.node.module_api.execution import AsyncExecution, Begin
+from sentrio.node.module_api.execution import AsyncExecution, AwaitedOperation, Begin
 from sentrio.node.module_api.invocation import Invocation
 from sentrio.node.module_api.metadata import Metadata
 from sentrio.node.protocol import refusals
@@ -51,6 +52,7 @@ class Coroutines(Component):
         self._hub = server.hub
         self._suspended: dict[Session, AsyncExecution] = {}
         self._nursery: trio.Nursery | None = None
+        self._relayed: list[AsyncExecution] | None = None  # a list only during `start_relayed`
         # Lets only one command at a time take a step, so that clients are served between steps.
         self._turn = trio.Lock()
 
@@ -60,7 +62,10 @@ class Coroutines(Component):
             return self.resume(session)
         nursery = None if session.deny_blocking else self._nursery
         execution = AsyncExecution(session, invocation, begin, self.metadata, nursery is not None)
-        reply = self._step(execution)
+        if self._relayed == []:  # this is the command itself, and not one that it calls
+            execution.is_relayed = True
+            self._relayed.append(execution)
+        reply = self.step(execution)
         if nursery is not None and execution.job is not None:
             wait = self.engine.blocking.wait(session, invocation.argv, 0, NO_REPLY)
             wait.unblockable = False
@@ -71,9 +76,23 @@ class Coroutines(Component):
             nursery.start_soon(self._drive, execution, wait, scope)
         return reply
 
+    def start_relayed(self, call: Callable[[], Reply]) -> Reply | AsyncExecution:
+        """Start a command for a router's transaction. ``call`` makes the engine call the command.
+
+        Return the reply, or the execution if it waits for a relayed operation. The caller must then
+        pass the execution to :meth:`step` until its ``job`` is None, or close it.
+        """
+        started: list[AsyncExecution] = []
+        self._relayed = started
+        try:
+            reply = call()
+        finally:
+            self._relayed = None
+        return started[0] if started and started[0].job is not None else reply
+
     def resume(self, session: Session) -> Reply:
         """Run the next step of a session's suspended command."""
-        return self._step(self._suspended[session])
+        return self.step(self._suspended[session])
 
     def find(self, invocation: Invocation) -> AsyncExecution:
         """Return the AsyncExecution of an invocation.
@@ -84,7 +103,8 @@ class Coroutines(Component):
             raise RuntimeError("This method of Context needs a running `async def` command")
         return self.current
 
-    def _step(self, execution: AsyncExecution) -> Reply:
+    def step(self, execution: AsyncExecution) -> Reply:
+        """Run an execution's next step, as :meth:`AsyncExecution.step` does."""
         if not execution.invocation.command.spec.keys:
             self.engine.keyspace.hide_uncommitted()
         outer, self.current = self.current, execution
@@ -104,7 +124,7 @@ class Coroutines(Component):
     async def _drive(self, execution: AsyncExecution, wait: Wait, scope: trio.CancelScope) -> None:
         try:
             with scope:
-                while execution.job is not None:
+                while isinstance(execution.job, AwaitedOperation):
                     await execution.await_job(execution.job)
                     refusal = await self._await_admission(wait)
                     if scope.cancel_called:

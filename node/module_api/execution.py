@@ -2,7 +2,8 @@
 
 The coroutine does not run as a trio task. Each step runs inside the command's handler, and ends
 when the coroutine yields an :class:`AwaitedOperation`. A task awaits the operation on the
-coroutine's behalf (:mod:`.coroutines`).
+coroutine's behalf (:mod:`.coroutines`). In a transaction over all shards, the coroutine yields a
+:class:`RelayedOperation` instead, which the transaction's router carries out.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import trio
 
 from sentrio.node.engine.session import Session
 from sentrio.node.module_api.invocation import Invocation
-from sentrio.node.module_api.metadata import Entries, Metadata
+from sentrio.node.module_api.metadata import Changes, Entries, Metadata
 from sentrio.node.module_api.packages import refuse_missing_package
 from sentrio.node.module_api.replies import make_reply
 from sentrio.node.protocol.resp import NO_REPLY, Reply
@@ -44,12 +45,36 @@ def suspend(run: Callable[[], Awaitable[T]]) -> Generator[AwaitedOperation, T, T
     return (yield AwaitedOperation(run))
 
 
+class RelayedCall(NamedTuple):
+    """A call of a module's shard function on all shards. Its outcome is the list of results."""
+
+    module: str
+    function: str
+    request: bytes
+
+
+class RelayedUpdate(NamedTuple):
+    """A change of the modules' metadata on all shards. Its outcome is None."""
+
+    changes: Changes
+
+
+RelayedOperation = RelayedCall | RelayedUpdate
+
+
+@types.coroutine
+def relay(operation: RelayedOperation) -> Generator[RelayedOperation, Any, Any]:
+    """End the current step, and return the outcome that is passed to `AsyncExecution.conclude`."""
+    return (yield operation)
+
+
 class AsyncExecution:
     """The coroutine of one async command, and its state between steps.
 
     session           the client's session. `invocation` has a different session if the command acts
                       for a client of another node
     can_suspend       False in a transaction, a script or a forked child
+    is_relayed        a router runs the command in a transaction that has locked all shards
     can_offload       a shard function is running, and a forked child could repeat it
     is_on_shard       a shard function is running
     find_exclusions   set while the running shard function covers only some of the slots
@@ -67,11 +92,13 @@ class AsyncExecution:
         self.session = session
         self.invocation = invocation
         self.can_suspend = can_suspend
+        self.is_relayed = False
         self.can_offload = False
         self.is_on_shard = False
         self.find_exclusions: Callable[[], Exclusions] | None = None
         self.seen: Entries = metadata.revision.entries
-        self.job: AwaitedOperation | None = None  # None unless the command is suspended
+        # None unless the command is suspended.
+        self.job: AwaitedOperation | RelayedOperation | None = None
         self._engine = session.engine
         self._metadata = metadata
         self._begin = begin
@@ -116,7 +143,7 @@ class AsyncExecution:
         self.job = job
         return NO_REPLY
 
-    def _advance(self) -> AwaitedOperation:
+    def _advance(self) -> AwaitedOperation | RelayedOperation:
         outcome, self._outcome = self._outcome, None
         try:
             if isinstance(outcome, BaseException):
@@ -128,7 +155,7 @@ class AsyncExecution:
             self.seen = self._metadata.revision.entries
             self._coroutine = self._begin()
             job = self._coroutine.send(None)
-        if not isinstance(job, AwaitedOperation):
+        if not isinstance(job, AwaitedOperation | RelayedOperation):
             self.close()
             raise TypeError(FOREIGN_AWAIT)
         return job
@@ -139,6 +166,10 @@ class AsyncExecution:
             self._outcome = await job.run()
         except (Exception, StartOver) as error:
             self._outcome = error
+
+    def conclude(self, outcome: object) -> None:
+        """Store the result or exception of a relayed operation for the coroutine's next step."""
+        self._outcome = outcome
 
     async def checkpoint(self) -> None:
         """End the step if it has used up its time slice."""

@@ -24,6 +24,7 @@ LOG_NAME: Final = b"sentrio-modules"
 MAX_METADATA_BYTES: Final = 4 * 1024 * 1024
 MAX_LINEAGE: Final = 64
 RANDOM_BITS: Final = 32
+TIME_BITS: Final = 48
 MIN_DELTA_BYTES: Final = 4096  # a smaller revision is logged whole
 DELTA_MARK: Final = b"+"  # begins a delta in the log. An encoded revision begins with a zero byte
 
@@ -38,8 +39,8 @@ class Revision(NamedTuple):
     """An immutable snapshot of the metadata of all modules.
 
     ``lineage`` holds the revision's version, followed by the versions of its most recent ancestors.
-    A version is a hybrid logical clock in milliseconds, followed by random bits that make it
-    unique.
+    A version is an epoch, a hybrid logical clock in milliseconds, and random bits that make it
+    unique. The epoch advances only when a transaction over all shards creates the revision.
 
     >>> revision = Revision((7, 0), {"search": {b"books": b"..."}})
     >>> parse_revision(revision.encode()) == revision
@@ -98,6 +99,7 @@ class Metadata(KeyspaceObserver):
         self.revision = INITIAL
         self.on_change: list[Callable[[str], None]] = []  # called with the module's name
         self._engine = engine
+        self._max_version = 0  # of all revisions so far, even those that were flushed or undone
         engine.keyspace.logged_states[LOG_NAME] = self
         engine.keyspace.observe(self)
         engine.observers.flushes.append(self._erase_everywhere)
@@ -106,16 +108,24 @@ class Metadata(KeyspaceObserver):
         """Return the entries of one module."""
         return self.revision.entries.get(module, {})
 
-    def derive(self, base: Revision, changes: Changes) -> Revision:
-        """Return a new revision with ``changes`` applied. Raises ReplyError if it is too large."""
-        revision = Revision(self._extend_lineage(base), apply_changes(base.entries, changes))
+    def derive(self, base: Revision, changes: Changes, *, begins_epoch: bool = False) -> Revision:
+        """Return a new revision with ``changes`` applied. Raises ReplyError if it is too large.
+
+        A revision that ``begins_epoch`` is newer than all that other nodes derive from ``base`` or
+        from its ancestors, whatever their clocks say.
+        """
+        lineage = self._extend_lineage(base, begins_epoch)
+        revision = Revision(lineage, apply_changes(base.entries, changes))
         if len(revision.encode()) > MAX_METADATA_BYTES:
             raise ReplyError(refusals.METADATA_TOO_LARGE)
         return revision
 
-    def _extend_lineage(self, base: Revision) -> tuple[int, ...]:
+    def _extend_lineage(self, base: Revision, begins_epoch: bool = False) -> tuple[int, ...]:
         keyspace = self._engine.keyspace
-        time = max(keyspace.now, (base.version >> RANDOM_BITS) + 1)
+        epoch = base.version >> (TIME_BITS + RANDOM_BITS)
+        if begins_epoch:
+            epoch = (self._max_version >> (TIME_BITS + RANDOM_BITS)) + 1
+        time = max(epoch << TIME_BITS | keyspace.now, (base.version >> RANDOM_BITS) + 1)
         version = time << RANDOM_BITS | keyspace.random.getrandbits(RANDOM_BITS)
         return (version, *base.lineage)[:MAX_LINEAGE]
 
@@ -130,7 +140,7 @@ class Metadata(KeyspaceObserver):
         self._replace(revision)
 
     def adopt(self, revision: Revision) -> None:
-        """Adopt and log a revision while no command is running."""
+        """Adopt and log a revision that is not the effect of a running command."""
         keyspace = self._engine.keyspace
         keyspace.dirty += 1
         entry = encode_entry(LOG_NAME, encode_change(self.revision, revision))
@@ -146,6 +156,7 @@ class Metadata(KeyspaceObserver):
         undo_log = self._engine.keyspace.undo_log
         if undo_log is not None:
             undo_log.call_on_roll_back(partial(self._replace, self.revision))
+        self._max_version = max(self._max_version, revision.version)
         old, self.revision = self.revision.entries, revision
         for module in {**old, **revision.entries}:
             if old.get(module) != revision.entries.get(module):

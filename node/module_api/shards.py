@@ -7,7 +7,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from sentrio.node.module_api.coroutines import Coroutines
-from sentrio.node.module_api.execution import AsyncExecution, suspend
+from sentrio.node.module_api.execution import (
+    AsyncExecution,
+    RelayedCall,
+    RelayedUpdate,
+    relay,
+    suspend,
+)
 from sentrio.node.module_api.invocation import Invocation
 from sentrio.node.module_api.metadata import Changes
 from sentrio.node.module_api.shard_call import call_here
@@ -42,6 +48,9 @@ async def gather(ctx: Context, function: ShardFunction, request: bytes) -> list[
     """Implement :meth:`Context.gather`. Raises ReplyError, RuntimeError and TypeError."""
     coroutines = ctx.server._coroutines
     execution = _find_coordinator(coroutines, ctx._invocation, function.is_write)
+    if execution.is_relayed and not function.is_write:
+        results: list[bytes] = await relay(RelayedCall(ctx.server.name, function.name, request))
+        return results
     shards = coroutines.shards
     if shards is None or shards.is_alone:
         result = await call_here(execution, partial(function.function, ctx, request))
@@ -64,7 +73,10 @@ async def update_metadata(coroutines: Coroutines, invocation: Invocation, change
     """
     execution = _find_coordinator(coroutines, invocation, True)
     shards, metadata = coroutines.shards, coroutines.metadata
-    if shards is None or shards.is_alone:
+    if execution.is_relayed:
+        if any(changes.values()):
+            await relay(RelayedUpdate(changes))
+    elif shards is None or shards.is_alone:
         if any(changes.values()):
             metadata.store(invocation.session, metadata.derive(metadata.revision, changes))
     else:
@@ -83,5 +95,10 @@ def _find_coordinator(
 
 
 def _check_can_wait(execution: AsyncExecution) -> None:
-    if not execution.can_suspend:
-        raise ReplyError(refusals.NEEDS_ALL_SHARDS % execution.invocation.command.name)
+    if execution.can_suspend:
+        return
+    tentative = execution.session.engine.tentative
+    if tentative.is_open:
+        tentative.has_failed = True  # the router then runs the script itself
+    text = refusals.WRITES_ALL_SHARDS if execution.is_relayed else refusals.NEEDS_ALL_SHARDS
+    raise ReplyError(text % execution.invocation.command.name)

@@ -87,7 +87,11 @@ METADATA_TOO_LARGE: Final = (
 )
 NEEDS_ALL_SHARDS: Final = (
     b"REFUSED '%b' needs all shards of the cluster, so it cannot be part of a transaction or a "
-    b"script. Send it by itself."
+    b"script on one node. Send it by itself, or use a router."
+)
+WRITES_ALL_SHARDS: Final = (
+    b"REFUSED '%b' would change keys on all shards, so it cannot be part of a transaction. Send it "
+    b"by itself."
 )
 MISSING_PACKAGE: Final = b"REFUSED The server lacks the Python package '%b'. Install it: %b"
 SHARD_LACKS_MODULE: Final = (

@@ -69,6 +69,11 @@ class SlotLocks:
         """Return whether any transaction holds a lock, or ``is_closed`` locks all slots."""
         return self.is_closed or len(self._holders) > 0
 
+    def is_shard_exclusive(self) -> bool:
+        """Return whether a transaction holds an exclusive lock on the whole shard."""
+        holders = self._holders.get(WHOLE_SHARD)
+        return holders is not None and any(holders.values())
+
     def is_any_held(self, slots: int) -> bool:
         """Return whether a transaction holds a lock on any of these slots, as bits."""
         return self.is_closed or any(

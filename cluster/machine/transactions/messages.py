@@ -93,6 +93,20 @@ DEFER: Final = b"DEFER"  # a command that is executed at the commit
 # are busy (`node/engine/proxies.py`).
 OFFLOAD: Final = b"OFFLOAD"
 QUICK: Final = b"QUICK"  # like OFFLOAD, but a slow step gets the busy error instead of a child
+# The steps of a module's command that needs all shards (`cluster/mode/modules/relaying.py`). Long
+# data are divided into several words.
+#
+# Starts the command, whose request is the words. The reply is an array of two elements: REPLIED and
+# the command's reply, or MODULE_CALL or MODULE_STORE and the data of a step for every shard.
+MODULE_START: Final = b"MODULE_START"
+# Continues the command. The words are the packed replies of all shards to that step. The reply is
+# like that of MODULE_START.
+MODULE_RESUME: Final = b"MODULE_RESUME"
+# Runs a shard function. The reply is a string for MODULE_RESUME, or else the number of a slot that
+# is open for a key-by-key move.
+MODULE_CALL: Final = b"MODULE_CALL"
+MODULE_STORE: Final = b"MODULE_STORE"  # replaces the modules' metadata; the reply is a string
+REPLIED: Final = b"REPLIED"
 STEP_TICKET: Final = b"-DEFERRED "
 STEP_CROWDED: Final = retries.TRY_AGAIN
 

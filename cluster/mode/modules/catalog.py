@@ -1,8 +1,8 @@
 """The revision of the modules' metadata that the catalog stores, and that each master follows.
 
-A master also creates revisions by itself: when it is flushed, or when it owns all slots. It
-proposes such a revision to the catalog once it is committed. The same applies to a revision from
-before the cluster had a catalog.
+A master also creates revisions by itself: when it is flushed, when it owns all slots, and in a
+transaction over all shards. It proposes such a revision to the catalog once it is committed. The
+same applies to a revision from before the cluster had a catalog.
 """
 
 from __future__ import annotations
@@ -64,6 +64,8 @@ class CatalogedMetadata:
         return self._parsed
 
     def _follow(self) -> bool:
+        if self._cluster.transactions.participant.locks.is_shard_exclusive():
+            return True  # the transaction may be changing the metadata
         own, decided = self._metadata.revision, self.revision
         myself = self._cluster.state.myself
         if own.version == decided.version or not myself.is_master:

@@ -20,8 +20,10 @@ from sentrio.cluster.mode.modules.messages import (
     ShardRequest,
     parse_request,
 )
+from sentrio.cluster.mode.modules.relaying import Relaying
 from sentrio.cluster.mode.modules.retries import Retries, ShardUnavailable
 from sentrio.cluster.mode.tasks import TaskComponent
+from sentrio.cluster.mode.transactions.guard import IS_LOCKED
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import WRITE
 from sentrio.node.engine.component import MAX_IDLE_SECONDS
@@ -57,6 +59,7 @@ class ClusterShards(TaskComponent):
         self._links = Links(server, cluster)
         self._catalog = CatalogedMetadata(cluster, modules.metadata)
         self._agreement = Agreement(cluster.state, self._links, modules.metadata, self._catalog)
+        self._relaying = Relaying(cluster, modules, self._catalog)
         # For each other master, what `_describe` returned when its metadata was last reconciled.
         self._compared: dict[ClusterNode, object] = {}
         self._comparing: set[ClusterNode] = set()
@@ -112,6 +115,9 @@ class ClusterShards(TaskComponent):
             self._consider(link, data, is_proposal=word == PROPOSE)
         elif word != METADATA:
             raise ReplyError(SYNTAX_ERROR)
+        elif self._cluster.transactions.participant.locks.is_shard_exclusive():
+            # The transaction may replace this revision, so the caller must not rely on it.
+            raise ReplyError(IS_LOCKED.text)
         return self._metadata.revision.encode()
 
     def _consider(self, link: Session, data: bytes, *, is_proposal: bool) -> None:
@@ -133,6 +139,7 @@ class ClusterShards(TaskComponent):
 
     def tick(self, now_ns: int) -> None:
         self._links.tick(now_ns)
+        self._relaying.close_abandoned()
         myself = self._state.myself
         if not (self._metadata.revision.version and myself.slot_count) or self._catalog.is_in_use:
             self._compared.clear()

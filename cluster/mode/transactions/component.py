@@ -78,9 +78,11 @@ class ShardTransactions(TaskComponent):
         self._cluster = cluster
         self._migration = migration
         self._node = node
-        self._workspace = Workspace(engine, DATA_GROUPS, self._check_script)
+        self.workspace = Workspace(engine, DATA_GROUPS, self._check_script)
         self._expirations = Expirations(engine.keyspace)
-        self._guard = LockGuard(engine, cluster.redirector, self.participant)
+        self._guard = LockGuard(
+            engine, cluster.redirector, self.participant, self.workspace.in_place
+        )
         self._is_guarding = False
         self._is_loaded = False
         self._needs_sync = False  # whether the append-only file must be synced before replying
@@ -95,7 +97,7 @@ class ShardTransactions(TaskComponent):
         self._last_warning = ""
         engine.keyspace.logged_states[LOG_NAME] = self
         node.loading.expired_key_checks.append(self._needs_expired_keys)
-        engine.keyspace.hide_uncommitted = self._workspace.in_place.undo_all
+        engine.keyspace.hide_uncommitted = self.workspace.in_place.undo_all
         cluster.redirector.has_locks = self.participant.locks.has_holders
         migration.slot_users.append(self.participant.is_using)
         node.replication.role.on_change.append(self._follow_role)
@@ -105,8 +107,8 @@ class ShardTransactions(TaskComponent):
 
     def _configure(self) -> None:
         config = self.engine.config
-        self._workspace.transfers.chunk_bytes = config.integer("cluster-transaction-chunk-size")
-        self._workspace.max_script_bytes = self._node.scripts.runner.growth_limit
+        self.workspace.transfers.chunk_bytes = config.integer("cluster-transaction-chunk-size")
+        self.workspace.max_script_bytes = self._node.scripts.runner.growth_limit
 
     def note_new_slots(self, slots: int) -> None:
         """Take note that the slots in a bit mask have changed their owner."""
@@ -141,7 +143,7 @@ class ShardTransactions(TaskComponent):
         """
         if not self._is_guarding:
             self._start_guarding()
-        self._workspace.use_link(link)
+        self.workspace.use_link(link)
         replies: list[bytes] = []
         self._may_be_committing = True
         try:
@@ -208,7 +210,7 @@ class ShardTransactions(TaskComponent):
     def _is_pinned(self, key: bytes) -> bool:
         if self._may_be_committing and key.startswith(STAGED_PREFIX):
             return True
-        writer = self._workspace.in_place.writer
+        writer = self.workspace.in_place.writer
         return bool(self.participant.locks.find_holder(key_slot(key), True, writer))
 
     def _pass_locks_on(self) -> None:
@@ -230,7 +232,7 @@ class ShardTransactions(TaskComponent):
     def tick(self, now_ns: int) -> None:
         participant = self.participant
         if participant.is_active and self.may_log():
-            self._workspace.transfers.delete_leftovers()
+            self.workspace.transfers.delete_leftovers()
         if not self._is_guarding:
             return
         now = now_ns // 1_000_000
@@ -294,7 +296,7 @@ class ShardTransactions(TaskComponent):
             if int(steps.pop(0)[1][0]) != self._cluster.state.myself.slot_count:
                 return False
         try:
-            self._workspace.execute(part, steps, replies)
+            self.workspace.execute(part, steps, replies)
         except TransferFailed:
             return False
         return True
@@ -302,11 +304,11 @@ class ShardTransactions(TaskComponent):
     def commit(
         self, part: TransactionPart, make_entry: Callable[[list[bytes]], bytes]
     ) -> list[bytes]:
-        return self._workspace.commit(part, make_entry)
+        return self.workspace.commit(part, make_entry)
 
     def discard(self, part: TransactionPart) -> None:
-        self._workspace.in_place.undo(part.txid)
-        self._workspace.transfers.discard(part)
+        self.workspace.in_place.undo(part.txid)
+        self.workspace.transfers.discard(part)
         self._guard.is_due = True
 
     def append(self, entry: bytes) -> None:
@@ -349,7 +351,7 @@ class ShardTransactions(TaskComponent):
             self._warn(f"Node {node.name} has not said how its transactions ended: {states}")
             return
         self.engine.refresh()
-        self._workspace.use_link(None)
+        self.workspace.use_link(None)
         self._may_be_committing = True
         try:
             for (slot, txid), state in zip(questions, states, strict=False):
@@ -412,8 +414,8 @@ class ShardTransactions(TaskComponent):
         participant = self.participant
         parts = participant.parts.values()
         outcomes = participant.outcomes.values()
-        size = participant.retained + self._workspace.in_place.measure()
-        size += self._workspace.transfers.measure()
+        size = participant.retained + self.workspace.in_place.measure()
+        size += self.workspace.transfers.measure()
         return [
             ("cluster_transactions_open", sum(part.decider < 0 for part in parts)),
             ("cluster_transactions_prepared", len(participant.prepared)),

@@ -10,6 +10,7 @@ from sentrio.cluster.machine.transactions.messages import ENDING_INDEX, FIRST_ST
 from sentrio.cluster.machine.transactions.participant import Participant
 from sentrio.cluster.mode.migration.grant_guard import list_requests
 from sentrio.cluster.mode.routing import SHARD_CHANNEL_COMMANDS, Redirector
+from sentrio.cluster.mode.transactions.in_place import InPlaceWrites
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import NO_MANDATORY_KEYS, READONLY, WRITE, Command
 from sentrio.node.engine.engine import Engine
@@ -66,13 +67,20 @@ class LockGuard:
     it.
     """
 
-    def __init__(self, engine: Engine, redirector: Redirector, participant: Participant) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        redirector: Redirector,
+        participant: Participant,
+        in_place: InPlaceWrites,
+    ) -> None:
         self.waiting: dict[Session, _Reservation] = {}
         self.is_due = False
         self._engine = engine
         self._redirector = redirector
         self._participant = participant
         self._locks = participant.locks
+        self._in_place = in_place
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Postpone or refuse a request that conflicts with a lock."""
@@ -104,7 +112,8 @@ class LockGuard:
         is_exclusive = not command.flags & READONLY
         slots = self._redirector.list_slots(command, argv)
         for slot in slots:
-            if self._locks.find_holder(slot, is_exclusive):
+            # A module's function may use the keys that its own transaction has locked.
+            if self._locks.find_holder(slot, is_exclusive, self._in_place.writer):
                 return slot
         if slots:
             return -1

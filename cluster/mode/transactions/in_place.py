@@ -13,6 +13,7 @@ the whole shard, as a snapshot does. The part's next step then applies its chang
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from sentrio.cluster.machine.transactions.participant import TransactionPart
@@ -32,6 +33,7 @@ DEFERRED: Final = b"command"  # a client's command that runs at the commit, and 
 EFFECT: Final = b"effect"  # a single-slot command that a write would have logged
 EVENT: Final = b"event"  # a key and an event that a command has emitted
 PUBLICATION: Final = b"message"  # a PUBLISH or SPUBLISH whose reply has already been given
+METADATA: Final = b"metadata"  # the chunks of a revision of the modules' metadata
 
 WORD_BYTES: Final = 48  # the memory overhead of each argument
 
@@ -62,11 +64,12 @@ class InPlaceWrites:
     """The uncommitted changes of transactions in one node's keyspace.
 
     ``writer`` is the ID of the transaction that is executing a write, or b"". That transaction's
-    keys may expire during the write.
+    keys may expire during the write. The callbacks in ``on_metadata`` apply a METADATA change.
     """
 
     def __init__(self, engine: Engine) -> None:
         self.writer = b""
+        self.on_metadata: list[Callable[[bytes], None]] = []
         self._engine = engine
         self._applied: dict[bytes, _Applied] = {}  # by transaction ID
         self._replaying = make_session(engine)
@@ -88,6 +91,29 @@ class InPlaceWrites:
         finally:
             self.writer = b""
             effects = self._end(applied)
+        self._add_changes(part, applied, effects)
+        return reply
+
+    def run(self, part: TransactionPart, function: Callable[[], Reply]) -> Reply:
+        """Call a function that may read and write any locked key, as :meth:`write` does.
+
+        The function must not raise an exception.
+        """
+        self.catch_up(part)
+        applied = self._begin(part)
+        self.writer = part.txid
+        try:
+            reply = function()
+        finally:
+            self.writer = b""
+            effects = self._end(applied)
+        self._add_changes(part, applied, effects)
+        return reply
+
+    def _add_changes(
+        self, part: TransactionPart, applied: _Applied, effects: list[tuple[int, list[bytes]]]
+    ) -> None:
+        engine = self._engine
         for db, effect in effects:
             if db != MESSAGE:
                 add_change(part, EFFECT, db & ~(REPLICAS_ONLY | FILE_ONLY), 2, effect)
@@ -98,7 +124,6 @@ class InPlaceWrites:
                 add_change(part, PUBLICATION, 0, 2, message)
             engine.tentative.messages = []
         applied.count = len(part.changes)
-        return reply
 
     def try_write(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Execute a write, undo it at once, and return its reply.
@@ -132,11 +157,18 @@ class InPlaceWrites:
                 name = change[3].lower()
                 if change[0] == EFFECT:
                     self.replay(db, change[3:])
+                elif change[0] == METADATA:
+                    self.store_metadata(change)
                 elif change[0] == DEFERRED and name in (b"flushdb", b"flushall"):
                     keyspace.flush([db] if name == b"flushdb" else keyspace.databases)
         finally:
             self._end(applied)
         applied.count = len(part.changes)
+
+    def store_metadata(self, change: list[bytes]) -> None:
+        """Apply and log a METADATA change."""
+        for store in self.on_metadata:
+            store(b"".join(change[3:]))
 
     def replay(self, db: Database, argv: list[bytes]) -> bool:
         """Execute a logged command as a replica would, without events. Return True on success."""

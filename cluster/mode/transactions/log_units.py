@@ -13,6 +13,7 @@ from sentrio.cluster.machine.transactions.dependencies import COMMIT_RECORD, SEE
 from sentrio.cluster.machine.transactions.participant import TransactionPart
 from sentrio.cluster.machine.transactions.rollback import CannotRollBack, Commit, LogUnit
 from sentrio.cluster.mode.completion_log import COMPLETIONS
+from sentrio.cluster.mode.transactions.in_place import METADATA
 from sentrio.cluster.mode.transactions.workspace import LOG_NAME
 from sentrio.node.engine.command import MODULE, WRITE, Command
 from sentrio.node.engine.engine import Engine
@@ -31,10 +32,16 @@ UNCOUNTED_COMMANDS: Final = (b"select", b"publish", b"spublish")
 
 
 def changes_all_keys(part: TransactionPart) -> bool:
-    """Return whether a shard's part of a transaction contains a FLUSHALL, FLUSHDB or SWAPDB."""
+    """Return whether a shard's part of a transaction changes more than the keys that it names.
+
+    That is true of FLUSHALL, FLUSHDB, SWAPDB and a change of the modules' metadata.
+    """
     # A change is three header words followed by a command, and the GLOBAL_COMMANDS have at most
     # three words. Checking the length first skips longer changes cheaply.
-    return any(len(each) <= 6 and each[3].lower() in GLOBAL_COMMANDS for each in part.changes)
+    return any(
+        each[0] == METADATA or (len(each) <= 6 and each[3].lower() in GLOBAL_COMMANDS)
+        for each in part.changes
+    )
 
 
 def read_entry(unit: LogUnit, entry: bytes) -> None:

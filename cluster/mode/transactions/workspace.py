@@ -25,6 +25,7 @@ from sentrio.cluster.machine.transactions.messages import (
     EXPORT,
     FETCH,
     GIVE,
+    MODULE_START,
     OFFLOAD,
     OOM_CONTEXT,
     PERMIT,
@@ -45,6 +46,7 @@ from sentrio.cluster.mode.transactions.in_place import (
     DEFERRED,
     EFFECT,
     EVENT,
+    METADATA,
     InPlaceWrites,
     add_change,
 )
@@ -66,6 +68,8 @@ from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError, encode, enc
 from sentrio.node.scripting.runner import OOM
 from sentrio.node.services.clients.connection import WRONG_PASSWORD
 
+StepHandler = Callable[[TransactionPart, Session, list[bytes]], Reply]
+
 LOG_NAME: Final = b"sentrio-transactions"
 
 # The limit for all replies to one request. The connection's own limit applies to each operation
@@ -80,6 +84,7 @@ class Workspace:
     """Executes the steps of all transactions on one node.
 
     ``check_script`` returns a script's source and Lua's memory limit, as the reply to a CHECK step.
+    Other components add their kinds of steps to ``handlers``.
     """
 
     def __init__(
@@ -88,6 +93,7 @@ class Workspace:
         data_groups: Sequence[Group],
         check_script: Callable[[Command, list[bytes]], Reply],
     ) -> None:
+        self.handlers: dict[bytes, StepHandler] = {}
         self.in_place = InPlaceWrites(engine)
         self.transfers = Transfers(engine, self.in_place)
         self.gathered = GatheredCommands(engine, data_groups, self.transfers)
@@ -165,6 +171,10 @@ class Workspace:
             return self._adopt(part, argv)
         if kind in (SEND, RECEIVE, STAGE):
             return self._transfer(part, kind, argv)
+        if kind in self.handlers:
+            if kind == MODULE_START:
+                self._admit(part, argv)
+            return self.handlers[kind](part, session, argv)
         self.in_place.catch_up(part)
         if kind == FETCH:
             return self.gathered.fetch(session, argv[0], int(argv[1]) if len(argv) > 1 else 0)
@@ -419,6 +429,9 @@ class Workspace:
         kind = change[0]
         if kind == EFFECT:
             self.in_place.replay(db, argv)
+            return
+        if kind == METADATA:
+            self.in_place.store_metadata(change)
             return
         if kind == EVENT:
             keyspace.emit(db, argv[0], keyspace.notify_flags, argv[1])

@@ -14,7 +14,7 @@ from sentrio.cluster.machine.transactions.steps import (
     Plan,
     reply_with,
 )
-from sentrio.cluster.router.planning import gathering, keys
+from sentrio.cluster.router.planning import gathering, keys, modules
 from sentrio.cluster.router.planning.broadcasts import Broadcasts
 from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
 from sentrio.cluster.router.planning.elements import ELEMENT_PLANS, POPS
@@ -132,6 +132,9 @@ class Planner:
             return _defer(execution, command, argv, key_slot(argv[command.only_key]))
         if command.flags & commands.MODULE and command.flags & commands.TOUCHES_ARBITRARY_KEYS:
             return (yield from gathering.plan_undeclared(execution, command, argv))
+        if modules.may_use_all_shards(command) and not self._dispatcher.has_one_shard:
+            slots = [slot for slot, _ in self._dispatcher.masters()]
+            return (yield from modules.plan_relayed(execution, command, argv, slots))
         if command.name == b"scan" or command.name in FLUSHES or command.name in LISTINGS:
             # A transaction's operations (steps) are addressed by slot, so they cannot reach a
             # master that is still importing its first slot.

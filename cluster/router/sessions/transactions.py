@@ -29,6 +29,7 @@ from sentrio.cluster.router.encoded import NULLS, read_items, write_items
 from sentrio.cluster.router.execution.collector import ReplyCollector
 from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
 from sentrio.cluster.router.planning.merging import take_first
+from sentrio.cluster.router.planning.modules import may_use_all_shards
 from sentrio.cluster.router.planning.planner import is_script, is_setting, lock_keys
 from sentrio.cluster.router.planning.script_runner import make_digest
 from sentrio.cluster.router.planning.scripts import EVALS
@@ -223,6 +224,8 @@ class TransactionRouter:
         return slots[0] if slots else NO_SLOT
 
     def _needs_all_masters(self, command: Command) -> bool:
+        if may_use_all_shards(command):
+            return not self._dispatcher.has_one_shard
         return command.name == b"scan" or self.broadcasting.broadcasts.is_broadcast(command)
 
     def _is_refused(self, command: Command) -> bool:
