@@ -93,8 +93,13 @@ def test_every_node_and_the_router_cover_all_shards(cluster: Cluster) -> None:
         assert server.call(*count) == [1, ["count", str(len(KEYS))]]
     with pytest.raises(ErrorReply, match="Index already exists"):
         cluster.masters[1].call(*CREATE)
+    script = ("EVAL", "return redis.call(unpack(ARGV))", 0, *SEARCH)
+    assert cluster.router.call(*script) == ALL
     with pytest.raises(ErrorReply, match="needs all shards"):
-        cluster.router.call("EVAL", "return redis.call(unpack(ARGV))", 0, *SEARCH)
+        cluster.masters[1].call(*script)
+    ties = ("FT.SEARCH", *QUERY, "NOCONTENT", "LIMIT")
+    pages = [cluster.router.call(*ties, offset, 7)[1:] for offset in range(0, len(KEYS), 7)]
+    assert [key for page in pages for key in page] == cluster.router.call(*ties, 0, 99)[1:]
     cluster.router.call("FT.DROPINDEX", "books", "DD")
     assert cluster.router.call("DBSIZE") == 0
     wait_for_indexes(cluster)
@@ -185,3 +190,16 @@ def test_ft_create_error_names_the_redis_shard() -> None:
         with pytest.raises(ErrorReply, match=f"{theirs.port} is no Sentrio node"):
             ours.call(*CREATE)
         assert ours.call("FT._LIST") == []
+
+
+def test_the_router_opens_no_cursor_on_a_demoted_master() -> None:
+    with Cluster(shards=2, sentinels=0) as cluster:
+        fill(cluster.router)
+        old = cluster.masters[0]
+        (new,) = (node for node in cluster.nodes if node.call("ROLE")[2] == old.port)
+        wait_for_indexes(cluster, "books")
+        wait_until(lambda: new.call("ROLE")[3] == "connected", "the replica's link")
+        new.call("CLUSTER", "FAILOVER")
+        wait_until(lambda: old.call("ROLE")[0] != "master", "the failover")
+        _, cursor = cluster.router.call("FT.AGGREGATE", *QUERY, "WITHCURSOR", "COUNT", 1)
+        assert new.call("FT.CURSOR", "DEL", "books", cursor) == "OK"

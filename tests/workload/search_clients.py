@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import cached_property
 from typing import Final
 
+import trio
+
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.errors import ErrorReply
 from tests.workload.clients import REFUSALS, Client, Link
@@ -13,6 +15,7 @@ from tests.workload.platform import Broken
 
 KINDS: Final = (b"HASH", b"JSON")  # each is also the name of its index, and a part of its keys
 MAX_PRICE: Final = 9
+PAGES_PER_CURSOR: Final = 4
 DICTIONARY: Final = b"words"
 FIRST_WORDS: Final = 200  # enough for changes of the metadata to be logged as deltas
 ALL_NAMES: Final[tuple[Word, ...]] = ("NOCONTENT", "LIMIT", 0, 10_000, "TIMEOUT", 0)
@@ -80,7 +83,9 @@ class SearchClient(Client):
 
     async def act(self) -> None:
         actions = (self._write_document, self._query, self._change_indexes, self._change_words)
-        (action,) = self._draw.choices(actions, (10, 8, 1, 1))
+        (action,) = self._draw.choices(
+            (*actions, self._read_cursor, self._transact), (10, 8, 1, 1, 1, 2)
+        )
         await self._attempt(action, self._draw.choice(TAGS))
 
     async def _write_document(self, link: Link, tag: bytes) -> None:
@@ -113,6 +118,47 @@ class SearchClient(Client):
             return
         self.queries += 1
         hits = read_hits(reply) if request[0] == "FT.SEARCH" else read_rows(reply)
+        self._compare(link, hits, kind, min_price)
+
+    async def _read_cursor(self, link: Link, tag: bytes) -> None:
+        """Read a cursor so slowly that faults happen between its pages."""
+        kind = self._draw.choice(KINDS)
+        (reply,) = await self._exchange(link, tag, [["FT.SEARCH", kind, "*", "LIMIT", 0, 0]])
+        if isinstance(reply, ErrorReply):
+            return
+        request = [*make_aggregations(kind, 0)[1][:-1], reply[0] // PAGES_PER_CURSOR + 1]
+        rows: list[Reply] = []
+        while True:
+            (reply,) = await self._exchange(link, tag, [request])
+            if isinstance(reply, ErrorReply):
+                return
+            (_, *page), cursor = reply
+            rows += page
+            if not cursor:
+                break
+            request = ["FT.CURSOR", "READ", kind, cursor]
+            await trio.sleep(self._draw.random() * self._timeout / PAGES_PER_CURSOR)
+        self._compare(link, read_rows([len(rows), *rows]), kind, 0)
+
+    async def _transact(self, link: Link, tag: bytes) -> None:
+        """Let a query find a document that exists only within the query's transaction."""
+        if self._router is None:
+            return
+        self._serial += 1
+        key = b"%bHASH:%b:%d" % (tag, self.name.encode(), self._serial)
+        self._prices[key] = -1
+        words: list[Word] = ["FT.DICTADD", DICTIONARY, f"word{self._serial % (2 * FIRST_WORDS)}"]
+        requests: list[list[Word]] = [["MULTI"], *[words] * (self._serial % 2)]
+        requests += [["HSET", key, "price", 0], make_query(b"HASH", 0), ["DEL", key], ["EXEC"]]
+        *_, reply = await self._exchange(link, tag, requests)
+        if not isinstance(reply, ErrorReply) and not isinstance(reply[-2], ErrorReply):
+            hits = read_hits(reply[-2])
+            if key not in hits:
+                raise Broken(f"a query misses {key!r}, which its transaction has written")
+            self._compare(link, hits - {key}, b"HASH", 0)
+
+    def _compare(self, link: Link, hits: set[bytes], kind: bytes, min_price: int) -> None:
+        """Note each difference between the keys that a query has found and this client's writes."""
         for key, price in self._prices.items():
             if (key in hits) != (kind in key and price >= min_price):
                 fault = f"{'finds' if key in hits else 'misses'} {key!r}, which costs {price}"

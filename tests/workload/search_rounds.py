@@ -1,6 +1,7 @@
 """A run of the workload with search indexes.
 
-- No query ever counts a document twice.
+- No query or cursor ever counts a document twice.
+- A query in a router's transaction sees the transaction's earlier writes.
 - In a cluster with synchronous replication, each query agrees with all acknowledged writes.
 - After a round, all nodes have the same indexes, and a query to any node or router finds what a
   scan of the masters does. One index has all hashes, whatever the other clients do to them.
