@@ -15,7 +15,7 @@ from typing import Final
 
 from sentrio.node.client.codec import Word
 from tests.workload.clients import Client
-from tests.workload.deployment import Cluster, NotYet
+from tests.workload.deployment import Cluster, NotYet, extend_config
 from tests.workload.faults import Round
 from tests.workload.platform import Broken, Process
 from tests.workload.rounds import CLIENTS, Workload
@@ -76,6 +76,9 @@ class SearchWorkload(Workload):
 
     async def _check(self) -> None:
         if not self.counts["rounds"]:
+            if isinstance(cluster := self._deployment, Cluster):
+                # Otherwise a restart would lose the log that `_let_voter_write` turns on.
+                extend_config(cluster.voter, ["appendonly yes"])
             await self._deployment.insist(self._create_indexes)
         await super()._check()
 
