@@ -1,6 +1,7 @@
 """A run of the workload with search indexes.
 
-- No query ever counts a document twice.
+- No query or cursor ever counts a document twice.
+- A query in a router's transaction sees the transaction's earlier writes.
 - In a cluster with synchronous replication, each query agrees with all acknowledged writes.
 - After a round, all nodes have the same indexes, and a query to any node or router finds what a
   scan of the masters does. One index has all hashes, whatever the other clients do to them.
@@ -14,7 +15,7 @@ from typing import Final
 
 from sentrio.node.client.codec import Word
 from tests.workload.clients import Client
-from tests.workload.deployment import Cluster, NotYet
+from tests.workload.deployment import Cluster, NotYet, extend_config
 from tests.workload.faults import Round
 from tests.workload.platform import Broken, Process
 from tests.workload.rounds import CLIENTS, Workload
@@ -75,6 +76,9 @@ class SearchWorkload(Workload):
 
     async def _check(self) -> None:
         if not self.counts["rounds"]:
+            if isinstance(cluster := self._deployment, Cluster):
+                # Otherwise a restart would lose the log that `_let_voter_write` turns on.
+                extend_config(cluster.voter, ["appendonly yes"])
             await self._deployment.insist(self._create_indexes)
         await super()._check()
 
