@@ -60,9 +60,14 @@ def test_the_cache_is_bounded(client: LocalClient, monkeypatch: pytest.MonkeyPat
 
 
 def test_a_small_access_to_a_hot_document_does_not_copy_it(client: LocalClient) -> None:
-    make_hot(client, "k")
     requests = ["SET k $.rows[5].id 1", "ARRPOP k rows", "ARRAPPEND k rows 1", "DEL k rows[9]"]
     requests += ['MERGE k $ {"x":1}', "MSET k n 1 k x 2", "GET k n x", "ARRLEN k $.rows"]
+    # The first use of a command imports its code, which takes more memory than a copy would.
+    make_hot(client, "k")
+    for request in requests:
+        client(*f"JSON.{request}".split())
+    client("DEL", "k")
+    make_hot(client, "k")
     tracemalloc.start()
     try:
         replies = [client(*f"JSON.{request}".split()) for request in requests]
