@@ -397,10 +397,10 @@ class Selector:
         """Return whether this access to all keys is allowed."""
         return self.all_keys or (b"*" in self.keys and self.keys[b"*"] & access == access)
 
-    def allows_prefix(self, prefix: bytes) -> bool:
-        """Return whether one pattern allows reading all keys that begin with ``prefix``."""
-        for pattern, access in self.keys.items():
-            if access & READ and glob.parse(pattern)[-1:] == [glob.STAR]:
+    def allows_prefix(self, prefix: bytes, access: int) -> bool:
+        """Return whether one pattern allows READ or WRITE of all keys that begin with a prefix."""
+        for pattern, allowed in self.keys.items():
+            if allowed & access and glob.parse(pattern)[-1:] == [glob.STAR]:
                 if pattern == b"*" or glob.compile(pattern)(prefix):
                     return True
         return self.all_keys

@@ -319,10 +319,10 @@ class User:
             for each in self._find_selectors(database)
         )
 
-    def allows_prefix(self, command: bytes, prefix: bytes, database: int) -> bool:
-        """Return whether the command with this full name may read all keys with a prefix."""
+    def allows_prefix(self, command: bytes, prefix: bytes, database: int, access: int) -> bool:
+        """Return whether a command, by its full name, may READ or WRITE all keys with a prefix."""
         return self.unlimited or any(
-            each.allows(command) and each.allows_prefix(prefix)
+            each.allows(command) and each.allows_prefix(prefix, access)
             for each in self._find_selectors(database)
         )
 

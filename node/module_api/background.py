@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.node.engine.command import WRITE, Command
+from sentrio.node.engine.command import BLOCKING, WRITE, Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_PAUSE, STAGE_SHUTDOWN
 from sentrio.node.engine.session import MODULE_ADDRESS, Session
@@ -66,6 +67,7 @@ class Background(Component):
         self.warmup = server.warmup
         self._server = server
         self._has_work = trio.Event()
+        self._suspended: set[Command] = set()  # the async timers that have not returned yet
 
     @property
     def is_loading(self) -> bool:
@@ -87,7 +89,8 @@ class Background(Component):
             if due_ns <= now_ns and command in self.timers:
                 missed = (now_ns - due_ns) // interval_ns
                 self.timers[command] = interval_ns, due_ns + (missed + 1) * interval_ns
-                self._fire(command)
+                if command not in self._suspended:
+                    self._fire(command)
 
     def idle_time(self) -> float:
         """Return the seconds until the next timer is due, at most MAX_IDLE_SECONDS."""
@@ -106,14 +109,29 @@ class Background(Component):
         argv = [command.name]
         session.wake = lambda: None  # client pauses apply only to sessions that can be woken
         refusal = engine.guards.ask(STAGE_SHUTDOWN, STAGE_PAUSE, session, command, argv)
-        session.wake = None
+        if not command.flags & BLOCKING:
+            session.wake = None
         if session.blocked is not None:
             engine.blocking.cancel(session.blocked)
         if refusal is None and (engine.keyspace.expiring or not command.flags & WRITE):
             reply = engine.call(session, command, argv)
-            if type(reply) is Error:
-                text = reply.text.decode(errors="replace")
-                engine.log.warning(f"The timer {command.spec.name} has failed: {text}")
+            if session.blocked is not None:
+                self._suspended.add(command)
+                session.wake = partial(self._finish, command, session)
+            elif type(reply) is Error:
+                self._report_failure(command, reply.text)
+
+    def _finish(self, command: Command, session: Session) -> None:
+        """Note that an async timer has returned. Its reply is in the session's output."""
+        session.wake = None  # breaks the reference cycle through this callback
+        self._suspended.discard(command)
+        reply = b"".join(session.out)
+        if reply.startswith(b"-"):
+            self._report_failure(command, reply[1:].rstrip())
+
+    def _report_failure(self, command: Command, error: bytes) -> None:
+        text = error.decode(errors="replace")
+        self.engine.log.warning(f"The timer {command.spec.name} has failed: {text}")
 
     async def run(self) -> None:
         """Run slices of the background tasks forever, except during loading and scripts."""

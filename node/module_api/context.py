@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from mypy_extensions import mypyc_attr
 
+from sentrio.node.acl import selector
 from sentrio.node.engine.arguments import NO_SUCH_KEY
 from sentrio.node.engine.command import WRITE
 from sentrio.node.engine.offloading import offload
@@ -213,7 +214,14 @@ class Context:
                 raise ReplyError("NOPERM This command needs access to all carts")
         """
         invocation = self._invocation
-        return invocation.session.user.allows_prefix(invocation.requested, prefix, db)
+        return invocation.session.user.allows_prefix(invocation.requested, prefix, db, selector.READ)
+
+    def may_delete(self, prefix: bytes, db: int) -> bool:
+        """Return whether the ACL rules let the user DEL all keys with a prefix in ``db``.
+
+        Check this before a command leaves a deletion to a timer, which has all rights.
+        """
+        return self._invocation.session.user.allows_prefix(b"del", prefix, db, selector.WRITE)
 
     def may_read_key(self, key: bytes) -> bool:
         """Return whether the ACL rules let this command reveal a key of the selected database."""

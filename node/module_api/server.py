@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import inspect
 import traceback
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from random import Random
 from typing import Any, TypeVar, cast
 
 from sentrio.node.engine.command import Command, Group
+from sentrio.node.keyspace.database import REPLICA_ROLE
 from sentrio.node.module_api.background import Background, Handle
 from sentrio.node.module_api.context import Context
 from sentrio.node.module_api.coroutines import Coroutines
@@ -91,6 +92,11 @@ class Server:
         return self._background.is_loading
 
     @property
+    def is_replica(self) -> bool:
+        """Whether this server is a replica at the moment."""
+        return self._engine.keyspace.expiry_inhibitors & REPLICA_ROLE != 0
+
+    @property
     def is_starting(self) -> bool:
         """Whether the data that are being loaded belong to the server's start.
 
@@ -145,23 +151,32 @@ class Server:
         return Handle(self._handles, partial(keyspace.unobserve, adapter))
 
     def every(
-        self, seconds: float, callback: Callable[[Context], None], *, write: bool = False
+        self,
+        seconds: float,
+        callback: Callable[[Context], Awaitable[None] | None],
+        *,
+        write: bool = False,
     ) -> Handle:
         """Call a function periodically, at most ``hz`` times a second, with database 0 selected.
 
         Each call is atomic, like a command. A call is skipped while data are being loaded. With
         ``write=True``, it is also skipped on a replica, during a client pause and while memory is
-        full. Raises ValueError if ``seconds`` is not positive, or if the function is async.
+        full. Raises ValueError if ``seconds`` is not positive.
+
+        An async function runs like an async command, so it can use other shards. There it acts as
+        the default user. It is not called again until it has returned.
 
         Example::
 
             server.every(60, publish_count, write=True)
         """
-        if seconds <= 0 or inspect.iscoroutinefunction(callback):
-            raise ValueError("A timer needs a positive interval, and a function without `async`")
+        if seconds <= 0:
+            raise ValueError("A timer needs a positive interval")
         name = f"{self.name}.{getattr(callback, '__name__', 'timer')}"
-        handler = Handler(callback, Parser(name.encode(), [], {}), False, False)
+        is_async = inspect.iscoroutinefunction(callback)
+        handler = Handler(callback, Parser(name.encode(), [], {}), False, is_async)
         flags = "write denyoom" if write else "readonly stale"
+        flags += " blocking" * is_async
         group = Group("module")
         group.command(name, 1, f"{flags} skip_monitor", since="", summary="")(handler.execute)
         command = Command(group.specs[0], partial(handler.execute, self._binding))
