@@ -33,11 +33,12 @@ from sentrio.node.protocol.resp import encode_request
 from sentrio.node.rdb.format import HASH_METADATA, VALKEY_HASH
 from sentrio.node.rdb.payload import dump, dump_chunks
 from sentrio.node.structures.collection import Collection, Value
+from sentrio.node.structures.module_value import ModuleValue
 
 # The approximate size of one batch of requests.
 BATCH_BYTES: Final = 64 * 1024
-# Collections with more elements than this, and strings longer than BATCH_BYTES, are serialized in
-# steps, between which clients are served.
+# Collections with more elements than this, and strings and modules' values above BATCH_BYTES, are
+# serialized in steps, between which clients are served.
 MAX_INLINE_ELEMENTS: Final = 512
 # The number of chunks of a large value that are serialized in one step. A chunk has a few hundred
 # elements.
@@ -57,6 +58,13 @@ def find_existing(db: Database, names: list[bytes]) -> list[bytes]:
 def _is_same(stored: Value | None, sent: Value) -> bool:
     """Return whether a key still has the value that was sent. Strings are compared by value."""
     return stored is sent or (type(stored) is bytes and stored == sent)
+
+
+def _is_large(value: Value) -> bool:
+    """Return whether a value is to be serialized in steps."""
+    if isinstance(value, ModuleValue):
+        return value.memory > BATCH_BYTES
+    return len(value) > (MAX_INLINE_ELEMENTS if isinstance(value, Collection) else BATCH_BYTES)
 
 
 class SentKey:
@@ -243,7 +251,7 @@ class KeyTransfer:
         if ttl < 0:
             return 0
         codecs = self.db.keyspace.types.codecs
-        if len(value) > (MAX_INLINE_ELEMENTS if isinstance(value, Collection) else BATCH_BYTES):
+        if _is_large(value):
             # Expired elements are deleted even while the key is being moved, so a value with
             # expiring elements is serialized from a copy.
             frozen: Value = value

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
 from sentrio.node.acl.categories import CATEGORIES
@@ -203,7 +203,7 @@ class Module:
         self,
         name: str,
         *,
-        save: Callable[[T], bytes | Sequence[SavedField]],
+        save: Callable[[T], bytes | Sequence[SavedField] | Iterator[list[SavedField]]],
         load: Callable[[Any], T],
         version: int = 0,
         other_versions: Mapping[int, Callable[[Any], T]] | None = None,
@@ -231,7 +231,8 @@ class Module:
         reverts_edits    the commands undo their own edits (:meth:`Context.on_rollback`).
                          Otherwise a transaction that may roll back copies the values it writes
         fields           ``save`` returns a list of unsigned integers, floats and `bytes`, and
-                         ``load`` takes :class:`SavedFields`. Otherwise both use `bytes`
+                         ``load`` takes :class:`SavedFields`. Otherwise both use `bytes`. If
+                         ``save`` is a generator of such lists, MIGRATE serves clients between them
 
         Raises ValueError if the name or the version is invalid, or if the name is already declared.
 

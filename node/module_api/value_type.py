@@ -3,7 +3,8 @@
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from types import GeneratorType
 from typing import Any, Generic, TypeVar
 
 from sentrio.node.keyspace.data_type import DataType
@@ -55,7 +56,7 @@ class TypeMethods:
         self._measure = measure
         self._copy = copy
         self._rewrite = rewrite
-        codec = module_codec(name, version, self.save, self._restore)
+        codec = module_codec(name, version, self._save_lazily, self._restore)
         self._codecs = Codecs()
         self._codecs.add(codec, ())
         self.data_type = DataType(
@@ -71,20 +72,43 @@ class TypeMethods:
 
     def save(self, value: ModuleValue) -> list[SavedField]:
         """Return the serialized content. Raises ValueError or TypeError."""
+        return list(self._save_lazily(value))
+
+    def _save_lazily(self, value: ModuleValue) -> Iterable[SavedField]:
+        """Return the fields of :meth:`save`. The value must not change until all are taken."""
         try:
             data = self._save(value.content)
         except Exception as error:
             raise ValueError(f"A value of module type '{self.name}' cannot be saved") from error
         if self._has_fields:
-            if not isinstance(data, list) or not all(map(_is_field, data)):
-                raise TypeError(
-                    f"`save` of {self.name} must return a list of bytes, floats and unsigned "
-                    "64-bit integers"
-                )
-            return list(data)  # the module may have returned its own, mutable list
+            if isinstance(data, GeneratorType):
+                return self._join_batches(data)
+            return self._check_fields(data)
         if not isinstance(data, bytes):
             raise TypeError(f"`save` of {self.name} must return bytes, not {type(data).__name__}")
         return [data]
+
+    def _join_batches(self, batches: Iterator[object]) -> Iterator[SavedField]:
+        while (batch := self._take_batch(batches)) is not None:
+            for field in batch:  # noqa: UP028 (a loop over a list is faster in compiled code)
+                yield field
+
+    def _take_batch(self, batches: Iterator[object]) -> list[SavedField] | None:
+        try:
+            batch = next(batches)
+        except StopIteration:
+            return None
+        except Exception as error:
+            raise ValueError(f"A value of module type '{self.name}' cannot be saved") from error
+        return self._check_fields(batch)
+
+    def _check_fields(self, data: object) -> list[SavedField]:
+        if not isinstance(data, list) or not all(_is_field(each) for each in data):
+            raise TypeError(
+                f"`save` of {self.name} must return a list of bytes, floats and unsigned "
+                "64-bit integers"
+            )
+        return list(data)  # the module may have returned its own, mutable list
 
     def load(self, saved: list[SavedField]) -> Any:
         """Return the content that :meth:`save` has serialized. Raises what the module raises."""

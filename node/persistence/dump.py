@@ -17,6 +17,7 @@ from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.payload import DumpError, dump, is_portable, load, serialized_size
 from sentrio.node.structures.collection import Collection, Value
+from sentrio.node.structures.module_value import ModuleValue
 
 GROUP: Final = Group("generic")
 
@@ -25,6 +26,7 @@ BAD_PAYLOAD: Final = b"ERR DUMP payload version or checksum are wrong"
 BAD_DATA: Final = b"ERR Bad data format"
 
 COMPRESSION_NS: Final = 4  # the estimated time that DUMP needs for each byte of a string
+SERIALIZATION_NS: Final = 10  # the same for each byte of memory that a module's value takes
 # Redis's LRU clock has 24 bits. An idle time that exceeds the clock's current value is replaced by
 # half of the clock's range.
 CLAMPED_IDLE_SECONDS: Final = 1 << 23
@@ -45,7 +47,9 @@ def dump_key(ctx: Session, argv: list[bytes]) -> Reply:
     value = ctx.db.find(argv[1])
     if value is None:
         return None
-    if isinstance(value, Collection):
+    if isinstance(value, ModuleValue):
+        offload(ctx, value.memory * SERIALIZATION_NS)
+    elif isinstance(value, Collection):
         offload_elements(ctx, value, len(value), LIST_NS)
     else:
         offload(ctx, len(value) * COMPRESSION_NS)

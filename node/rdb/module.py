@@ -9,7 +9,7 @@ such as redis-check-rdb, can skip the value.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final, TypeAlias
 
 from librt.strings import BytesWriter
@@ -40,7 +40,7 @@ MODULE_HEADER_BYTES: Final = 10  # the type byte, and the longest encoding of a 
 SavedField: TypeAlias = int | float | bytes
 """A field of a saved value: an unsigned 64-bit integer, a double or a string."""
 
-Save = Callable[[ModuleValue], list[SavedField]]
+Save = Callable[[ModuleValue], Iterable[SavedField]]
 Load = Callable[[list[SavedField], int, Limits], ModuleValue]
 
 
@@ -106,12 +106,20 @@ class ModuleValueReader(ValueReader):
 
 
 def write_module_value(
-    out: BytesWriter, header: bytes, fields: list[SavedField], compress: bool
+    out: BytesWriter, header: bytes, fields: Iterable[SavedField], compress: bool
 ) -> Iterator[None]:
     """Write a module's value, and yield after each chunk. ``header`` is its type's encoded ID."""
     out.write(header)
     for field in fields:
-        _write_field(out, field, compress)
+        if not compress and isinstance(field, bytes) and len(field) > CHUNK_BYTES:
+            text: bytes = field
+            write_length(out, STRING)
+            write_length(out, len(text))
+            for start in range(0, len(text), CHUNK_BYTES):
+                out.write(text[start : start + CHUNK_BYTES])
+                yield None
+        else:
+            _write_field(out, field, compress)
         if len(out) >= CHUNK_BYTES:
             yield None
     write_length(out, END)

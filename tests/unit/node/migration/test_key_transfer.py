@@ -219,3 +219,18 @@ def test_overlong_reply_is_rejected(client: LocalClient, db: Database) -> None:
     transfer.next_batch()
     with pytest.raises(InvalidReply):
         transfer.receive(b"+" + b"x" * 70_000)
+
+
+@pytest.mark.parametrize("kind", ["filter", "suggestions"])
+def test_a_large_value_of_a_module_is_serialized_in_steps(
+    client: LocalClient, db: Database, kind: str
+) -> None:
+    if kind == "filter":
+        client("BF.INSERT", "k", "CAPACITY", 200_000, "ITEMS", *range(100))
+    for number in range(300 if kind == "suggestions" else 0):
+        client("FT.SUGADD", "k", number, 1, "PAYLOAD", "x" * 1000)
+    transfer = ship(db, b"k")
+    assert [bool(transfer.next_batch()) for _ in range(4)] == [True, False, False, False]
+    (request,) = requests(transfer)
+    client("CONFIG", "SET", "rdbcompression", "no")
+    assert request[3] == client("DUMP", "k")
