@@ -11,6 +11,9 @@ from __future__ import annotations
 from array import array
 from typing import Final
 
+from librt.strings import BytesWriter, read_i32_le, write_i32_le
+from mypy_extensions import i32, i64
+
 from sentrio.node.module_api import murmur32
 from sentrio.node.modules.probabilistic.journal import CellJournal
 
@@ -19,6 +22,7 @@ MAX_COUNT: Final = (1 << 32) - 1
 MAX_DEPTH: Final = 65536  # bounds the time for one item
 TOTAL_MASK: Final = (1 << 64) - 1  # the total wraps around, as in C
 OVERHEAD_BYTES: Final = 140
+BLOCK_COUNTERS: Final = 4096  # a merge copies this many counters of each source at a time
 
 
 class CountMinSketch:
@@ -83,10 +87,25 @@ def merge_sketches(sources: list[CountMinSketch], weights: list[int]) -> CountMi
         raise OverflowError
     merged = make_sketch(sources[0].width, sources[0].depth)
     merged.total = total
-    counters = merged.counters
-    for index in range(len(counters)):
-        count = 0
-        for at in range(len(sources)):
-            count += sources[at].counters[index] * weights[at]
-        counters[index] = count  # the array raises OverflowError for a number out of its range
+    for start in range(0, len(merged.counters), BLOCK_COUNTERS):
+        stop = start + BLOCK_COUNTERS
+        blocks = [source.counters[start:stop].tobytes() for source in sources]
+        merged.counters[start:stop] = array("I", _add_blocks(blocks, weights))
     return merged
+
+
+def _add_blocks(blocks: list[bytes], weights: list[int]) -> bytes:
+    """Return the weighted sums of packed counters. Raises OverflowError.
+
+    Compiled code reads a counter from bytes many times faster than from an array.
+    """
+    sums = BytesWriter()
+    offset: i64
+    for offset in range(0, len(blocks[0]), COUNTER_BYTES):
+        count: int = 0
+        for at in range(len(blocks)):
+            count += int(i64(read_i32_le(blocks[at], offset)) & MAX_COUNT) * weights[at]
+        if count < 0 or count > MAX_COUNT:
+            raise OverflowError
+        write_i32_le(sums, i32(count if count <= MAX_COUNT >> 1 else count - MAX_COUNT - 1))
+    return sums.getvalue()

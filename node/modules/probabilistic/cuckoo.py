@@ -4,6 +4,8 @@ Each item is stored as a fingerprint of one byte, in one of two buckets (Fan and
 Filter: Practically Better Than Bloom", 2014). If both are full, other fingerprints are evicted to
 their alternative buckets. The victims are chosen in a fixed order, so a replica that repeats a
 request gets the same filter. If that fails too, the filter needs another layer.
+
+A layer is a `vec`, because compiled code reads its bytes many times faster than a bytearray's.
 """
 
 # Compiled by mypyc with -O2.
@@ -12,7 +14,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from mypy_extensions import i64
+from librt.vecs import append, vec
+from mypy_extensions import i64, u8
 
 from sentrio.node.module_api import murmur64
 from sentrio.node.modules.probabilistic.journal import CellJournal
@@ -40,13 +43,34 @@ def _locate(item: bytes) -> tuple[i64, i64]:
     return fingerprint, bucket
 
 
-def _put(layer: bytearray, slot: int, content: int, journal: CellJournal | None) -> int:
-    """Store a fingerprint or EMPTY in a slot, and return the previous content."""
-    old = layer[slot]
+def make_layer(content: bytes) -> vec[u8]:
+    """Return a layer with a slot for each byte."""
+    return vec[u8](content)
+
+
+def write_slots(layer: vec[u8], start: i64, content: bytes) -> None:
+    """Overwrite consecutive slots of a layer, all of which must exist."""
+    source = make_layer(content)
+    at: i64
+    for at in range(len(source)):
+        layer[start + at] = source[at]
+
+
+def _put(layer: vec[u8], slot: i64, content: i64, journal: CellJournal | None) -> None:
+    """Store a fingerprint or EMPTY in a slot."""
     if journal is not None:
-        journal.append((layer, slot, old))
-    layer[slot] = content
-    return old
+        journal.append((layer, int(slot), int(layer[slot])))
+    layer[slot] = u8(content)
+
+
+def _search_slots(layer: vec[u8], slot: i64, count: i64, content: i64) -> i64:
+    """Return the first of ``count`` consecutive slots that has this content, or NO_SLOT."""
+    stop = slot + count
+    while slot < stop:
+        if i64(layer[slot]) == content:
+            return slot
+        slot += 1
+    return NO_SLOT
 
 
 class CuckooFilter:
@@ -63,7 +87,7 @@ class CuckooFilter:
     """
 
     def __init__(
-        self, bucket_size: int, max_iterations: int, expansion: int, arrays: list[bytearray]
+        self, bucket_size: int, max_iterations: int, expansion: int, arrays: list[vec[u8]]
     ) -> None:
         self.bucket_size = bucket_size
         self.max_iterations = max_iterations
@@ -89,24 +113,17 @@ class CuckooFilter:
         other.deletions = self.deletions
         return other
 
-    def _find_start(self, layer: bytearray, bucket: i64) -> i64:
+    def _find_start(self, layer: vec[u8], bucket: i64) -> i64:
         """Return the first slot of a bucket, whose number is reduced to the size of the layer."""
         size: i64 = self.bucket_size
         length: i64 = len(layer)
         return (bucket & (length // size - 1)) * size
 
-    def _search_bucket(self, layer: bytearray, bucket: i64, content: i64) -> i64:
+    def _search_bucket(self, layer: vec[u8], bucket: i64, content: i64) -> i64:
         """Return the first slot with this content in a bucket, or NO_SLOT."""
-        slot = self._find_start(layer, bucket)
-        stop: i64 = slot + self.bucket_size
-        while slot < stop:
-            found: i64 = layer[slot]
-            if found == content:
-                return slot
-            slot += 1
-        return NO_SLOT
+        return _search_slots(layer, self._find_start(layer, bucket), self.bucket_size, content)
 
-    def _search(self, layer: bytearray, fingerprint: i64, bucket: i64, content: i64) -> i64:
+    def _search(self, layer: vec[u8], fingerprint: i64, bucket: i64, content: i64) -> i64:
         """Return the first slot with this content in a fingerprint's two buckets, or NO_SLOT."""
         slot = self._search_bucket(layer, bucket, content)
         if slot != NO_SLOT:
@@ -129,14 +146,15 @@ class CuckooFilter:
         fingerprint, bucket = _locate(item)
         total = 0
         for layer in self.arrays:
-            start: int = self._find_start(layer, bucket)
-            other: int = self._find_start(layer, bucket ^ fingerprint * ALTERNATIVE_FACTOR)
-            total += layer.count(int(fingerprint), start, start + self.bucket_size)
-            total += layer.count(int(fingerprint), other, other + self.bucket_size)
+            start = self._find_start(layer, bucket)
+            other = self._find_start(layer, bucket ^ fingerprint * ALTERNATIVE_FACTOR)
+            for at in range(self.bucket_size):
+                total += int(i64(layer[start + at]) == fingerprint)
+                total += int(i64(layer[other + at]) == fingerprint)
         return total
 
-    def add(self, item: bytes, journal: CellJournal | None) -> bool:
-        """Add a copy of an item. Return False, with the filter unchanged, if it must grow first."""
+    def add(self, item: bytes, journal: CellJournal | None, may_evict: bool = True) -> bool:
+        """Add a copy of an item. Return False, with the filter unchanged, if there is no room."""
         fingerprint, bucket = _locate(item)
         for layer in reversed(self.arrays):
             slot = self._search(layer, fingerprint, bucket, EMPTY)
@@ -144,7 +162,7 @@ class CuckooFilter:
                 _put(layer, slot, fingerprint, journal)
                 break
         else:
-            if not self._add_by_evicting(fingerprint, bucket, journal):
+            if not (may_evict and self._add_by_evicting(fingerprint, bucket, journal)):
                 return False
         self.items = (self.items + 1) & COUNTER_MASK
         return True
@@ -152,18 +170,31 @@ class CuckooFilter:
     def _add_by_evicting(self, fingerprint: i64, bucket: i64, journal: CellJournal | None) -> bool:
         """Make room in the last layer, and store a fingerprint. Change nothing if that fails."""
         layer = self.arrays[-1]
-        path: list[int] = []
-        for iteration in range(self.max_iterations):
-            victim: i64 = self._find_start(layer, bucket) + iteration % self.bucket_size
-            path.append(victim)
-            fingerprint = _put(layer, victim, fingerprint, journal)
+        size: i64 = self.bucket_size
+        mask: i64 = len(layer) // size - 1
+        left: i64 = self.max_iterations
+        offset: i64 = 0  # the victim's position in its bucket
+        path = vec[i64]()  # for each eviction, 256 times the slot plus its previous content
+        while left:
+            victim = (bucket & mask) * size + offset
+            evicted = i64(layer[victim])
+            layer[victim] = u8(fingerprint)
+            path = append(path, victim << 8 | evicted)
+            fingerprint = evicted
             bucket ^= fingerprint * ALTERNATIVE_FACTOR
-            free = self._search_bucket(layer, bucket, EMPTY)
+            free = _search_slots(layer, (bucket & mask) * size, size, EMPTY)
             if free != NO_SLOT:
+                if journal is not None:
+                    for step in path:
+                        journal.append((layer, int(step >> 8), int(step & 255)))  # noqa: PERF401
                 _put(layer, free, fingerprint, journal)
                 return True
-        for slot in reversed(path):
-            fingerprint = _put(layer, slot, fingerprint, None)
+            offset = offset + 1 if offset + 1 < size else 0
+            left -= 1
+        left = len(path)
+        while left:
+            left -= 1
+            layer[path[left] >> 8] = u8(path[left] & 255)
         return False
 
     def grow(self, reserve: Callable[[int], None]) -> None:
@@ -175,7 +206,7 @@ class CuckooFilter:
             raise MemoryError("the filter has too many layers. Create one with a larger capacity")
         size = len(self.arrays[-1]) * self.expansion
         reserve(size)
-        self.arrays.append(bytearray(size))
+        self.arrays.append(make_layer(bytes(size)))
         self.memory += LAYER_OVERHEAD_BYTES + size
 
     def delete(self, item: bytes, journal: CellJournal | None) -> bool:
@@ -215,14 +246,17 @@ class CuckooFilter:
         layer = self.arrays[number]
         earlier = self.arrays[:number]
         is_empty = True
+        size: i64 = self.bucket_size
+        slot: i64
         for slot in range(len(layer)):
-            fingerprint: i64 = layer[slot]
+            fingerprint = i64(layer[slot])
             if fingerprint == EMPTY:
                 continue
             for target in earlier:
-                free = self._search(target, fingerprint, slot // self.bucket_size, EMPTY)
+                free = self._search(target, fingerprint, slot // size, EMPTY)
                 if free != NO_SLOT:
-                    _put(target, free, _put(layer, slot, EMPTY, journal), journal)
+                    _put(layer, slot, EMPTY, journal)
+                    _put(target, free, fingerprint, journal)
                     break
             else:
                 is_empty = False

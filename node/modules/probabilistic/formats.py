@@ -10,15 +10,20 @@ checks sizes before it allocates memory. Numbers are little-endian.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
+
+from librt.vecs import vec
+from mypy_extensions import u8
 
 from sentrio.node.module_api import SavedField, SavedFields
 from sentrio.node.modules.probabilistic import bloom, count_min, cuckoo
 from sentrio.node.modules.probabilistic.bloom import BloomFilter, BloomLayer
 from sentrio.node.modules.probabilistic.count_min import CountMinSketch
 from sentrio.node.modules.probabilistic.cuckoo import CuckooFilter
+
+A = TypeVar("A", bytearray, "vec[u8]")  # a layer of a Bloom filter or of a cuckoo filter
 
 HEADER_ITERATOR: Final = 1
 MAX_CHUNK_BYTES: Final = 16 * 1024 * 1024
@@ -177,7 +182,7 @@ def load_cuckoo(fields: SavedFields) -> CuckooFilter:
     for size in _size_cuckoo_layers(layer_count, buckets, bucket_size, max_iterations, expansion):
         stated, data = fields.take_unsigned(), fields.take_string()
         _require(stated * bucket_size == len(data) == size, "a layer has a wrong size")
-        arrays.append(bytearray(data))
+        arrays.append(cuckoo.make_layer(data))
     value = CuckooFilter(bucket_size, max_iterations, expansion, arrays)
     value.items, value.deletions = items, deletions
     return value
@@ -199,7 +204,8 @@ def unpack_cuckoo_header(header: bytes, reserve: Callable[[int], None]) -> Cucko
     items, buckets, deletions, layer_count, bucket_size, max_iterations, expansion = numbers
     sizes = _size_cuckoo_layers(layer_count, buckets, bucket_size, max_iterations, expansion)
     reserve(sum(sizes))
-    value = CuckooFilter(bucket_size, max_iterations, expansion, list(map(bytearray, sizes)))
+    arrays = [cuckoo.make_layer(bytes(size)) for size in sizes]
+    value = CuckooFilter(bucket_size, max_iterations, expansion, arrays)
     value.items, value.deletions = items, deletions
     return value
 
@@ -212,7 +218,7 @@ def rewrite_cuckoo(key: bytes, value: CuckooFilter) -> Iterator[list[bytes]]:
 # The chunks after the header.
 
 
-def find_offset(arrays: list[bytearray], iterator: int) -> tuple[bytearray, int] | None:
+def find_offset(arrays: Sequence[A], iterator: int) -> tuple[A, int] | None:
     """Return the array and the offset at which the chunk after ``iterator`` begins, or None."""
     offset = iterator - HEADER_ITERATOR
     for data in arrays:
@@ -222,17 +228,17 @@ def find_offset(arrays: list[bytearray], iterator: int) -> tuple[bytearray, int]
     return None
 
 
-def read_chunk(arrays: list[bytearray], iterator: int) -> bytes:
+def read_chunk(arrays: Sequence[A], iterator: int) -> bytes:
     """Return the chunk after the one with this iterator, or empty bytes at the end."""
     found = find_offset(arrays, iterator)
     return b"" if found is None else _slice(*found)
 
 
-def _slice(data: bytearray, offset: int) -> bytes:
+def _slice(data: A, offset: int) -> bytes:
     return bytes(memoryview(data)[offset : offset + MAX_CHUNK_BYTES])
 
 
-def _rewrite(words: list[bytes], header: bytes, arrays: list[bytearray]) -> Iterator[list[bytes]]:
+def _rewrite(words: list[bytes], header: bytes, arrays: Sequence[A]) -> Iterator[list[bytes]]:
     iterator = HEADER_ITERATOR
     yield [*words, b"%d" % iterator, header]
     for data in arrays:

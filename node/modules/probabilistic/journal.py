@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import MutableSequence
-from typing import TypeAlias
+from typing import Any, Protocol, TypeAlias
 
-CellJournal: TypeAlias = list[tuple[MutableSequence[int], int, int]]
+
+class CellArray(Protocol):
+    """An array of integers: a bytearray, an `array` or a `vec`."""
+
+    def __setitem__(self, index: Any, content: Any, /) -> None: ...
+
+
+CellJournal: TypeAlias = list[tuple[CellArray, int, int]]
 """The array, the index and the old content of each changed cell, in the order of the changes."""
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from sentrio.node.module_api import (
@@ -298,5 +299,6 @@ def load_chunk(ctx: Context, key: bytes, word: bytes, chunk: bytes) -> Reply:
     target, offset = found
     if offset + len(chunk) > len(target):
         raise ReplyError("ERR invalid chunk - Too big for current filter")
-    values.write_chunk(ctx, key, BLOOM, target, offset, chunk)
+    part = memoryview(target)[offset : offset + len(chunk)]
+    values.write_chunk(ctx, key, BLOOM, partial(part.__setitem__, slice(None)), part, chunk)
     return OK

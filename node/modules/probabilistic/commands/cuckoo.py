@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from sentrio.node.module_api import OK, Arguments, Context, Reply, ReplyError, Status, parse_integer
 from sentrio.node.modules.probabilistic import declaration, formats
 from sentrio.node.modules.probabilistic.commands import values
-from sentrio.node.modules.probabilistic.cuckoo import CuckooFilter, round_up
+from sentrio.node.modules.probabilistic.cuckoo import CuckooFilter, make_layer, round_up, write_slots
 from sentrio.node.modules.probabilistic.declaration import CUCKOO, MAX_CAPACITY
 from sentrio.node.modules.probabilistic.journal import CellJournal
 
@@ -21,6 +22,11 @@ OPTIONS: Final = {
 MAX_ADDED_LAYERS: Final = 1024
 """The number of layers that one request may add. Redis checks `cf-max-expansions` only before a
 request, and each layer slows down all further items.
+"""
+MAX_FUTILE_EVICTIONS: Final = 1_000_000
+FUTILE_EVICTIONS_PER_ITEM: Final = 20
+"""One request may spend MAX_FUTILE_EVICTIONS, plus this number for each of its items, on items that
+a full filter then refuses. Its further items get only slots that are free already.
 """
 BAD_CAPACITY: Final = "Bad capacity"
 BAD_POSITION: Final = "Invalid position"
@@ -54,7 +60,8 @@ def _create(
     size = round_up(capacity // bucket_size) * bucket_size
     try:
         values.limit_size(ctx)(size)
-        return CuckooFilter(bucket_size, max_iterations, round_up(expansion), [bytearray(size)])
+        layer = make_layer(bytes(size))
+        return CuckooFilter(bucket_size, max_iterations, round_up(expansion), [layer])
     except MemoryError as failure:
         raise values.refuse_size(values.NO_MEMORY, failure) from None
 
@@ -136,14 +143,17 @@ def _add_many(
     max_layers = len(cuckoo.arrays) + MAX_ADDED_LAYERS
     results: list[bool | ReplyError] = []
     has_failed = False
+    evictions_left = MAX_FUTILE_EVICTIONS + FUTILE_EVICTIONS_PER_ITEM * len(items)
     for item in items:
         if only_new and cuckoo.contains(item):
             results.append(False)
-        elif cuckoo.add(item, journal):
+        elif cuckoo.add(item, journal, evictions_left > 0):
             results.append(True)
         else:
             results.append(_grow_and_add(ctx, cuckoo, item, journal, max_layers))
-            has_failed |= results[-1] is not True
+            if results[-1] is not True:
+                has_failed = True
+                evictions_left -= 0 if ctx.is_replaying else cuckoo.max_iterations
     if logged or has_failed:
         added = [item for item, each in zip(items, results, strict=True) if each is True]
         ctx.replicate_as([*logged, [b"CF.INSERT", key, b"ITEMS", *added]] if added else logged)
@@ -244,7 +254,9 @@ def load_chunk(ctx: Context, key: bytes, word: bytes, chunk: bytes) -> Reply:
     found = formats.find_offset(values.require(ctx, key, CUCKOO).arrays, iterator - len(chunk))
     if found is None or not 0 < len(chunk) <= len(found[0]) - found[1]:
         raise ReplyError("Couldn't load chunk!")
-    values.write_chunk(ctx, key, CUCKOO, *found, chunk)
+    layer, offset = found
+    part = memoryview(layer)[offset : offset + len(chunk)]
+    values.write_chunk(ctx, key, CUCKOO, partial(write_slots, layer, offset), part, chunk)
     return OK
 
 

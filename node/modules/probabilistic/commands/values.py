@@ -65,14 +65,18 @@ def begin_edit(
 
 
 def write_chunk(
-    ctx: Context, key: bytes, kind: ValueType[V], target: bytearray, offset: int, chunk: bytes
+    ctx: Context,
+    key: bytes,
+    kind: ValueType[V],
+    write: Callable[[bytes], None],
+    old: memoryview,
+    chunk: bytes,
 ) -> None:
-    """Overwrite a part of ``target``, an array of the key's value. The chunk must fit."""
+    """Overwrite ``old``, a part of an array of the key's value, by calling ``write(chunk)``."""
     ctx.edit(key, kind)
-    part = slice(offset, offset + len(chunk))
     if ctx.may_roll_back:
-        ctx.on_rollback(partial(target.__setitem__, part, target[part]))
-    target[part] = chunk
+        ctx.on_rollback(partial(write, bytes(old)))
+    write(chunk)
 
 
 def limit_size(ctx: Context, used: int = 0) -> Callable[[int], None]:

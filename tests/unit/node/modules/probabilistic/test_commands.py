@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import pytest
 
+from sentrio.node.modules.probabilistic.commands import cuckoo
 from tests.support.clients.wire import OK, Error, Reply, Simple
 from tests.support.engine.inprocess import LocalClient, LocalServer
 
@@ -207,3 +208,27 @@ def test_acl_categories_and_keys(server: LocalServer, client: LocalClient) -> No
     assert run(ada, "CMS.MERGE mine 1 shared") == OK
     for request in ("CMS.MERGE mine 1 secret", "CMS.MERGE shared 1 mine", "BF.ADD mine x"):
         assert "NOPERM" in repr(run(ada, request))
+
+
+@pytest.mark.parametrize(("iterations", "is_limited"), [(20, False), (200, True)])
+def test_a_full_cuckoo_filter_stops_evicting_for_a_long_request(
+    client: LocalClient, monkeypatch: pytest.MonkeyPatch, iterations: int, is_limited: bool
+) -> None:
+    """The limit shows only in that some items are refused which single requests would add."""
+    monkeypatch.setattr(cuckoo, "MAX_FUTILE_EVICTIONS", 0)
+    for key in ("many", "single"):
+        run(client, f"CF.RESERVE {key} 256 BUCKETSIZE 1 EXPANSION 0 MAXITERATIONS {iterations}")
+    many = client("CF.INSERT", "many", "ITEMS", *range(300))
+    single = [1 if client("CF.ADD", "single", item) == 1 else -1 for item in range(300)]
+    assert (many != single) == is_limited
+
+
+def test_sketches_are_merged_across_blocks(client: LocalClient) -> None:
+    amounts = {item: 2**31 + item for item in range(40)}
+    for key in ("a", "b"):
+        run(client, f"CMS.INITBYDIM {key} 9000 1")
+    for item, amount in amounts.items():
+        client("CMS.INCRBY", "a", item, amount)
+    assert run(client, "CMS.MERGE b 2 a a WEIGHTS 3 -2") == OK
+    assert client("CMS.QUERY", "b", *amounts) == list(amounts.values())
+    assert run(client, "CMS.MERGE b 2 a a") == Error(b"CMS: MERGE overflow")
