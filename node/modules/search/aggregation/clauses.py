@@ -28,6 +28,7 @@ class LoadClause(Struct, tag=True):
 class ExpressionClause(Struct, tag=True):
     text: bytes
     name: bytes | None  # None for FILTER
+    shown: list[bytes] = []  # the properties that it returns as their JSON arrays of matches
 
 
 class SortClause(Struct, tag=True):

@@ -16,6 +16,7 @@ from sentrio.node.modules.search.aggregation.clauses import (
     reject_unknown,
 )
 from sentrio.node.modules.search.aggregation.loader import PropertyLoader
+from sentrio.node.modules.search.aggregation.multivalue import return_matches
 from sentrio.node.modules.search.aggregation.reducers import take_reducer
 from sentrio.node.modules.search.aggregation.steps import (
     Apply,
@@ -112,6 +113,8 @@ class Plan:
 
     def _add_expression(self, clause: ExpressionClause) -> None:
         expression = compile_expression(clause.text, self._params)
+        if clause.shown:
+            expression = return_matches(expression, clause.shown)
         self._operations += expression.size
         for name in expression.properties:
             self._require(name)

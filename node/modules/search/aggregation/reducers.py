@@ -24,6 +24,7 @@ from sentrio.node.modules.search.errors import refuse, take_float, take_integer,
 from sentrio.node.modules.search.fields.columns import Floats
 
 MAX_SAMPLE_SIZE: Final = 1000
+MATCH_LIST: Final = b"\0MATCHLIST"  # the internal function that shows a TOLIST in dialect 3
 
 
 class Entries(NamedTuple):
@@ -205,9 +206,17 @@ class DistinctList(Reducer):
         return _make_lists(_drop_duplicates(summary, budget), budget)
 
 
+class MatchList(DistinctCount):
+    """The second property's value in the first row with each value of the first property."""
+
+    def finish(self, summary: Entries, budget: Budget) -> ValueArray:
+        grouping, (_, matches) = _drop_duplicates(summary, budget)
+        return _make_lists(Entries(grouping, [matches]), budget)
+
+
 def _drop_duplicates(entries: Entries, budget: Budget) -> Entries:
-    """Keep the first row with each value of the only column in each group."""
-    (values,) = entries.columns
+    """Keep the first row with each value of the first column in each group."""
+    values = entries.columns[0]
     budget.charge(SORT_NS * len(values))
     return entries.take(intersect([entries.grouping, values.group()], len(values))[1])
 
@@ -307,6 +316,8 @@ def take_reducer(
             if size > MAX_SAMPLE_SIZE:
                 raise ReplyError("Sample size too large")
             return RandomSample(name, size, draw_bits)
+        case _ if function == MATCH_LIST:
+            return MatchList(take_property(), take_property())
         case b"COLLECT" | b"HLL" | b"HLL_SUM":
             raise refuse(b"REDUCE " + function)
     if function not in _UNARY:

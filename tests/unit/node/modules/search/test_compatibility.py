@@ -148,6 +148,11 @@ def test_dialect_4_counts_only_the_page(client: LocalClient, options: str, total
         ("LOAD 4 $.sizes AS s __key APPLY @s+1 AS t", "s [[3,1]] __key d t 4"),
         ("FILTER \"@parts=='a'\" SORTBY 1 @price", """parts '["a","b"]' price 7"""),
         ("LOAD 1 name APPLY upper(@name) AS name", "name OAK"),
+        ("APPLY @parts AS p APPLY upper(@p) AS parts", """parts A p '["a","b"]'"""),
+        ("APPLY case(@sizes>5,0,@sizes) AS s", "sizes [[3,1]] s [[3,1]]"),
+        ("APPLY case(@sizes>1,@sizes+1,@sizes) AS sizes", "sizes 4"),
+        ("APPLY @sizes AS s GROUPBY 1 @s", "s [[3,1]]"),
+        ("GROUPBY 1 @sizes APPLY @sizes AS s APPLY @s*2 AS sizes", "sizes 6 s [[3,1]]"),
         (
             "GROUPBY 1 @name REDUCE SUM 1 @sizes AS sum REDUCE FIRST_VALUE 1 @sizes AS first",
             """name '["Oak"]' sum 3 first [[3,1]]""",
@@ -157,6 +162,24 @@ def test_dialect_4_counts_only_the_page(client: LocalClient, options: str, total
 def test_dialect_3_aggregates_the_first_match(client: LocalClient, steps: str, row: str) -> None:
     expected = [word.encode() for word in shlex.split(row)]
     assert run(client, f"FT.AGGREGATE j * {steps} DIALECT 3") == [1, expected]
+
+
+def test_dialect_3_groups_and_lists_by_the_first_match(client: LocalClient) -> None:
+    for key, sizes in (("e", "[3,2]"), ("f", "[4]")):
+        client("JSON.SET", key, "$", f'{{"sizes":{sizes}}}')
+
+    def aggregate(steps: str) -> Any:
+        return run(client, f"FT.AGGREGATE j * {steps} DIALECT 3")
+
+    assert aggregate("GROUPBY 1 @sizes REDUCE COUNT 0 AS n")[1:] == [
+        [b"sizes", b"[[3,1]]", b"n", b"2"],
+        [b"sizes", b"[[4]]", b"n", b"1"],
+    ]
+    _, (_, listed) = aggregate("GROUPBY 0 REDUCE TOLIST 1 @sizes AS s")
+    assert listed == [b"[[3,1]]", b"[[4]]"]
+    _, (_, sample) = aggregate("GROUPBY 0 REDUCE RANDOM_SAMPLE 2 @sizes 5 AS s")
+    assert sorted(sample) == [b"[[3,1]]", b"[[3,2]]", b"[[4]]"]
+    assert aggregate("APPLY @name AS n").text.endswith(b"applicable for name")
 
 
 def test_hamming_scores(client: LocalClient) -> None:
