@@ -194,12 +194,18 @@ class CodedArray(ValueArray):
 
     @property
     def memory(self) -> int:
-        return self.codes.nbytes + measure_values(self.encode().values)
+        values = self.encode().values
+        return self.codes.nbytes + measure_values(values, self.is_text)
 
 
 def make_numbers(numbers: NDArray[Any]) -> NumberArray:
     """Return an array of numbers, of which none is missing. True and False become 1 and 0."""
     return NumberArray(numbers.astype(np.float64, copy=False), _make_mask(len(numbers)))
+
+
+def make_texts(texts: Sequence[bytes]) -> CodedArray:
+    """Return an array with one row for each string."""
+    return CodedArray(np.arange(len(texts)), texts, _make_mask(len(texts)), is_text=True)
 
 
 def make_array(values: Sequence[Value]) -> ValueArray:
@@ -242,10 +248,10 @@ def concatenate(arrays: Sequence[ValueArray]) -> ValueArray:
     return CodedArray(codes, values, missing, all(each.is_text for each in coded))
 
 
-def measure_values(values: Sequence[Value]) -> int:
-    """Return the estimated bytes of values."""
+def measure_values(values: Sequence[Value], is_text: bool = False) -> int:
+    """Return the estimated bytes of values. ``is_text`` promises that all are strings."""
     size = ENTRY_BYTES * len(values)
-    types = set(map(type, values))
+    types = {bytes} if is_text else set(map(type, values))
     if types == {bytes}:
         return size + sum(map(len, cast("Sequence[bytes]", values)))
     for value in values if types & {bytes, tuple} else ():

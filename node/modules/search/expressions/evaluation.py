@@ -1,7 +1,7 @@
 """Evaluates an expression for many rows at once.
 
-An operation on numbers runs in numpy. Any other operation runs once for each combination of its
-operands' values.
+An operation on numbers runs in numpy, and the simplest functions of strings take a whole column.
+Any other operation runs once for each combination of its operands' values.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ import numpy as np
 from sentrio.node.module_api import ReplyError
 from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.columnar.arrays import (
+    ENTRY_NS,
+    CodedArray,
     NumberArray,
     ValueArray,
     concatenate,
@@ -26,6 +28,7 @@ from sentrio.node.modules.search.columnar.arrays import (
 from sentrio.node.modules.search.columnar.grouping import Grouping, Positions, intersect
 from sentrio.node.modules.search.expressions import dates
 from sentrio.node.modules.search.expressions.operations import COMPARISONS, FUNCTIONS, KERNELS
+from sentrio.node.modules.search.expressions.text_kernels import TEXT_KERNELS
 from sentrio.node.modules.search.expressions.tree import (
     Application,
     Expression,
@@ -108,9 +111,19 @@ class _Evaluator:
                 parts = [self.evaluate(others[0], rows[then])]
                 parts.append(self.evaluate(others[1], rows[otherwise]))
                 return concatenate(parts).take(np.concatenate([then, otherwise]).argsort())
+        constants = [each.value for each in others if isinstance(each, LiteralValue)]
+        if name in TEXT_KERNELS and len(constants) == len(others):
+            if isinstance(first, CodedArray) and first.is_text and len(first):
+                return self._call_on_texts(name, first, constants)
         operands = [first, *(self.evaluate(each, rows) for each in others)]
         result = _apply_kernel(name, operands)
         return self._call(FUNCTIONS[name], operands) if result is None else result
+
+    def _call_on_texts(self, name: bytes, texts: CodedArray, constants: list[Value]) -> ValueArray:
+        FUNCTIONS[name](b"", *constants)  # raises the function's errors for the constants
+        texts = texts.encode()
+        self._budget.charge(ENTRY_NS * len(texts.values))
+        return TEXT_KERNELS[name](texts.values, *constants).take(texts.codes)
 
     def _call(self, function: Callable[..., Value], operands: list[ValueArray]) -> ValueArray:
         """Call a function for each combination of values that occurs in a row."""

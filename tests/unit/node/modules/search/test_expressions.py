@@ -16,7 +16,8 @@ from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.columnar.arrays import make_partial_array
 from sentrio.node.modules.search.expressions import arithmetic, compile_expression, evaluation
 from sentrio.node.modules.search.expressions.admission import _evaluate, admits
-from sentrio.node.modules.search.expressions.operations import _SIGNATURES, COMPARISONS
+from sentrio.node.modules.search.expressions.operations import _SIGNATURES, COMPARISONS, FUNCTIONS
+from sentrio.node.modules.search.expressions.text_kernels import TEXT_KERNELS
 from sentrio.node.modules.search.expressions.values import Value
 
 ROW: dict[bytes, Value] = {b"n": 7.0, b"s": b"Hello", b"t": 1517417144.0, b"a": (b"x", 1.0)}
@@ -173,3 +174,16 @@ def test_parts_of_dates_agree_with_the_calendar() -> None:
 )
 def test_the_filter_of_an_index_with_missing_fields(text: str, is_admitted: bool) -> None:
     assert admits(compile_expression(text.encode(), {}), ROW) == is_admitted
+
+
+def test_text_kernels_equal_their_functions() -> None:
+    texts = [b"", b"a", b"aB\xff", b"Hello, world"]
+    numbers = (-1e30, -5.0, -1.5, 0.0, 1.0, 3.0, 1e30)
+    cases: dict[bytes, list[tuple[Value, ...]]] = {
+        b"substr": [(offset, length) for offset in numbers for length in numbers],
+        b"startswith": [(b"",), (b"a",)],
+    }
+    for name, kernel in TEXT_KERNELS.items():
+        for constants in cases.get(name, [()]):
+            expected = [FUNCTIONS[name](text, *constants) for text in texts]
+            assert kernel(texts, *constants).to_list() == expected
