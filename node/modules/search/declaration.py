@@ -483,10 +483,16 @@ async def check_shard_spelling(ctx: Context, request: bytes) -> bytes:
 # Suggestions.
 
 
-def _save_suggestions(dictionary: SuggestionDictionary) -> list[SavedField]:
+def _save_suggestions(dictionary: SuggestionDictionary) -> Iterator[list[SavedField]]:
     from sentrio.node.modules.search.suggestions import saving
 
     return saving.save(dictionary)
+
+
+def _rewrite_suggestions(key: bytes, dictionary: SuggestionDictionary) -> Iterator[list[bytes]]:
+    from sentrio.node.modules.search.suggestions import saving
+
+    return saving.rewrite(key, dictionary)
 
 
 def _load_suggestions(version: int, fields: SavedFields) -> SuggestionDictionary:
@@ -504,6 +510,7 @@ SUGGESTIONS: Final[ValueType[SuggestionDictionary]] = module.data_type(
     other_versions={version: partial(_load_suggestions, version) for version in (0, 2)},
     measure=lambda dictionary: dictionary.memory,
     copy=lambda dictionary: dictionary.copy(),
+    rewrite=_rewrite_suggestions,
     reverts_edits=True,
 )
 

@@ -10,7 +10,8 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from copy import copy
-from itertools import compress, pairwise
+from itertools import compress, islice, pairwise
+from operator import ge
 from typing import Final, NamedTuple
 
 MAX_BLOCK_ENTRIES: Final = 128
@@ -62,6 +63,23 @@ def _make_key(text: str) -> tuple[str, str]:
     return fold_characters(text), text
 
 
+def _find_order(texts: Sequence[str]) -> list[int] | None:
+    """Return the positions of the distinct strings in sorted order, without the empty string.
+
+    Return None if the strings are in that order already, as they are in Sentrio's own files.
+    """
+    folded = list(map(str.casefold, texts))
+    if sum(map(len, folded)) != sum(map(len, texts)):
+        folded = list(map(fold_characters, texts))
+    doubtful = compress(range(len(texts)), map(ge, folded, islice(folded, 1, None)))
+    if all(texts[:1]) and all(_make_key(texts[at]) < _make_key(texts[at + 1]) for at in doubtful):
+        return None
+    # These strings sort like the pairs of `_make_key`, but faster.
+    keys = list(map(DELIMITER.join, zip(folded, texts, strict=True)))
+    ranked = sorted(compress(range(len(texts)), texts), key=keys.__getitem__)
+    return [at for at, after in pairwise(ranked) if texts[at] != texts[after]] + ranked[-1:]
+
+
 def _find_frontier(points: Iterable[tuple[int, float]]) -> list[tuple[int, float]]:
     """Return the (length, score) pairs whose score exceeds that of all shorter strings."""
     best: dict[int, float] = {}
@@ -84,11 +102,13 @@ class SuggestionBlock:
 
     __slots__ = ("texts", "scores", "payloads", "frontier", "_payload_bytes")
 
-    def __init__(self, texts: list[str], scores: list[float], payloads: list[bytes]) -> None:
+    def __init__(
+        self, texts: Sequence[str], scores: Sequence[float], payloads: Sequence[bytes]
+    ) -> None:
         self.texts = DELIMITER.join(texts)
         self.scores = array("f", scores)
-        self.payloads = payloads
-        self.frontier = _find_frontier(self._list_points())
+        self.payloads = list(payloads)
+        self.frontier = _find_frontier(zip(map(len, texts), self.scores, strict=True))
         self._payload_bytes = sum(map(_measure_payload, filter(None, payloads)))
 
     def _list_points(self) -> Iterable[tuple[int, float]]:
@@ -160,16 +180,15 @@ class SuggestionDictionary:
 
         Empty strings are left out. Of several entries with the same string, the last one is kept.
         """
-        # These strings sort like the pairs of `_make_key`, but faster.
-        keys = [f"{fold_characters(text)}{DELIMITER}{text}" for text in texts]
-        ranked = sorted(compress(range(len(texts)), texts), key=keys.__getitem__)
-        order = [at for at, after in pairwise(ranked) if texts[at] != texts[after]] + ranked[-1:]
-        ordered = [texts[at] for at in order]
+        order = _find_order(texts)
+        if order is not None:
+            texts = [texts[at] for at in order]
+            scores, payloads = [scores[at] for at in order], [payloads[at] for at in order]
         self.blocks: list[SuggestionBlock] = []
         self.starts: list[tuple[str, str]] = []
         self.memory = DICTIONARY_BYTES
-        self._size = len(ordered)
-        self._pack(0, 0, ordered, [scores[at] for at in order], [payloads[at] for at in order])
+        self._size = len(texts)
+        self._pack(0, 0, texts, scores, payloads)
 
     def __len__(self) -> int:
         return self._size
@@ -219,7 +238,12 @@ class SuggestionDictionary:
         self._pack(start, stop, texts, scores, payloads)
 
     def _pack(
-        self, start: int, stop: int, texts: list[str], scores: list[float], payloads: list[bytes]
+        self,
+        start: int,
+        stop: int,
+        texts: Sequence[str],
+        scores: Sequence[float],
+        payloads: Sequence[bytes],
     ) -> None:
         """Replace a range of blocks by as few evenly filled blocks as can hold sorted entries."""
         count = -(-len(texts) // MAX_BLOCK_ENTRIES)

@@ -111,6 +111,50 @@ def test_loading_sorts_the_entries_and_drops_repeated_and_empty_ones(
     assert client("DUMP", "s") == make_payload(1, 5, *chain(*kept))
 
 
+@pytest.mark.parametrize(
+    ("texts", "kept"),
+    [
+        ("a B b", "a B b"),
+        ("a b B", "a B b"),
+        ("a a b", "a b"),
+        (" a", "a"),
+        ("sß ssb", "sß ssb"),
+        ("ssb sßa", "sßa ssb"),
+        ("a\0z b", "a b"),
+        (f"a {'x' * 256} {'é' * 200}", f"a {'é' * 200}"),
+    ],
+    ids=range(8),
+)
+def test_loading_checks_entries_that_are_almost_in_order(
+    client: LocalClient, texts: str, kept: str
+) -> None:
+    def encode(line: str) -> bytes:
+        fields: list[float | bytes] = []
+        for word in line.split(" "):
+            fields += word.encode() + b"\0", 1.0, b"\0"
+        return make_payload(1, len(fields) // 3, *fields)
+
+    run(client, "CONFIG SET rdbcompression no")
+    assert client("RESTORE", "s", 0, encode(texts)) == OK
+    assert client("DUMP", "s") == encode(kept)
+
+
+@pytest.mark.parametrize("scores", [[], [0.1, 0.0, -3e38, float("inf")]])
+def test_a_dictionary_is_recreated_by_small_requests(
+    server: LocalServer, client: LocalClient, scores: list[float]
+) -> None:
+    fields: list[float | bytes] = [len(scores)]
+    for at, score in enumerate(scores):
+        fields += b"\xff%d\0" % at, score, b"INCR" * at + b"\0"
+    assert client("RESTORE", "s", 0, make_payload(1, *fields)) == OK
+    value = server.keyspace.databases[0].stored(b"s")
+    assert value is not None
+    for request in server.keyspace.types.of(value).rewrite(b"copy", value):
+        assert request[0] == b"FT.SUGADD"
+        client(*request)
+    assert client("DUMP", "copy") == client("DUMP", "s")
+
+
 def test_invalid_payloads_are_refused(client: LocalClient) -> None:
     cases: list[tuple[float | bytes, ...]] = [
         (1 << 60,),
