@@ -18,13 +18,22 @@ from sentrio.node.modules.search.catalog import (
     find_index,
     find_indexer,
 )
-from sentrio.node.modules.search.declaration import ALIAS_PREFIX, INDEX_PREFIX
+from sentrio.node.modules.search.declaration import (
+    ALIAS_PREFIX,
+    EXPIRY_PREFIX,
+    INDEX_PREFIX,
+    INDEXED_DB,
+)
+from sentrio.node.modules.search.entries import list_index_entries
 from sentrio.node.modules.search.errors import refuse
+from sentrio.node.modules.search.expiry import IS_EXPIRING
 from sentrio.node.modules.search.query.matching import find_visible
 from sentrio.node.modules.search.schema import parse_schema
-from sentrio.node.modules.search.word_tables import SKIPPED_PREFIX, SYNONYMS_PREFIX, WordTable
 
 DELETE_BATCH_KEYS: Final = 128
+MAY_NOT_DELETE: Final = (
+    "NOPERM A temporary index deletes its documents, so the user must be allowed to DEL them"
+)
 _UNFINISHED: Final = b"unfinished"
 _OPTIONS: Final = {
     b"TIMEOUT": declaration.TIMEOUT,
@@ -37,6 +46,8 @@ async def create(ctx: Context, name: bytes, words: list[bytes]) -> Reply:
     """Execute FT.CREATE."""
     if ctx.db != 0:
         raise ReplyError("Cannot create index on db != 0")
+    if EXPIRY_PREFIX + name in ctx.server.metadata:
+        raise ReplyError(IS_EXPIRING % name)
     if INDEX_PREFIX + name in ctx.server.metadata or ALIAS_PREFIX + name in ctx.server.metadata:
         raise ReplyError("Index already exists")
     return await _define(ctx, name, [words])
@@ -54,7 +65,11 @@ async def alter(ctx: Context, name: bytes, args: Arguments) -> Reply:
 
 
 async def _define(ctx: Context, name: bytes, statements: list[list[bytes]]) -> Reply:
-    check_rights(ctx, parse_schema(statements))
+    schema = parse_schema(statements)
+    check_rights(ctx, schema)
+    if schema.idle_seconds is not None and len(statements) == 1:
+        if not all(ctx.may_delete(prefix, INDEXED_DB) for prefix in schema.prefixes):
+            raise ReplyError(MAY_NOT_DELETE)
     await ctx.update_metadata({INDEX_PREFIX + name: msgpack.encode(statements)})
     return OK
 
@@ -63,10 +78,11 @@ async def drop(ctx: Context, name: bytes, option: bytes) -> Reply:
     """Execute FT.DROPINDEX.
 
     The index is deleted after its documents, so that a client can retry the command after a
-    failure.
+    failure. As in Redis, DD is implied for a temporary index.
     """
-    name = find_index(ctx, name, UNKNOWN_TO_DELETE).name
-    if option.lower() == b"dd":
+    index = find_index(ctx, name, UNKNOWN_TO_DELETE)
+    name = index.name
+    if option.lower() == b"dd" or (index.schema.idle_seconds is not None and not option):
         if ctx.db != 0:
             raise ReplyError("REFUSED The documents of an index are in database 0: select it")
         # Check that the metadata can be changed, so that a refused drop deletes no documents.
@@ -75,13 +91,7 @@ async def drop(ctx: Context, name: bytes, option: bytes) -> Reply:
             await ctx.checkpoint()
     elif option:  # older clients send an empty string
         raise ReplyError("Unknown argument")
-    entries = ctx.server.metadata.items()
-    aliases = [
-        entry for entry, value in entries if entry.startswith(ALIAS_PREFIX) and value == name
-    ]
-    synonyms = WordTable(ctx.server.metadata, SYNONYMS_PREFIX + name).list_entries()
-    own = [INDEX_PREFIX + name, SKIPPED_PREFIX + name]
-    await ctx.update_metadata(dict.fromkeys([*own, *aliases, *synonyms]))
+    await ctx.update_metadata(dict.fromkeys(list_index_entries(ctx.server.metadata, name)))
     return OK
 
 

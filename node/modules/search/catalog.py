@@ -20,6 +20,7 @@ from sentrio.node.modules.search.declaration import (
     INDEXED_DB,
     TIMEOUT,
 )
+from sentrio.node.modules.search.expiry import IndexExpiry
 from sentrio.node.modules.search.index import Index
 from sentrio.node.modules.search.indexer import Indexer
 from sentrio.node.modules.search.schema import Schema, parse_schema
@@ -46,6 +47,7 @@ class IndexCatalog(Observer):
     def __init__(self, server: Server) -> None:
         self.indexers: dict[bytes, Indexer] = {}
         self.drop_listeners: list[Callable[[bytes], None]] = []  # these get a dropped index's name
+        self.expiry = IndexExpiry(server)
         self._sizes: dict[bytes, int] = {}
         self._cursor_memory = 0
         self._server = server
@@ -110,8 +112,10 @@ class IndexCatalog(Observer):
     def key_changed(self, db: int, key: bytes) -> None:
         if db != INDEXED_DB or self._server.is_loading:
             return
-        for indexer in self.indexers.values():
+        for name, indexer in self.indexers.items():
             if key.startswith(indexer.index.schema.prefixes):
+                if name in self.expiry.indexes:
+                    self.expiry.indexes[name].doomed.discard(key)
                 if indexer.is_deleted(key):
                     # Remove a deleted key from the index at once. Eviction must see the freed
                     # memory, or it would evict too many keys.
@@ -148,6 +152,7 @@ class IndexCatalog(Observer):
         self._report()
 
     def _follow_up_all(self) -> None:
+        self.expiry.follow(self.indexers)
         self._sizes = {name: indexer.memory for name, indexer in self.indexers.items()}
         self._report()
 
@@ -187,18 +192,21 @@ class IndexCatalog(Observer):
 
 
 def find_indexer(ctx: Context, name: bytes, error: bytes = b"") -> Indexer:
-    """Return the indexer for the name or alias of an index.
+    """Return the indexer for the name or alias of an index. This counts as a use of the index.
 
     Raises ReplyError if there is no such index, or if the user may not read all of its keys.
     ``error`` replaces the text with which a query reports a missing index.
     """
     server = ctx.server
-    indexers = server.state(IndexCatalog).indexers
+    catalog = server.state(IndexCatalog)
+    indexers = catalog.indexers
     indexer = indexers.get(name) or indexers.get(server.metadata.get(ALIAS_PREFIX + name, name))
-    if indexer is None:
-        raise ReplyError(error or b"%b: no such index" % name)
-    check_rights(ctx, indexer.index.schema)
-    return indexer
+    if indexer is not None:
+        schema = indexer.index.schema
+        check_rights(ctx, schema)
+        if schema.idle_seconds is None or catalog.expiry.note_use(ctx, indexer.index.name):
+            return indexer
+    raise ReplyError(error or b"%b: no such index" % name)
 
 
 def check_rights(ctx: Context, schema: Schema) -> None:

@@ -33,6 +33,8 @@ INDEXED_DB: Final = 0  # indexes cover this database, whichever one a client has
 # The name prefixes of the module's metadata entries.
 INDEX_PREFIX: Final = b"index:"
 ALIAS_PREFIX: Final = b"alias:"
+EXPIRY_PREFIX: Final = b"expiry:"
+DELETING: Final = b"deleting"  # the value of that entry once a temporary index has expired
 
 TIMEOUT: Final = module.directive(
     "search-timeout", 500, "Milliseconds after which a query fails. 0: no limit.", minimum=0
@@ -124,7 +126,7 @@ def report_indexes(server: Server) -> dict[str, object]:
     syntax="index:string [ON <HASH | JSON>] [PREFIX count prefix [prefix ...]] [FILTER filter] "
     "[LANGUAGE language] [LANGUAGE_FIELD language-field] [SCORE score] [SCORE_FIELD score-field] "
     "[PAYLOAD_FIELD payload-field] [MAXTEXTFIELDS] [NOOFFSETS] [NOHL] [NOFIELDS] [NOFREQS] "
-    "[STOPWORDS count [word [word ...]]] "
+    "[TEMPORARY seconds:integer] [STOPWORDS count [word [word ...]]] "
     "[SKIPINITIALSCAN] [INDEXALL <ENABLE | DISABLE>] SCHEMA definition [definition ...]",
 )
 async def create(ctx: Context, index: bytes, args: Arguments) -> Reply:
@@ -194,6 +196,13 @@ def delete_documents(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search import administration
 
     return administration.delete_documents(ctx, request)
+
+
+@module.shard_function(unchanged_since=1)
+def list_unexpired(ctx: Context, request: bytes) -> bytes:
+    from sentrio.node.modules.search import catalog
+
+    return ctx.server.state(catalog.IndexCatalog).expiry.list_objections(request)
 
 
 @module.command("ft.aliasadd", categories="", write=True, complexity="O(1)")
@@ -275,7 +284,8 @@ def import_dictionaries(
 @module.command("ft._list", categories="admin slow", complexity="O(N) for N indexes", since="2.0.0")
 def list_indexes(ctx: Context) -> Reply:
     """Returns the names of all indexes."""
-    return _list_names(ctx.server) if ctx.may_use_database(INDEXED_DB) else []
+    names = _list_names(ctx.server) if ctx.may_use_database(INDEXED_DB) else []
+    return [name for name in names if ctx.server.metadata.get(EXPIRY_PREFIX + name) != DELETING]
 
 
 @module.command("ft.info", categories="", complexity="O(1)")

@@ -37,6 +37,7 @@ class Indexer:
     pending      the keys to reindex, in the order of their first change. Each has the index's
                  count of skipped scans at its last change
     failures     the number of times that a document could not be indexed
+    writes       the number of changes that have added or updated a document
     last_error   the reason and the key of the last failure
     saved        the records of a saved index, until they are restored. That is the first part of
                  the scan, and ``index`` stays empty meanwhile
@@ -59,6 +60,7 @@ class Indexer:
         self.failures = 0
         self.last_error = b"N/A", b"N/A"
         self.uses = 0
+        self.writes = 0
         self.saved: list[bytes] = []
         self._restoring: Iterator[None] | None = None
         # The steps that post the scan's batches of texts. No document may change meanwhile.
@@ -214,8 +216,10 @@ class Indexer:
     def _update_pending(self, now: int) -> None:
         key, skipped_count = self.pending.popitem(last=False)
         self._update(key, now)
-        if skipped_count > 0 and key in self.index.ids:
-            self.index.skipped.written.put(self.index.ids[key], float(skipped_count))
+        if key in self.index.ids:
+            self.writes += 1
+            if skipped_count > 0:
+                self.index.skipped.written.put(self.index.ids[key], float(skipped_count))
 
     def _update(self, key: bytes, now: int) -> None:
         db, index = self._db, self.index

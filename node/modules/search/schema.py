@@ -7,7 +7,13 @@ from typing import Final
 
 from sentrio.node.module_api import Arguments, ReplyError
 from sentrio.node.modules.json.path import Path, compile_path
-from sentrio.node.modules.search.errors import refuse, take_float, take_list, take_value
+from sentrio.node.modules.search.errors import (
+    refuse,
+    take_float,
+    take_integer,
+    take_list,
+    take_value,
+)
 from sentrio.node.modules.search.expressions import Expression, compile_expression
 from sentrio.node.modules.search.phonetics import check_matcher
 from sentrio.node.modules.search.synonyms import Synonyms
@@ -25,7 +31,6 @@ FLAGS: Final = {
     "GEOSHAPE": b"SORTABLE UNF NOINDEX INDEXMISSING".split(),
     "VECTOR": [b"INDEXMISSING"],
 }
-_UNSUPPORTED: Final = (b"temporary", b"async")
 # The flags of an index that FT.INFO lists, in its order.
 INDEX_FLAGS: Final = b"NOFREQS NOFIELDS NOOFFSETS NOHL MAXTEXTFIELDS".split()
 
@@ -63,6 +68,7 @@ class Schema:
     score_field: bytes = b""
     payload_field: bytes = b""
     indexes_all: bool = False  # INDEXALL. Only FT.INFO reads it: every index has that bitmap
+    idle_seconds: int | None = None  # TEMPORARY: the index expires if unused for this long
     stopwords: frozenset[bytes] = DEFAULT_STOPWORDS
     flags: set[bytes] = field(default_factory=set)
     fields: dict[bytes, Field] = field(default_factory=dict)  # by name
@@ -112,6 +118,9 @@ def _take_option(schema: Schema, option: bytes, args: Arguments) -> None:
         case b"indexall":
             error = b"Invalid argument for `INDEXALL`, use ENABLE/DISABLE"
             schema.indexes_all = args.take_choice({b"enable": True, b"disable": False}, error)
+        case b"temporary":
+            seconds = take_integer(args, option, -1)
+            schema.idle_seconds = None if seconds < 0 else seconds
         case b"stopwords":
             schema.stopwords = frozenset(map(fold_case, take_list(args, option)))
         case b"nooffsets":
@@ -120,7 +129,7 @@ def _take_option(schema: Schema, option: bytes, args: Arguments) -> None:
             schema.flags.add(option.upper())
         case _:
             unknown = ReplyError(b"Unknown argument `%b`" % args.previous())
-            raise refuse(option) if option in _UNSUPPORTED else unknown
+            raise refuse(option) if option == b"async" else unknown
 
 
 def _take_fields(schema: Schema, args: Arguments) -> None:

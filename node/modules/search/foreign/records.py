@@ -38,12 +38,21 @@ def encode_index(index: SavedIndex) -> dict[bytes, bytes]:
     # name is a keyword, such as `weight`, would be read as an option of the field before it.
     first, *others = index.fields or [[]]
     statements = [[*index.options, b"SCHEMA", *first], *others]
-    parse_schema(statements)
+    check_definition(statements)
     return {
         INDEX_PREFIX + index.name: msgpack.encode(statements),
         **{ALIAS_PREFIX + alias: index.name for alias in index.aliases},
         **encode_synonyms(index.name, index.synonyms),
     }
+
+
+def check_definition(statements: list[list[bytes]]) -> None:
+    """Raise ReplyError unless an index of Redis can be carried over.
+
+    A temporary index cannot. This server would not see its use on Redis, and delete its documents.
+    """
+    if parse_schema(statements).idle_seconds is not None:
+        raise ReplyError("TEMPORARY is not carried over from Redis")
 
 
 def _describe(index: SavedIndex, error: ReplyError) -> str:

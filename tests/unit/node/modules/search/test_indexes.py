@@ -47,7 +47,7 @@ def fill(client: LocalClient, size: int) -> None:
         ("FT.CREATE j SCHEMA t TEXT t TAG", "Duplicate field"),
         ("FT.CREATE j SCHEMA t WORDS", "Invalid field type"),
         ("FT.CREATE j INDEXALL yes SCHEMA t TEXT", "use ENABLE/DISABLE"),
-        ("FT.CREATE j TEMPORARY 1 SCHEMA t TEXT", "TEMPORARY is not supported"),
+        ("FT.CREATE j ASYNC SCHEMA t TEXT", "ASYNC is not supported"),
         ("FT.ALTER i SCHEMA ADD t TAG", "Duplicate field"),
         ("FT.INFO j", "Unknown index name"),
         ("FT.TAGVALS i t", "Not a tag field"),
