@@ -214,7 +214,9 @@ class Context:
                 raise ReplyError("NOPERM This command needs access to all carts")
         """
         invocation = self._invocation
-        return invocation.session.user.allows_prefix(invocation.requested, prefix, db, selector.READ)
+        return invocation.session.user.allows_prefix(
+            invocation.requested, prefix, db, selector.READ
+        )
 
     def may_delete(self, prefix: bytes, db: int) -> bool:
         """Return whether the ACL rules let the user DEL all keys with a prefix in ``db``.

@@ -56,7 +56,7 @@ def test_a_use_on_any_node_counts_for_all_shards() -> None:
 def test_a_write_while_the_index_is_closing_keeps_it() -> None:
     async def scenario(cluster: TwoShards) -> None:
         node = cluster.second[0]
-        await cluster.when(node, lambda: b"expiry:docs" in get_entries(node), int).wait()
+        await cluster.when(node, lambda: b"expiry:docs" in get_entries(node), lambda: None).wait()
         await cluster.call(node, "HSET", KEYS[1], "n", 2)
         await trio.sleep(SECONDS - 1)
         assert (await cluster.call(node, "FT.SEARCH", "docs", "*"))[0] == len(KEYS)

@@ -51,6 +51,8 @@ from sentrio.node.structures.collection import Collection, Value
 # A transaction that only reads a collection works on a copy if it has at most this many elements,
 # and on the original otherwise.
 MAX_COPIED_ELEMENTS: Final = 512
+# A chunk has at most this many requests, which the receiver executes in one step.
+MAX_CHUNK_REQUESTS: Final = 512
 # The first byte of a chunk tells whether it ends with a whole request.
 WHOLE: Final = b"+"
 PARTIAL: Final = b"-"
@@ -82,6 +84,8 @@ class _Sender:
             while size < chunk_bytes and (argv := next(self._requests, None)) is not None:
                 wires.append(encode_request(argv))
                 size += len(wires[-1])
+                if len(wires) == MAX_CHUNK_REQUESTS:
+                    break
             if not wires:
                 return b""
             self._batch, self._at = b"".join(wires), 0

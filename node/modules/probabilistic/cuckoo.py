@@ -186,7 +186,7 @@ class CuckooFilter:
             if free != NO_SLOT:
                 if journal is not None:
                     for step in path:
-                        journal.append((layer, int(step >> 8), int(step & 255)))  # noqa: PERF401
+                        journal.append((layer, int(step >> 8), int(step & 255)))
                 _put(layer, free, fingerprint, journal)
                 return True
             offset = offset + 1 if offset + 1 < size else 0

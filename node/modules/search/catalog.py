@@ -115,7 +115,7 @@ class IndexCatalog(Observer):
         for name, indexer in self.indexers.items():
             if key.startswith(indexer.index.schema.prefixes):
                 if name in self.expiry.indexes:
-                    self.expiry.indexes[name].doomed.discard(key)
+                    self.expiry.indexes[name].to_delete.discard(key)
                 if indexer.is_deleted(key):
                     # Remove a deleted key from the index at once. Eviction must see the freed
                     # memory, or it would evict too many keys.

@@ -10,6 +10,8 @@ from sentrio.node.modules.search.word_tables import SKIPPED_PREFIX, SYNONYMS_PRE
 
 def list_index_entries(metadata: Mapping[bytes, bytes], name: bytes) -> list[bytes]:
     """Return the entries that are deleted with an index. Some of them may not exist."""
-    aliases = [each for each in metadata if each.startswith(ALIAS_PREFIX) and metadata[each] == name]
+    aliases = [
+        each for each in metadata if each.startswith(ALIAS_PREFIX) and metadata[each] == name
+    ]
     synonyms = WordTable(metadata, SYNONYMS_PREFIX + name).list_entries()
     return [INDEX_PREFIX + name, SKIPPED_PREFIX + name, EXPIRY_PREFIX + name, *aliases, *synonyms]

@@ -44,11 +44,11 @@ NEEDS_MASTER: Final = (
 class TemporaryIndex:
     """What this server knows about the use and the expiry of one index.
 
-    used_at   the monotonic time of the last use, in seconds
-    writes    the indexer's count of written documents at that time
-    stage     the value of the metadata entry, or None
-    doomed    the documents that the index had when it began to expire, and that have not changed
-              since. A server that has loaded its data later cannot tell, and deletes nothing
+    used_at     the monotonic time of the last use, in seconds
+    writes      the indexer's count of written documents at that time
+    stage       the value of the metadata entry, or None
+    to_delete   the documents that the index had when it began to expire, and that have not changed
+                since. A server that has loaded its data later cannot tell, and deletes nothing
     """
 
     def __init__(self, indexer: Indexer, now: float, stage: bytes | None) -> None:
@@ -56,14 +56,14 @@ class TemporaryIndex:
         self.used_at = now
         self.writes = indexer.writes
         self.stage = stage
-        self.doomed: set[bytes] = set()
+        self.to_delete: set[bytes] = set()
 
     def set_stage(self, stage: bytes | None) -> None:
         """Adopt the stage that the metadata have."""
         if stage is None:
-            self.doomed.clear()
+            self.to_delete.clear()
         elif self.stage is None:
-            self.doomed = self.indexer.index.ids.keys() - self.indexer.pending
+            self.to_delete = self.indexer.index.ids.keys() - self.indexer.pending
         self.stage = stage
 
 
@@ -117,7 +117,7 @@ class IndexExpiry:
         if index is None:
             return False
         if index.stage == DELETING:
-            return not index.doomed
+            return not index.to_delete
         indexer = index.indexer
         if indexer.is_scanning or indexer.writes != index.writes:
             index.used_at, index.writes = now, indexer.writes
@@ -157,13 +157,13 @@ class IndexExpiry:
         """Delete this server's documents of the expired indexes. Return whether there were any."""
         db, has_deleted = self._server.database(INDEXED_DB), False
         for name, index in list(self.indexes.items()):
-            for key in list(index.doomed) if index.stage == DELETING else ():
+            for key in list(index.to_delete) if index.stage == DELETING else ():
                 if self.indexes.get(name) is not index:
                     break
                 # A key that this node cannot serve at the moment is left for the next call.
                 with suppress(ReplyError):
-                    if key in index.doomed and key in db:
+                    if key in index.to_delete and key in db:
                         has_deleted |= ctx.delete(key, b"del")
-                    index.doomed.discard(key)
+                    index.to_delete.discard(key)
                 await ctx.checkpoint()
         return has_deleted

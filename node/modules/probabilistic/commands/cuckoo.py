@@ -9,7 +9,12 @@ from typing import Final
 from sentrio.node.module_api import OK, Arguments, Context, Reply, ReplyError, Status, parse_integer
 from sentrio.node.modules.probabilistic import declaration, formats
 from sentrio.node.modules.probabilistic.commands import values
-from sentrio.node.modules.probabilistic.cuckoo import CuckooFilter, make_layer, round_up, write_slots
+from sentrio.node.modules.probabilistic.cuckoo import (
+    CuckooFilter,
+    make_layer,
+    round_up,
+    write_slots,
+)
 from sentrio.node.modules.probabilistic.declaration import CUCKOO, MAX_CAPACITY
 from sentrio.node.modules.probabilistic.journal import CellJournal
 
