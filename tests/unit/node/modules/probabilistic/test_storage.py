@@ -10,6 +10,8 @@ import pytest
 from hypothesis import given, settings
 
 from sentrio.node.modules.probabilistic import formats
+from sentrio.node.modules.probabilistic.cuckoo import CuckooFilter, make_layer
+from sentrio.node.modules.probabilistic.journal import CellJournal, restore_cells
 from sentrio.node.rdb.crc64 import crc64
 from sentrio.node.rdb.format import encode_length, module_id
 from tests.differential.grammar import Step, steps
@@ -265,3 +267,14 @@ def test_values_count_towards_maxmemory(client: LocalClient) -> None:
     run(client, "CF.ADD c x; CF.RESERVE more 1000000")
     assert "OOM" in repr(run(client, "BF.ADD b x"))
     assert run(client, "CF.DEL c x") == 1
+
+
+def test_a_journal_undoes_evictions() -> None:
+    value = CuckooFilter(2, 50, 0, [make_layer(bytes(64))])
+    for item in range(80):
+        journal: CellJournal = []
+        before = bytes(value.arrays[0])
+        assert value.add(b"%d" % item, journal) == bool(journal)
+        restore_cells(journal)
+        assert bytes(value.arrays[0]) == before
+        value.add(b"%d" % item, None)
