@@ -67,6 +67,7 @@ def test_a_document_written_after_the_expiry_is_kept(
 def test_a_replica_refuses_queries_and_restarts_the_timeout(
     server: LocalServer, client: LocalClient
 ) -> None:
+    wait(server, 1)
     run(client, "REPLICAOF 127.0.0.1 1")
     assert "Send the command to the master" in repr(run(client, "FT.SEARCH i *"))
     wait(server, 10)
