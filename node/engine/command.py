@@ -57,6 +57,7 @@ NO_ASYNC_LOADING: Final = 1 << 19
 NO_MANDATORY_KEYS: Final = 1 << 20
 PROTECTED: Final = 1 << 21
 TOUCHES_ARBITRARY_KEYS: Final = 1 << 22
+FOLLOWS_LINKS: Final = 1 << 23  # it may use keys that a module's value names (`links.py`)
 
 FLAG_NAMES: Final = (
     ("write", WRITE),
@@ -82,9 +83,10 @@ FLAG_NAMES: Final = (
     ("movablekeys", MOVABLEKEYS),
     ("allow_busy", ALLOW_BUSY),
     ("touches_arbitrary_keys", TOUCHES_ARBITRARY_KEYS),
+    ("follows_links", FOLLOWS_LINKS),
 )
 # Internal flags, which COMMAND INFO does not report.
-HIDDEN_FLAGS: Final = MAY_REPLICATE | PROTECTED | TOUCHES_ARBITRARY_KEYS
+HIDDEN_FLAGS: Final = MAY_REPLICATE | PROTECTED | TOUCHES_ARBITRARY_KEYS | FOLLOWS_LINKS
 _FLAGS: Final = dict(FLAG_NAMES)
 
 # The ACL category that all commands of a group belong to.

@@ -36,6 +36,7 @@ from sentrio.node.engine.command_log import CommandLog
 from sentrio.node.engine.command_table import CommandTable
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import Guards
+from sentrio.node.engine.links import ValueLinks
 from sentrio.node.engine.meter import OVERSIZED, SizeMeter, is_oversized
 from sentrio.node.engine.observers import NEVER_NS, EngineObservers
 from sentrio.node.engine.offloading import Offloading, SlowRead
@@ -105,6 +106,7 @@ class Engine:
     blocking        clients that wait in a blocking command or for a postponed request
     suspension      the long-running script that has yielded to the event loop, if any
     tentative       rolls back a router's script that needs the keys of another shard
+    links           lets a module's command use the keys in other slots that its values name
     offloading      passes slow reads to forked children
     observers       callbacks for executed commands (MONITOR, SLOWLOG, client tracking)
     propagation     collects the changes of commands, and appends them to `command_log`
@@ -149,6 +151,7 @@ class Engine:
         self.command_log = CommandLog()
         self.propagation = Propagation(keyspace, self.command_log, self.blocking, self.suspension)
         self.tentative = Tentative(keyspace, self.propagation)
+        self.links = ValueLinks()
         self.recorder = Recorder(self.command_log)
         self.output_limits = OutputLimits(keyspace, log)
         self.meter = SizeMeter(self.observers)

@@ -17,6 +17,7 @@ from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.information import Fields, Section
+from sentrio.node.engine.links import LinkedType
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
 from sentrio.node.module_api.background import Background
@@ -139,6 +140,8 @@ class Modules(Component):
             raise ModuleError(describe_failure(error)) from None
         for data_type in declared.types:
             engine.keyspace.types.add(data_type)
+        for name, (list_keys, prepare_rename) in declared.links.items():
+            engine.links.types[name] = LinkedType(partial(list_keys, server), prepare_rename)
         engine.table.install(declared.group, server._binding)
         self.loaded[module.name] = LoadedModule(module, server, source)
         self._announce()

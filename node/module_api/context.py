@@ -12,6 +12,7 @@ from mypy_extensions import mypyc_attr
 from sentrio.node.engine.arguments import NO_SUCH_KEY
 from sentrio.node.engine.command import WRITE
 from sentrio.node.engine.offloading import offload
+from sentrio.node.engine.proxies import serves_router
 from sentrio.node.module_api import shards
 from sentrio.node.module_api.invocation import Invocation
 from sentrio.node.module_api.replies import make_result, make_word
@@ -106,6 +107,45 @@ class Context:
         cluster = self.server._engine.cluster
         value = self._invocation.follow(origin, key, value_type._methods, cluster)
         return None if value is None else cast("T", value.content)
+
+    @property
+    def is_routed(self) -> bool:
+        """Whether the request comes from a router, so that :meth:`ask` and :meth:`send` work."""
+        return serves_router(self._invocation.session)
+
+    def ask(self, requests: list[list[bytes]]) -> list[bytes]:
+        """Return the replies of linked keys in other slots to read-only requests.
+
+        Each request is for a module's command that returns `bytes`, and whose only key is its first
+        argument. The user's rights are not checked. The running command must be declared with
+        ``follows_links``.
+
+        Raises ReplyError, which the command must not catch, until a router has fetched the replies.
+        The command then runs again, so it must ask before its first change. Always raises
+        ReplyError unless :attr:`is_routed`, so a replica cannot repeat a request that asks.
+
+        Example::
+
+            (name,) = ctx.ask([[b"TALLY.NAME", tally.parent]])
+        """
+        self._invocation.check_access(False)
+        session = self._invocation.session
+        return session.engine.links.ask(session, requests) if requests else []
+
+    def send(self, request: list[bytes]) -> None:
+        """Write to a linked key in another slot, atomically with this command and after it.
+
+        The request must be deterministic and must not fail, and its only key is its first argument.
+        It is dropped if this command fails. It is logged by itself, so a replica that repeats this
+        command sends nothing. The user's rights are not checked.
+
+        Raises ReplyError as :meth:`ask` does, but never after an `ask` or a `send` has succeeded.
+
+        Example::
+
+            ctx.send([b"TALLY.ADD", tally.parent, item])
+        """
+        self._invocation.send(request)
 
     def edit(
         self,

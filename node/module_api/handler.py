@@ -134,6 +134,9 @@ class Handler:
             if is_unmarked:
                 session.engine.recorder.mark(0, 0)
             invocation.finish(has_failed)
+        messages = invocation.messages
+        if messages is not None:
+            session.engine.links.deliver(session, invocation.argv, messages)
         return reply
 
     def _make_coroutine(self, ctx: Context, argv: list[bytes]) -> Any:

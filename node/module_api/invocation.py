@@ -116,6 +116,7 @@ class Invocation:
         self.by_request = by_request
         self.is_running = True
         self.substitutes: list[list[bytes]] | None = None  # requests to log instead of `argv`
+        self.messages: list[list[bytes]] | None = None  # writes for linked keys in other slots
         self._pool = pool
         self._declared: set[bytes] | None = None  # the declared keys, computed on first use
         self._open: dict[bytes, OpenValue] = {}
@@ -249,6 +250,16 @@ class Invocation:
         if not isinstance(value, ModuleValue) or value.type_name != methods.name:
             return None
         return value if self.by_request else self.find(key, methods, False, None)
+
+    def send(self, request: list[bytes]) -> None:
+        """Queue a write for a linked key. Raises the errors of :meth:`Context.send`."""
+        self.check_access(True)
+        session = self.session
+        if not session.is_replaying:
+            session.engine.links.check_deliverable(session, request[1])
+            if self.messages is None:
+                self.messages = []
+            self.messages.append(request)
 
     def store(self, key: bytes, methods: TypeMethods, content: Any, event: bytes | None) -> None:
         """Create a key with this content, or replace the content of a key of the same type.

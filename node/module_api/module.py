@@ -31,6 +31,8 @@ InfoCallback = Callable[[Server], Mapping[str, object]]
 PlacementCallback = Callable[[Context, bytes, bytes | None], None]
 SaveCallback = Callable[[Server], Iterable[tuple[bytes, bytes]]]
 RestoreCallback = Callable[[Server, Mapping[bytes, list[bytes]]], None]
+LinkLister = Callable[[Server, bytes, Any], list[bytes]]
+RenamePreparer = Callable[[bytes, bytes], list[bytes]]
 ShardCallback = Callable[[Context, bytes], bytes | Awaitable[bytes]]
 
 NAME: Final = re.compile(r"[\w.-]+", re.ASCII)
@@ -57,6 +59,7 @@ class Declarations:
         self.on_metadata: list[Callback] = []
         self.translations = Translations()
         self.on_placed: dict[str, PlacementCallback] = {}  # by the name of a data type
+        self.links: dict[str, tuple[LinkLister, RenamePreparer]] = {}  # by the name of a data type
         self.on_save: list[SaveCallback] = []
         self.on_restore: list[RestoreCallback] = []
         # The serialization formats that the module's data types write and can read, such as
@@ -103,6 +106,7 @@ class Module:
         allow_oom: bool = False,
         fast: bool = False,
         configures: bool = False,
+        follows_links: bool = False,
         categories: str | None = None,
         group: str = "",
         counted_keys: int = 0,
@@ -124,6 +128,7 @@ class Module:
         fast            it takes O(1) or O(log N), and gets the ACL category ``@fast``
         configures      it may call CONFIG SET, with its user's rights. Scripts cannot call such a
                         command, and a router sends it to all nodes
+        follows_links   it may use :meth:`Context.ask` and :meth:`Context.send`
         categories      its ACL categories besides the module's, such as ``"write dangerous"``.
                         They replace those that ``write`` and ``fast`` imply
         group           replaces the module's ACL category and its group in COMMAND DOCS
@@ -151,6 +156,7 @@ class Module:
             _check_name("command", word)
         flags = ["module", "admin noscript" if configures else "write" if write else "readonly"]
         flags += ["denyoom"] * (write and not allow_oom) + ["fast"] * fast
+        flags += ["follows_links"] * follows_links
 
         def declare(function: F) -> F:
             parser = make_parser("|".join(words), function)
@@ -410,6 +416,23 @@ class Module:
             return function
 
         return declare
+
+    def links(
+        self, value_type: ValueType[Any], list_keys: LinkLister, prepare_rename: RenamePreparer
+    ) -> None:
+        """Declare that the values of a type name other keys, which may be in other slots.
+
+        list_keys        takes the :class:`Server`, a key, and its value or None, and returns the
+                         keys that a command on that key may follow, ask or send to
+        prepare_rename   takes a key's old and new name, and returns a request for the old key,
+                         which runs as the first part of each RENAME and may refuse it. The value
+                         must then list no keys until it has arrived at the new name
+
+        Example::
+
+            module.links(TALLY, list_parent, lambda old, new: [b"TALLY.MOVING", old, new])
+        """
+        self._declared.links[value_type.name] = list_keys, prepare_rename
 
     def on_save(self, function: SaveCallback) -> SaveCallback:
         """Decorate a function that adds caches to each snapshot: data derived from the keys.

@@ -82,6 +82,10 @@ MODULE_LINK_ACROSS_SLOTS: Final = (
     b"REFUSED '%b' cannot follow a link from the key '%b' to '%b', which is in another slot. Give "
     b"linked keys the same hash tag."
 )
+LINK_NEEDS_ROUTER: Final = (
+    b"REFUSED The command needs the linked key '%b', which is in another slot. Send the command by "
+    b"itself through a router, or give linked keys the same hash tag."
+)
 METADATA_TOO_LARGE: Final = (
     b"REFUSED The metadata of modules would exceed 4 MB. Drop unused definitions."
 )

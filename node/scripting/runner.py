@@ -469,7 +469,8 @@ class Runner:
             client.asking = client.db is run.caller.db and _uses_declared_keys(run, command, argv)
         refusal = engine.guards.ask(STAGE_ROUTE, STAGE_ROUTE, client, command, argv)
         if engine.tentative.is_open:
-            if refusal is None and not needs_other_shards(cluster, command.name, argv):
+            is_served = refusal is None and not engine.tentative.has_failed
+            if is_served and not needs_other_shards(cluster, command.name, argv):
                 return None
             engine.tentative.has_failed = True
             self.end(DISTRIBUTED.text)

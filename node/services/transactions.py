@@ -13,7 +13,13 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.user import CHANNEL, COMMAND, KEY
 from sentrio.node.engine.admission import check_rights
-from sentrio.node.engine.command import SKIP_MONITOR, TOUCHES_ARBITRARY_KEYS, Group, key
+from sentrio.node.engine.command import (
+    FOLLOWS_LINKS,
+    SKIP_MONITOR,
+    TOUCHES_ARBITRARY_KEYS,
+    Group,
+    key,
+)
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.meter import OVERSIZED, reply_size
 from sentrio.node.engine.session import GATE_MULTI, GATE_NO_TOUCH, GATE_RESTRICTED, Session
@@ -140,7 +146,10 @@ class Transactions(Component):
         if transaction.flags & SKIP_MONITOR:
             ctx.asking = transaction.is_asking
             return self.engine.suspension.run(ctx, argv, lambda: self._run_scripts(ctx, queue))
-        return self._run(ctx, queue, transaction.flags & TOUCHES_ARBITRARY_KEYS != 0)
+        has_any_keys = transaction.flags & TOUCHES_ARBITRARY_KEYS != 0
+        if ctx.is_proxy and transaction.flags & FOLLOWS_LINKS and not has_any_keys:
+            has_any_keys = self.engine.links.may_be_wanted(ctx.db, queue)
+        return self._run(ctx, queue, has_any_keys)
 
     def _run(self, ctx: Session, queue: list[QueuedCommand], has_any_keys: bool) -> Reply:
         """Execute queued commands as a unit, and return the list of their replies.

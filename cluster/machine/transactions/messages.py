@@ -87,12 +87,20 @@ RECEIVE: Final = b"RECEIVE"
 # Adds a chunk of a large value to a temporary key. Unlike RECEIVE, it reaches the AOF and the
 # replicas. The words are the chunk's number, the chunk, the key's name and its database.
 STAGE: Final = b"STAGE"
+# Runs a command that may need linked keys in other slots (`node/engine/links.py`), like READ or
+# WRITE. The words are a count, that many words with encoded reads and their replies in turn, and
+# the command. The reply is null and the reads that the command still needs, or else its encoded
+# reply and the writes that it sends. Of a RENAME to another slot, only the preparation runs.
+LINKED: Final = b"LINKED"
+UNLINKED: Final = b"UNLINKED"  # refused with NEEDS_LINKS if its only word, a key, has links
 DEFER: Final = b"DEFER"  # a command that is executed at the commit
 # Wraps the kind and the words of a read-only step. If the step is slow, a child process executes
 # it, and the reply is a ticket with which the result is fetched later, or an error if all children
 # are busy (`node/engine/proxies.py`).
 OFFLOAD: Final = b"OFFLOAD"
 QUICK: Final = b"QUICK"  # like OFFLOAD, but a slow step gets the busy error instead of a child
+# Refuses a step that may need linked keys. The next attempt uses LINKED for all such commands.
+NEEDS_LINKS: Final = b"-TRYAGAIN The transaction must follow links\r\n"
 STEP_TICKET: Final = b"-DEFERRED "
 STEP_CROWDED: Final = retries.TRY_AGAIN
 

@@ -199,6 +199,7 @@ class Execution(ABC):
     is_in_script   the current command was called by a script
     is_ending      the current plan expects no further steps once it has its replies
     may_speculate  scripts may continue with predicted replies
+    follows_links  commands that may need linked keys run at once, as LINKED steps
     is_shared      the attempt runs the plans of several requests, so a refused step fails them all
     may_offload    each plan is for a single read, whose slow steps may run in a child process
     turns          checks the order of the steps while several plans are interleaved
@@ -222,6 +223,7 @@ class Execution(ABC):
         self.is_in_script = False
         self.is_ending = False
         self.may_speculate = False
+        self.follows_links = False
         self.is_shared = False
         self.may_offload = False
         self.turns: Turns | None = None

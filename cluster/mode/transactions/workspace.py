@@ -25,6 +25,8 @@ from sentrio.cluster.machine.transactions.messages import (
     EXPORT,
     FETCH,
     GIVE,
+    LINKED,
+    NEEDS_LINKS,
     OFFLOAD,
     OOM_CONTEXT,
     PERMIT,
@@ -35,6 +37,7 @@ from sentrio.cluster.machine.transactions.messages import (
     SEND,
     STAGE,
     TRIAL,
+    UNLINKED,
     USE,
     WRITE,
     StepRefused,
@@ -57,12 +60,14 @@ from sentrio.node.engine.admission import check_rights
 from sentrio.node.engine.command import Command, Group, wrong_arity
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_MEMORY, STAGE_REPLICA, STAGE_SYNC
+from sentrio.node.engine.links import LinkExchange
 from sentrio.node.engine.meter import OVERSIZED, is_oversized
 from sentrio.node.engine.proxies import CROWDED, TICKET, is_shared
 from sentrio.node.engine.session import GATE_RESTRICTED, Session
 from sentrio.node.keyspace.database import Database
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError, encode, encode_error
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.scripting.runner import OOM
 from sentrio.node.services.clients.connection import WRONG_PASSWORD
 
@@ -130,7 +135,12 @@ class Workspace:
         try:
             for kind, words in steps:
                 if kind == DEFER:
-                    self._admit(part, words)
+                    command = self._admit(part, words)
+                    # At the commit, it would be too late to reach another slot. The writes that a
+                    # command has sent are not checked steps, and follow no further links.
+                    if self._is_checked and command.flags & commands.FOLLOWS_LINKS:
+                        if self._engine.links.may_leave_slot(self._session.db, command, words):
+                            raise StepRefused(NEEDS_LINKS)
                     add_change(
                         part, DEFERRED, self._session.db.index, self._session.protocol, words
                     )
@@ -168,11 +178,17 @@ class Workspace:
         self.in_place.catch_up(part)
         if kind == FETCH:
             return self.gathered.fetch(session, argv[0], int(argv[1]) if len(argv) > 1 else 0)
+        if kind == LINKED:
+            return self._run_linked(part, argv)
+        if kind == UNLINKED:
+            if self._engine.links.has_links(session.db, argv[0]):
+                raise StepRefused(NEEDS_LINKS)
+            return OK
         command = self._admit(part, argv)
-        if kind == READ:
-            return self._read(part, command, argv)
-        if kind == WRITE:
-            return self.in_place.write(part, session, command, argv)
+        if kind in (READ, WRITE):
+            if command.flags & commands.FOLLOWS_LINKS:
+                return self._run_unlinked(part, kind == WRITE, command, argv)
+            return self._call(part, kind == WRITE, command, argv)
         if kind == TRIAL:
             return self.in_place.try_write(session, command, argv)
         if kind == APPLY:
@@ -351,8 +367,48 @@ class Workspace:
         except ReplyError as error:
             return Error(error.text)
 
-    def _read(self, part: TransactionPart, command: Command, argv: list[bytes]) -> Reply:
+    def _run_unlinked(
+        self, part: TransactionPart, is_write: bool, command: Command, argv: list[bytes]
+    ) -> Reply:
+        """Execute a command. Raises StepRefused if it needs a linked key in another slot."""
+        links = self._engine.links
+        links.is_wanted = False
+        reply = self._call(part, is_write, command, argv)
+        if links.is_wanted:
+            raise StepRefused(NEEDS_LINKS)
+        return reply
+
+    def _run_linked(self, part: TransactionPart, words: list[bytes]) -> Reply:
+        links, session = self._engine.links, self._session
+        end = 1 + int(words[0])
+        argv = words[end:]
+        command = self._admit(part, argv)
+        if not command.flags & commands.FOLLOWS_LINKS:
+            raise ValueError(f"{command.name!r} follows no links")
+        if not command.flags & commands.MODULE and key_slot(argv[1]) != key_slot(argv[2]):
+            preparation = links.find_preparation(session.db, argv)
+            if preparation is None:
+                return [OK.wire]
+            argv = preparation
+            found = self._engine.table.find_logged(argv)
+            assert type(found) is Command, argv[0]
+            command = found
+        exchange = LinkExchange({words[at]: words[at + 1] for at in range(1, end, 2)})
+        links.exchange = exchange
+        try:
+            reply = self._call(part, command.flags & commands.WRITE != 0, command, argv)
+        finally:
+            links.exchange = None
+        if exchange.questions:
+            return [None, *exchange.questions]
+        return [encode(reply, session.protocol), *exchange.messages]
+
+    def _call(
+        self, part: TransactionPart, is_write: bool, command: Command, argv: list[bytes]
+    ) -> Reply:
         session = self._session
+        if is_write:
+            return self.in_place.write(part, session, command, argv)
         # Clear `in_exec` for BGSAVE. Inside EXEC, it would only schedule a save instead of starting
         # one.
         session.in_exec = command.name != b"bgsave"

@@ -24,7 +24,7 @@ from sentrio.cluster.machine.transactions.coordinator import (
     KnownLocks,
     OutcomeUnknown,
 )
-from sentrio.cluster.machine.transactions.messages import QUEUED, WAIT, StepRefused
+from sentrio.cluster.machine.transactions.messages import NEEDS_LINKS, QUEUED, WAIT, StepRefused
 from sentrio.cluster.machine.transactions.steps import (
     CLAIM,
     COMMITTING,
@@ -136,6 +136,7 @@ class TransactionBatch:
         # starts, instead of being interleaved with it.
         self._is_serial = not self.is_shared
         self._may_speculate = True
+        self._follows_links = False
         self._planned = 0  # the number of jobs whose plans this attempt has started
         self._replies: list[bytes] = []  # the replies so far, in the order of `jobs`
         self._rounds = self._run()
@@ -237,6 +238,9 @@ class TransactionBatch:
                 raise failure
             self._commits.clear()
             if isinstance(failure, StepRefused):
+                if failure.wire == NEEDS_LINKS and not self._follows_links:
+                    self._follows_links = True
+                    continue
                 if failure.wire == RUNAWAY_REQUEST:
                     # One of the jobs (requests) has hung a master. Fail all started jobs, because
                     # if they were retried alone, the job at fault would hang the next master too.
@@ -272,6 +276,7 @@ class TransactionBatch:
         attempt = Coordinator(first.context, masters, masters.make_id(), known, masters.tokens)
         attempt.is_shared = self.is_shared
         attempt.may_speculate = self._may_speculate
+        attempt.follows_links = self._follows_links
         attempt.may_offload = all(job.is_read for job in self.jobs)
         if self.is_shared:
             attempt.before_first_round = self._lock_remaining

@@ -50,6 +50,16 @@ def divide(
 
     Return a function that merges the parts' replies into the command's reply.
     """
+    steps, finish = split(execution, command, argv, positions)
+    for step in steps:
+        execution.defer(step)
+    return finish
+
+
+def split(
+    execution: Execution, command: Command, argv: list[bytes], positions: list[int]
+) -> tuple[list[Step], Finish]:
+    """Return the operations and the function of :func:`divide`, without executing anything."""
     spec = command.spec.keys[0]
     is_write = command.flags & commands.WRITE != 0
     end = positions[-1] + spec.step
@@ -66,11 +76,10 @@ def divide(
             words += argv[positions[number] : positions[number] + spec.step]
         step = execution.make(WRITE if is_write else READ, words + argv[end:], 0)
         step.slots = [slots[number] for number in numbers]
-        execution.defer(step)
         steps.append(step)
     is_array = not is_write or command.name in BY_KEY
     default = _KeyOrder(list(groups.values())).merge if is_array else take_first
-    return merge_replies(steps, find_merge(command, default))
+    return steps, merge_replies(steps, find_merge(command, default))
 
 
 class _KeyOrder:

@@ -3,7 +3,7 @@
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from typing import Final
 
 from sentrio.cluster.machine.transactions.coordinator import AttemptFailed
@@ -12,9 +12,10 @@ from sentrio.cluster.machine.transactions.steps import (
     Execution,
     Finish,
     Plan,
+    Round,
     reply_with,
 )
-from sentrio.cluster.router.planning import gathering, keys
+from sentrio.cluster.router.planning import gathering, keys, links
 from sentrio.cluster.router.planning.broadcasts import Broadcasts
 from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
 from sentrio.cluster.router.planning.elements import ELEMENT_PLANS, POPS
@@ -128,6 +129,13 @@ class Planner:
             execution.used_keys += [argv[at] for at in positions]
         if execution.read_keys is not None and command.flags & commands.READONLY:
             execution.read_keys += [argv[at] for at in positions]
+        if command.name == b"restore":
+            # The value may have links that a node cannot see yet when it accepts a later command.
+            execution.follows_links = True
+        elif positions and command.flags & commands.FOLLOWS_LINKS:
+            finish = yield from _plan_links(execution, command, argv, positions)
+            if finish is not None:
+                return finish
         if command.only_key and positions and command.name not in SCANS:
             return _defer(execution, command, argv, key_slot(argv[command.only_key]))
         if command.flags & commands.MODULE and command.flags & commands.TOUCHES_ARBITRARY_KEYS:
@@ -248,6 +256,23 @@ def _defer(execution: Execution, command: Command, argv: list[bytes], slot: int)
     return lambda: step.reply
 
 
+def _plan_links(
+    execution: Execution, command: Command, argv: list[bytes], positions: list[int]
+) -> Generator[Round, None, Finish | None]:
+    """Execute a command that may need linked keys. Return None if its usual plan must follow."""
+    slot = key_slot(argv[positions[0]])
+    is_single = all(key_slot(argv[at]) == slot for at in positions[1:])
+    if not is_single and not command.flags & commands.MODULE:
+        yield from links.prepare_rename(execution, command.name, argv)
+        return None
+    if not is_single and command.name in links.LINKING_COMMANDS:
+        execution.follows_links = True
+    elif not (is_single and execution.follows_links):
+        return None
+    wire = yield from links.run_linked(execution, argv, slot, _may_write(command))
+    return reply_with(wire)
+
+
 def _plan_slots(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Plan:
@@ -264,6 +289,12 @@ def _plan_slots(
     )
     if is_conditional:
         return (yield from keys.plan_conditional_set(execution, command, argv, positions))
+    if execution.follows_links and command.flags & commands.FOLLOWS_LINKS:
+        if keys.is_divisible(command):
+            steps, finish = keys.split(execution, command, argv, positions)
+            for step in steps:
+                step.reply = yield from links.run_linked(execution, step.argv, step.slots[0], True)
+            return finish
     if keys.is_divisible(command):
         return keys.divide(execution, command, argv, positions)
     plan = ELEMENT_PLANS.get(command.name)

@@ -31,6 +31,7 @@ from sentrio.node.protocol import pattern
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.structures.collection import Value
+from sentrio.node.structures.module_value import ModuleValue
 
 GROUP: Final = Group("generic")
 
@@ -179,6 +180,8 @@ def _rename(ctx: Session, argv: list[bytes]) -> None:
     name = argv[1]
     new = argv[2]
     db = ctx.db
+    if isinstance(db.stored(name), ModuleValue):
+        ctx.engine.links.prepare_rename(ctx, argv)
     db.delete(new)
     value = _move_value(db, name, db, new)
     db.changed(name, None, EVENT_GENERIC, b"rename_from")
@@ -189,7 +192,7 @@ def _rename(ctx: Session, argv: list[bytes]) -> None:
 @GROUP.command(
     "rename",
     3,
-    "write",
+    "write follows_links",
     keys=[key("RW access delete"), key("OW update", 2)],
     since="1.0.0",
     complexity="O(1)",
@@ -209,7 +212,7 @@ def rename(ctx: Session, argv: list[bytes]) -> Reply:
 @GROUP.command(
     "renamenx",
     3,
-    "write fast",
+    "write fast follows_links",
     keys=[key("RW access delete"), key("OW insert", 2)],
     since="1.0.0",
     complexity="O(1)",
