@@ -30,6 +30,7 @@ from sentrio.cluster.operator.tool.migration.feeds import (
     ReplicationFeed,
 )
 from sentrio.cluster.operator.tool.migration.report import check_types
+from sentrio.cluster.operator.tool.migration.series_rules import find_linked_series, is_series
 from sentrio.cluster.operator.tool.migration.source import (
     FETCH_KEYS,
     Fetched,
@@ -397,6 +398,18 @@ class Mirror:
     async def _refetch(
         self, feed: ChangeSource, names: set[Name], at_once: int = FETCH_KEYS
     ) -> None:
+        """Copy keys again, and the keys to which their compaction rules link them."""
+        if series := await self._copy_keys(feed, names, at_once):
+            find = partial(find_linked_series, self.source.pool, feed.master)
+            sources, _ = await self.retry(partial(find, series))
+            series |= await self._copy_keys(feed, sources - names, at_once)
+            # A destination is read after its source, so that it lacks none of the source's buckets.
+            _, destinations = await self.retry(partial(find, series))
+            await self._copy_keys(feed, destinations, at_once)
+
+    async def _copy_keys(self, feed: ChangeSource, names: set[Name], at_once: int) -> set[Name]:
+        """Copy keys from the source to the target, and return those that hold time series."""
+        series: set[Name] = set()
         by_database: dict[int, list[bytes]] = {}
         for database, key in names:
             by_database.setdefault(database, []).append(key)
@@ -408,7 +421,9 @@ class Mirror:
                     [(database, each.key) for each in fetched if not each.record],
                 )
                 feed.fetched |= {(database, each.key): each.offset for each in fetched}
+                series |= {(database, each.key) for each in fetched if is_series(each.record)}
         self.refetched += len(names)
+        return series
 
 
 def _remove_snapshots(folder: Path) -> None:

@@ -31,16 +31,20 @@ from sentrio.cluster.operator.tool.migration.changes import (
     is_exact,
 )
 from sentrio.cluster.operator.tool.migration.ledger import LIBRARIES, Ledger
+from sentrio.cluster.operator.tool.migration.series_rules import find_router, may_need_router
 from sentrio.cluster.operator.tool.migration.source import DUMP_TIMEOUT_SECONDS, decode
+from sentrio.cluster.operator.tool.mover import format_key
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.module_api.metadata import INITIAL, Entries, Revision
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import ALL_SLOTS, key_slot
 from sentrio.node.rdb.reader import RdbRecord
 
 MAX_REMEMBERED_DEADLINES: Final = 100_000
+NEEDS_ROUTER: Final = refusals.LINK_NEEDS_ROUTER.partition(b"%")[0].decode()
 MIN_ROUND_TRIPS: Final = 8
 """The round trips that :meth:`Target.replay` may use even if the migration is falling behind.
 
@@ -68,6 +72,7 @@ class Target:
         self._may_replace = may_replace
         self.fields_expire = False
         self._loader = Loader(servers, (), stall_timeout, display)
+        self._router: Address | None = None  # replays the commands of time series, once it is found
         self._builder = BatchBuilder(TYPES, KeyFilter(ALL_SLOTS), 0)
         # Only one task at a time may use the loader and the ledger of written keys.
         self._lock = trio.Lock()
@@ -200,9 +205,20 @@ class Target:
                 stale.update(await self._replay_at(address, database, work))
             except Unreachable:
                 stale.update(names)
+                self._router = None
 
+        def divide() -> list[tuple[tuple[Address, int], list[Name]]]:
+            shares = list(self._group([name for name in ready if name not in series]).items())
+            # Only a router can write a bucket to a destination in another slot.
+            for (master, database), names in self._group(series).items():
+                shares.append(((self._router or master, database), names))
+            return shares
+
+        series = {name: None for name, changes in ready.items() if may_need_router(changes)}
         async with self._lock:
-            await self._loader.run(lambda: gather(send, self._group(ready).items()))
+            if series and self._router is None:
+                self._router = await find_router(self.servers)
+            await self._loader.run(lambda: gather(send, divide()))
         return stale
 
     async def _replay_at(
@@ -233,6 +249,11 @@ class Target:
             name = database, key
             first = next(remaining)
             reply = first if is_absolute(command) else next(remaining)
+            if isinstance(reply, ErrorReply) and reply.text.startswith(NEEDS_ROUTER):
+                raise Failed(
+                    f"A compaction rule of {format_key(key)} writes to another slot, which needs a "
+                    "router. Start one that can be reached from here, and run the command again."
+                )
             remembered = self._deadlines.pop(name, NO_SUCH_KEY)
             deadline = remembered if first == NO_SUCH_KEY else first
             if creates or is_absolute(command):

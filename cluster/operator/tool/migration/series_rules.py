@@ -1,0 +1,67 @@
+"""Keeps the two keys of a compaction rule in step while a migration follows its source.
+
+A replication stream names only the series that has got a sample, and not the destinations to which
+its rules have written.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.routers import fetch_routers
+from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
+from sentrio.cluster.operator.tool.migration.changes import KeyChange, Name
+from sentrio.node.client.address import Address
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.protocol.slots import key_slot
+from sentrio.node.rdb.reader import RdbRecord
+from sentrio.node.structures.module_value import ModuleValue
+
+SAMPLE_COMMANDS: Final = (b"TS.ADD", b"TS.INCRBY", b"TS.DECRBY", b"TS.DEL")
+
+
+def is_series(record: RdbRecord | None) -> bool:
+    """Return whether a key holds a time series."""
+    value = None if record is None else record.value
+    return isinstance(value, ModuleValue) and value.type_name == "TSDB-TYPE"
+
+
+def may_need_router(changes: Sequence[KeyChange]) -> bool:
+    """Return whether a key's changes may write to the destination of a rule, in any slot."""
+    return any(each.command and each.command[0] in SAMPLE_COMMANDS for each in changes)
+
+
+async def find_router(servers: Servers) -> Address | None:
+    """Return a router of a cluster that answers from here, or None."""
+    reports = await fetch_routers(servers.pool, servers.reachable) if servers.is_cluster else None
+    for report in reports or ():
+        with suppress(ErrorReply, Unreachable):
+            await servers.pool.call(report.address, "PING")
+            return report.address
+    return None
+
+
+async def find_linked_series(
+    pool: NodePool, master: ShardMaster, series: Iterable[Name]
+) -> tuple[set[Name], set[Name]]:
+    """Return the sources and the destinations that these series have on their own master.
+
+    Raises Unreachable.
+    """
+    sources: set[Name] = set()
+    destinations: set[Name] = set()
+    requests: dict[int, list[list[bytes]]] = {}
+    for database, key in series:
+        requests.setdefault(database, []).append([b"TS.INFO", key])
+    for database, asked in requests.items():
+        for reply in await pool.pipeline(master.address, asked, database):
+            if isinstance(reply, list):  # an error means that the key has just been deleted
+                info = dict(zip(reply[::2], reply[1::2], strict=True))
+                destinations |= {(database, rule[0]) for rule in info[b"rules"]}
+                if info[b"sourceKey"] is not None:
+                    sources.add((database, info[b"sourceKey"]))
+    foreign = {name for name in sources | destinations if not master.slots >> key_slot(name[1]) & 1}
+    return sources - foreign, destinations - foreign
