@@ -11,6 +11,7 @@ from sentrio.testing import Cluster, ServerProcess, wait_until
 from tests.conftest import StartServer
 from tests.support.clients.wire import OK, Client, Error, Simple
 from tests.support.operator.backups import back_up, expect, restore
+from tests.support.operator.migrations import IN_SYNC, QUICK_SYNC, Migration
 
 
 def create(server: ServerProcess, key: str) -> None:
@@ -73,9 +74,6 @@ def test_several_shards_through_the_router(cluster: Cluster) -> None:
         samples: list[str | int] = ["{a}", 1, 1, "{b}", 1, 2, "{b}x", 1, 1, "{a}", 11, 4]
         assert client("TS.MADD", *samples) == [1, 1, missing, 11]
         assert client("TS.MADD", *samples[:-1]) == client("TS.MADD", "{a}", 1, 1, "{a}")
-        refusal = client("TS.CREATERULE", "{a}", "{b}", "AGGREGATION", "sum", 5)
-        assert isinstance(refusal, Error)
-        assert refusal.text.startswith(b"CROSSSLOT The source and the destination")
         assert client("TS.NRANGE", 2, "{a}", "{b}", 1, 1) == [[1, [Simple(b"1"), Simple(b"2")]]]
         client("MULTI")
         client("TS.ADD", "{a}", 21, 1)
@@ -91,9 +89,9 @@ def test_several_shards_through_the_router(cluster: Cluster) -> None:
     grouped = router.call("TS.MRANGE", 1, 1, *query, "GROUPBY", "of", "REDUCE", "sum")
     assert grouped == [["of={a}", [], [[1, "1"]]], ["of={b}", [], [[1, "2"]]]]
 
-    router.call("RENAME", "{a}", "{b}moved")  # which ends its rule
+    router.call("RENAME", "{a}", "{b}moved")
     assert router.call("TS.ADD", "{b}moved", 41, 1) == 41
-    assert router.call("TS.GET", "{a}:counts", "LATEST") == [20, "1"]
+    assert router.call("TS.GET", "{a}:counts", "LATEST") == [40, "1"]
 
 
 def test_a_rule_waits_while_its_keys_move_one_by_one(cluster: Cluster) -> None:
@@ -101,6 +99,8 @@ def test_a_rule_waits_while_its_keys_move_one_by_one(cluster: Cluster) -> None:
     (target,) = (node for node in cluster.nodes if node is not source)
     create(source, "{m}")
     add(source, "{m}", range(5))
+    keys = "{m}", "{m}old"
+    source.call("SET", "{m}old", 1)
     slot = source.call("CLUSTER", "KEYSLOT", "{m}")
     target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
     source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
@@ -108,7 +108,8 @@ def test_a_rule_waits_while_its_keys_move_one_by_one(cluster: Cluster) -> None:
     with Client(source) as client:
         refusal = Error(b"TRYAGAIN Multiple keys request during rehashing of slot")
         assert client("TS.ADD", "{m}", 10, 1) == client("TS.MADD", "{m}", 10, 1) == refusal
-        assert client("MIGRATE", target.host, target.port, "{m}", 0, 60_000) == OK
+        assert client("RENAME", "{m}", "{m}old") == refusal
+        assert client("MIGRATE", target.host, target.port, "", 0, 60_000, "KEYS", *keys) == OK
     for node in (target, source):
         node.call("CLUSTER", "SETSLOT", slot, "NODE", target.id)
     cluster.wait_for_agreement()
@@ -116,23 +117,47 @@ def test_a_rule_waits_while_its_keys_move_one_by_one(cluster: Cluster) -> None:
     assert read_counts(target, "{m}") == [[0, "5"], [10, "1"]]
 
 
-def test_a_restored_rule_across_slots_is_refused_until_it_is_deleted(
+def test_restored_rules_across_slots_continue(
     cluster: Cluster, start_node: StartServer, tmp_path: Path
 ) -> None:
-    server = start_node()
+    server, router = start_node(), cluster.router
     create(server, "single")
     create(server, "gone")
-    with Client(server) as client:
-        assert client("DEL", "gone") == 1
+    add(server, "single", range(15))
+    server.call("DEL", "gone")
     expect(back_up(server, tmp_path / "backup"))
     expect(restore(cluster.nodes[0], tmp_path / "backup", "--replace", "--yes"))
-    with Client(cluster.router) as client:
-        refusal = client("TS.ADD", "single", 1, 1)
+    with Client(cluster.master_of("single")) as client:
+        refusal = client("TS.ADD", "single", 20, 1)
         assert isinstance(refusal, Error)
-        assert refusal.text.startswith(b"REFUSED 'ts.add' cannot follow a link")
-        assert client("TS.DELETERULE", "single", "single:counts") == OK
-        assert client("TS.ADD", "single", 1, 1) == 1
-        # A destination may still name a source that was deleted before the backup.
-        assert isinstance(client("TS.GET", "gone:counts", "LATEST"), Error)
-        assert client("TS.DELETERULE", "gone", "gone:counts") == OK
-        assert client("TS.GET", "gone:counts", "LATEST") == []
+        assert refusal.text.startswith(b"REFUSED The command needs the linked key 'single:counts'")
+    add(router, "single", range(15, 25))
+    assert read_counts(router, "single") == [[0, "10"], [10, "10"], [20, "5"]]
+    assert read_counts(router, "gone") == []
+
+
+def test_a_migration_follows_rules_across_slots(
+    cluster: Cluster, start_node: StartServer, tmp_path: Path
+) -> None:
+    source, router = start_node(*QUICK_SYNC), cluster.router
+    router.call("FLUSHALL")
+    for key in ("replayed", "copied"):
+        create(source, key)
+    with Migration(tmp_path, source.endpoint, router.endpoint) as migration:
+        migration.expect(IN_SYNC)
+        add(source, "replayed", range(25))
+        with Client(source) as client:  # after RESTORE, the migration skips the samples
+            client("MULTI")
+            client("RESTORE", "copied", 0, dump(source, "copied"), "REPLACE")
+            client("TS.MADD", "copied", 1, 1, "copied", 11, 1)
+            client("EXEC")
+        migration.finish("finish\n")
+    assert read_counts(router, "replayed") == [[0, "10"], [10, "10"], [20, "5"]]
+    assert read_counts(router, "copied") == [[0, "1"], [10, "1"]]
+
+
+def dump(server: ServerProcess, key: str) -> bytes:
+    with Client(server) as client:
+        payload = client("DUMP", key)
+    assert isinstance(payload, bytes)
+    return payload

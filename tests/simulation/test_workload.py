@@ -16,6 +16,8 @@ JOURNAL = b"{a}journal"
 OF_THE_OPERATOR = {b"migrate", b"restore-asking"}
 # This command needs an index, so `SearchClient` sends it instead.
 OF_SEARCH = {b"ft.del"}
+# Routers send this for the rules across slots that `SeriesClient` creates.
+OF_ROUTERS = {b"ts._relink"}
 
 
 def test_every_command_that_writes_keys_takes_part() -> None:
@@ -28,7 +30,7 @@ def test_every_command_that_writes_keys_takes_part() -> None:
             templates = (find_template(family, line, variant) for variant in range(3))
             if (template := next(filter(None, templates), None)) is not None:
                 wanted.discard(template.command.name)
-    assert wanted <= OF_THE_OPERATOR | OF_SEARCH
+    assert wanted <= OF_THE_OPERATOR | OF_SEARCH | OF_ROUTERS
 
 
 def write_twice(ledger: Ledger) -> tuple[Write, Write]:

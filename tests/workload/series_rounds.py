@@ -1,6 +1,7 @@
 """A run of the workload with time series, which checks three things after each round.
 
-- The destination of each compaction rule has the sums of its source's closed buckets.
+- The destination of each compaction rule has the sums of its source's closed buckets. Where no
+  write may be lost, a router's clients keep their destinations in other slots.
 - A query to any node or router finds what the masters have, with and without GROUPBY.
 - In a cluster with synchronous replication, each series has exactly its acknowledged samples.
 """
@@ -33,8 +34,15 @@ def read_samples(reply: Reply) -> Samples:
     return {timestamp: float(value) for timestamp, value in reply}
 
 
+def name_destination(source: bytes) -> bytes:
+    """Return the destination of a source, whose name has the destination's hash tag second."""
+    return source[source.index(b"{", 1) :] + source[: source.index(b"}") + 1] + SUMS
+
+
 class SeriesClient(Client):
     """The only writer of its series. A sample that is applied twice doubles its value."""
+
+    crosses_slots = False  # whether a destination may have another hash tag than its source
 
     @cached_property
     def written(self) -> dict[bytes, Samples]:
@@ -64,11 +72,12 @@ class SeriesClient(Client):
 
     async def _create_series(self, link: Link, tag: bytes) -> None:
         self._serial += 1
-        key = b"%bseries:%b:%d" % (tag, self.name.encode(), self._serial)
+        other = self._draw.choice(TAGS) if self.crosses_slots else tag
+        key = b"%bseries:%b%b:%d" % (tag, other, self.name.encode(), self._serial)
         requests: list[list[Word]] = [
-            ["TS.CREATE", key + SUMS],
+            ["TS.CREATE", name_destination(key)],
             ["TS.CREATE", key, *SETTINGS],
-            ["TS.CREATERULE", key, key + SUMS, "AGGREGATION", "sum", BUCKET_MS],
+            ["TS.CREATERULE", key, name_destination(key), "AGGREGATION", "sum", BUCKET_MS],
         ]
         for request in requests:
             (reply,) = await self._exchange(link, tag, [request])
@@ -101,7 +110,9 @@ class SeriesWorkload(Workload):
         name = f"series{self.counts['rounds']}-{number}"
         common = (self._deployment, self._ledger, self._requests)
         timeout = timeouts * self._platform.timeout
-        return SeriesClient(name, *common, is_routed=is_routed, timeout=timeout)
+        writer = SeriesClient(name, *common, is_routed=is_routed, timeout=timeout)
+        writer.crosses_slots = is_routed and self._keeps_all_writes()
+        return writer
 
     async def _compare_series(self, expected: dict[bytes, Samples]) -> None:
         """Raise NotYet unless all queries agree with the masters' data."""
@@ -130,14 +141,22 @@ class SeriesWorkload(Workload):
         """
         call = self._deployment.call
         stored: dict[bytes, Samples] = {}
+        written: dict[bytes, Samples] = {}
+        for master in self._deployment.masters:
+            for key in await call(master, "KEYS", b"*" + SUMS):
+                written[key] = read_samples(await call(master, "TS.RANGE", key, "-", "+"))
         for master in self._deployment.masters:
             for key in await call(master, "KEYS", "{?}series:*[0-9]"):
                 info = parse_pairs(await call(master, "TS.INFO", key))
                 samples = read_samples(await call(master, "TS.RANGE", key, "-", "+"))
                 if info["labels"]:
                     stored[key] = samples
+                if key[:3] != name_destination(key)[:3]:
+                    if key not in intact and self.counts["losses reported"]:
+                        continue  # one shard may have lost its half of a transaction
+                    self.counts["rules across slots"] += 1
                 if info["rules"] or key in intact:
-                    sums = read_samples(await call(master, "TS.RANGE", key + SUMS, "-", "+"))
+                    sums = written.get(name_destination(key))
                     if sums != _add_closed_buckets(samples):
                         raise Broken(f"{key!r} has {samples}, but its rule has written {sums}")
         return stored

@@ -1,4 +1,6 @@
-"""Time series, compatible with RedisTimeSeries. Only :mod:`.declaration` is imported at the start.
+"""Time series, compatible with RedisTimeSeries.
+
+Only :mod:`.declaration` and its :mod:`.defaults` are imported at the start.
 
 What a key stores:
 
@@ -9,11 +11,12 @@ What is computed from it:
 
 - :mod:`.ranges`: the samples or buckets of a range, with the functions of :mod:`.aggregators`.
 - :mod:`.compaction`: rules, which keep one series up to date with the buckets of another.
+  :mod:`.links` connects the two keys of a rule, also across shards.
 - :mod:`.labels`: finds series by their labels. :mod:`.grouping` reduces several series to one.
 
 The commands:
 
-- :mod:`.writing` and :mod:`.reading` use one series, :mod:`.joining` several, and :mod:`.gathering`
-  asks all shards.
+- :mod:`.writing` and :mod:`.reading` use one series, :mod:`.rules` and :mod:`.joining` several, and
+  :mod:`.gathering` asks all shards.
 - :mod:`.options` parses their arguments, and :mod:`.values` parses and prints sample values.
 """

@@ -1,86 +1,158 @@
 """Keeps the destinations of compaction rules up to date with their source.
 
-A rule is a link between two keys, and both values name the other key. It is *intact* only while
-they agree. Deleting or replacing either key thus ends the rule without touching the other one, and
-the source forgets the rule at its next write.
+A source forgets a rule that is no longer intact (:mod:`.links`) at its next write. If the rule's
+destination is in another slot, the source notices that only when a write needs the destination.
 """
 
 # Compiled by mypyc.
 from __future__ import annotations
 
-import math
-from typing import Final
-
 from librt.strings import read_f64_le, read_i64_le
 
-from sentrio.node.module_api import Context, ReplyError
+from sentrio.node.module_api import Context
+from sentrio.node.modules.timeseries import links
 from sentrio.node.modules.timeseries.aggregators import TWA, Accumulator
 from sentrio.node.modules.timeseries.chunks import SAMPLE_BYTES, pack_sample
 from sentrio.node.modules.timeseries.declaration import SERIES
 from sentrio.node.modules.timeseries.ranges import NO_SAMPLE, RangeBudget, RangeQuery, SampleScan
 from sentrio.node.modules.timeseries.series import BucketPrefix, CompactionRule, Series
 
-DESTINATION_EVENT: Final = b"ts.add:dest"
-RENAME_EVENT: Final = b"ts.rename"
 
+def find_live_rules(ctx: Context, key: bytes, series: Series) -> list[CompactionRule]:
+    """Return the rules that are intact or remote, and let the command edit the local destinations.
 
-def is_intact(ctx: Context, key: bytes, rule: CompactionRule) -> bool:
-    """Return whether the destination of a key's rule still names that key as its source.
-
-    Raises ReplyError if the destination cannot be reached in a cluster.
+    Raises ReplyError while a destination may have moved to another node with its slot.
     """
-    destination: Series | None = ctx.follow(key, rule.destination, SERIES)
-    return destination is not None and destination.source == key
+    rules: list[CompactionRule] = []
+    for rule in series.rules:
+        if links.is_remote(ctx, key, rule.destination):
+            rules.append(rule)
+        else:
+            destination: Series | None = ctx.follow(key, rule.destination, SERIES)
+            if destination is not None and destination.source == key:
+                rules.append(rule)
+    return rules
 
 
-def find_intact_rules(ctx: Context, key: bytes, series: Series) -> list[CompactionRule]:
-    """Return a series' intact rules, and let the command edit their destinations.
+def reach_destinations(ctx: Context, key: bytes, series: Series, first: int, last: int) -> None:
+    """Prepare the remote rules for samples from ``first`` to ``last``, before any change.
 
-    Raises ReplyError if a destination cannot be reached in a cluster.
+    Samples in the open bucket need no destination. Raises ReplyError if one is out of reach.
     """
-    return [rule for rule in series.rules if is_intact(ctx, key, rule)]
+    if not ctx.is_sharded or ctx.is_replaying:
+        return
+    if series.count:
+        first, last = min(first, series.last_timestamp), max(last, series.last_timestamp)
+    needed: list[bytes] = []
+    for rule in series.rules:
+        state = rule.accumulator
+        is_closing = state.count > 0 and last >= state.end
+        if is_closing or rule.find_bucket(first) != rule.find_bucket(last):
+            if links.is_remote(ctx, key, rule.destination):
+                needed.append(rule.destination)
+    if needed:
+        drop_ended_rules(ctx, key, needed)
 
 
-def find_feeding_rule(ctx: Context, key: bytes, series: Series) -> CompactionRule | None:
-    """Return the intact rule that writes to a series, or None.
+def drop_ended_rules(ctx: Context, key: bytes, destinations: list[bytes]) -> list[bytes]:
+    """Return the remote destinations that no longer name their source. Raises ReplyError.
 
-    Raises ReplyError if the source cannot be reached in a cluster.
+    The source forgets their rules after the command, and they ignore what it sends until then.
     """
-    if series.source is None:
-        return None
-    source: Series | None = ctx.follow(key, series.source, SERIES)
-    return None if source is None else source.find_rule(key)
+    found = links.read(ctx, key, destinations)
+    ended = [other for other in destinations if found[other].source != key]
+    for other in ended:
+        links.send(ctx, key, b"UNLINK", other)
+    return ended
 
 
-def get_open_bucket(rule: CompactionRule | None, destination: Series) -> bytes:
-    """Return a block with the sample that LATEST adds to a rule's destination, or b""."""
-    if rule is None or rule.accumulator.count == 0 or destination.is_late(rule.accumulator.start):
-        return b""
-    sample: bytes = pack_sample(rule.accumulator.start, rule.accumulator.finish(0, math.nan))
-    return sample
-
-
-def apply_new_sample(ctx: Context, series: Series, timestamp: int, value: float) -> None:
-    """Update the rules (all must pass :func:`is_intact`) for a sample that follows all others."""
+def apply_new_sample(
+    ctx: Context, key: bytes, series: Series, timestamp: int, value: float
+) -> None:
+    """Update the rules (all must be live) for a sample that follows all others."""
     for rule in series.rules:
         state = rule.accumulator
         is_closed = state.count > 0 and timestamp >= state.end
         if is_closed:
-            _store(ctx, rule, state.start, state.finish(timestamp, value))
+            _store(ctx, key, rule, state.start, state.finish(timestamp, value))
         if is_closed or state.count == 0:
             start = rule.find_bucket(timestamp)
             state.begin(max(0, start), start + rule.duration)
         state.add(timestamp, value)
 
 
-def apply_late_sample(ctx: Context, series: Series, timestamp: int) -> None:
-    """Update the rules (all must pass :func:`is_intact`) for an inserted or replaced sample."""
+def apply_late_sample(
+    ctx: Context, key: bytes, series: Series, timestamp: int, stale: StaleBuckets | None
+) -> None:
+    """Update the rules (all must be live) for an inserted or replaced sample.
+
+    With ``stale``, a bucket that spans more than two chunks is only noted there.
+    """
     for rule in series.rules:
-        _recompute(ctx, series, rule, rule.find_bucket(timestamp))
+        bucket = rule.find_bucket(timestamp)
+        if stale is None or (
+            series.find_chunk(bucket + rule.duration - 1) - series.find_chunk(bucket) < 2
+        ):
+            _recompute(ctx, key, series, rule, bucket)
+        else:
+            stale.add(key, series, rule, bucket)
 
 
-def apply_deletion(ctx: Context, series: Series, start: int, end: int, old_last: int) -> None:
-    """Update the rules (all must pass :func:`is_intact`) after the samples of a range were deleted.
+class StaleBuckets:
+    """The large buckets that the late samples of one TS.MADD have changed.
+
+    Each is aggregated once for all these samples, with the result that it would have got from the
+    last of them. ``was_used`` says whether there has been any such bucket.
+    """
+
+    def __init__(self, ctx: Context) -> None:
+        self.was_used = False
+        self._ctx = ctx
+        self._series: dict[bytes, Series] = {}
+        self._buckets: dict[bytes, dict[tuple[CompactionRule, int], None]] = {}
+
+    def add(self, key: bytes, series: Series, rule: CompactionRule, bucket: int) -> None:
+        """Note that a bucket must be aggregated again."""
+        self.was_used = True
+        self._series[key] = series
+        self._buckets.setdefault(key, {})[(rule, bucket)] = None
+
+    def prepare(self, key: bytes, series: Series, timestamp: int) -> None:
+        """Aggregate the buckets that cannot wait until a series has got a sample."""
+        if series.source is not None:
+            self._aggregate_all(series.source)
+        buckets = self._buckets.get(key)
+        if not buckets:
+            return
+        is_new = not series.is_late(timestamp)
+        for rule, bucket in list(buckets):
+            is_outside = rule.find_bucket(timestamp) != bucket
+            is_closing = is_new and is_outside and series.last_timestamp < bucket + rule.duration
+            is_expiring = is_new and 0 < series.retention < timestamp - bucket
+            # TWA also uses the samples on both sides of its bucket.
+            is_bordering = rule.accumulator.kind == TWA and (
+                is_outside or (is_new and series.retention > 0)
+            )
+            if is_closing or is_expiring or is_bordering:
+                del buckets[(rule, bucket)]
+                _recompute(self._ctx, key, series, rule, bucket)
+
+    def finish(self) -> None:
+        """Aggregate all remaining buckets."""
+        for key in self._series:
+            self._aggregate_all(key)
+
+    def _aggregate_all(self, key: bytes) -> None:
+        buckets = self._buckets.pop(key, None)
+        if buckets is not None:
+            for rule, bucket in buckets:
+                _recompute(self._ctx, key, self._series[key], rule, bucket)
+
+
+def apply_deletion(
+    ctx: Context, key: bytes, series: Series, start: int, end: int, old_last: int
+) -> None:
+    """Update the rules (all must be live) after the samples of a range were deleted.
 
     ``old_last`` was the series' last timestamp before. If the open bucket has lost all its samples,
     the bucket of the new last sample is opened again, and is taken out of the destination.
@@ -90,14 +162,14 @@ def apply_deletion(ctx: Context, series: Series, start: int, end: int, old_last:
         if end >= old_last:
             first = min(first, rule.find_bucket(series.last_timestamp)) if series.count else first
             rule.accumulator = Accumulator(rule.accumulator.kind)
-        _edit_destination(ctx, rule).delete(max(0, first), max(0, last))
+        _delete(ctx, key, rule, max(0, first), max(0, last))
         if series.count:
             open_bucket = rule.find_bucket(series.last_timestamp)
             for bucket in sorted({min(first, open_bucket), min(last, open_bucket)}):
-                _recompute(ctx, series, rule, bucket)
+                _recompute(ctx, key, series, rule, bucket)
 
 
-def _recompute(ctx: Context, series: Series, rule: CompactionRule, bucket: int) -> None:
+def _recompute(ctx: Context, key: bytes, series: Series, rule: CompactionRule, bucket: int) -> None:
     """Aggregate a bucket again from the samples that are still within the retention."""
     start, end = max(0, bucket), bucket + rule.duration
     scan = SampleScan(series, RangeQuery(start, end - 1), RangeBudget(ctx), b"")
@@ -114,9 +186,9 @@ def _recompute(ctx: Context, series: Series, rule: CompactionRule, bucket: int) 
         rule.accumulator = state
     elif state.count:
         following = scan.find_after(end - 1) if state.kind == TWA else NO_SAMPLE
-        _store(ctx, rule, start, state.finish(following[0], following[1]))
+        _store(ctx, key, rule, start, state.finish(following[0], following[1]))
     else:
-        _edit_destination(ctx, rule).delete(start, start)
+        _delete(ctx, key, rule, start, start)
 
 
 def _find_prefix(scan: SampleScan, rule: CompactionRule, start: int, end: int) -> BucketPrefix:
@@ -143,44 +215,15 @@ def _extend_prefix(scan: SampleScan, prefix: BucketPrefix, last: int) -> Accumul
     return state
 
 
-def _edit_destination(ctx: Context, rule: CompactionRule) -> Series:
-    return ctx.edit(rule.destination, SERIES, None, DESTINATION_EVENT)
+def _store(ctx: Context, key: bytes, rule: CompactionRule, timestamp: int, value: float) -> None:
+    if links.is_remote(ctx, key, rule.destination):
+        links.send(ctx, rule.destination, b"PUT", key, pack_sample(timestamp, value))
+    else:
+        links.store_bucket(ctx, rule.destination, timestamp, value)
 
 
-def _store(ctx: Context, rule: CompactionRule, timestamp: int, value: float) -> None:
-    destination = _edit_destination(ctx, rule)
-    if timestamp >= destination.horizon:
-        destination.put(timestamp, value)
-
-
-def adopt(ctx: Context, key: bytes, old: bytes | None) -> None:
-    """Adapt a series to the key at which RENAME, COPY or RESTORE has stored it.
-
-    A renamed series keeps the links that it can follow. A copy under another name has none.
-    """
-    series: Series | None = ctx.get(key, SERIES)
-    if series is None or series.name == key:
-        return
-    ctx.edit(key, SERIES, None, RENAME_EVENT)
-    rules, source, name = series.rules, series.source, series.name
-    series.name, series.rules, series.source = key, [], None
-    if old != name:
-        return
-    for rule in rules:
-        destination = _find_peer(ctx, key, rule.destination)
-        if destination is not None and destination.source == name:
-            ctx.edit(rule.destination, SERIES, None, RENAME_EVENT).source = key
-            series.rules.append(rule)
-    feeder = None if source is None else _find_peer(ctx, key, source)
-    feeding = None if feeder is None else feeder.find_rule(name)
-    if source is not None and feeder is not None and feeding is not None:
-        ctx.edit(source, SERIES, None, RENAME_EVENT)
-        feeder.rules = [rule for rule in feeder.rules if rule.destination != key]
-        feeding.destination, series.source = key, source
-
-
-def _find_peer(ctx: Context, key: bytes, other: bytes) -> Series | None:
-    try:
-        return None if other == key else ctx.follow(key, other, SERIES)
-    except ReplyError:  # the other key is out of reach in a cluster
-        return None
+def _delete(ctx: Context, key: bytes, rule: CompactionRule, start: int, end: int) -> None:
+    if links.is_remote(ctx, key, rule.destination):
+        links.send(ctx, rule.destination, b"DEL", key, b"%d" % start, b"%d" % end)
+    else:
+        links.delete_buckets(ctx, rule.destination, start, end)

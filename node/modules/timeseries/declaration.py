@@ -16,9 +16,10 @@ from sentrio.node.module_api import (
     Reply,
     SavedField,
     SavedFields,
+    Server,
     ValueType,
 )
-from sentrio.node.modules.timeseries import deferred
+from sentrio.node.modules.timeseries import defaults, deferred
 
 if TYPE_CHECKING:
     from sentrio.node.modules.timeseries.series import Series
@@ -36,6 +37,36 @@ DUPLICATE_POLICY: Final = module.directive(
     "block",
     "The DUPLICATE_POLICY of a new time series, and of a loaded one that has none.",
     choices=("block", "first", "last", "min", "max", "sum"),
+)
+CHUNK_SIZE: Final = module.directive(
+    "ts-chunk-size-bytes",
+    "4096",
+    "The CHUNK_SIZE of a new time series: a multiple of 8 from 48 to 1048576.",
+    check=defaults.check_chunk_size,
+)
+IGNORE_MS: Final = module.directive(
+    "ts-ignore-max-time-diff",
+    0,
+    "The difference in time of a new time series' IGNORE, in milliseconds.",
+    minimum=0,
+)
+IGNORE_DIFFERENCE: Final = module.directive(
+    "ts-ignore-max-val-diff",
+    "0",
+    "The difference in value of a new time series' IGNORE.",
+    check=defaults.check_difference,
+)
+DEFAULT_RULES: Final = module.directive(
+    "ts-compaction-policy",
+    "",
+    "The compaction rules of a time series that its first sample creates, as in avg:1h:30d.",
+    check=defaults.check_default_rules,
+)
+ENCODING_OF_RULES: Final = module.directive(
+    "ts-encoding",
+    "compressed",
+    "The ENCODING of the destinations that ts-compaction-policy creates.",
+    choices=("compressed", "uncompressed"),
 )
 
 
@@ -61,8 +92,20 @@ SERIES: Final[ValueType[Series]] = module.data_type(
 
 @module.on_placed(SERIES)
 def adopt(ctx: Context, key: bytes, old: bytes | None) -> None:
-    """Adapt a series and its compaction rules to a new key."""
-    deferred.compaction.adopt(ctx, key, old)
+    """Adapt a series to a new key."""
+    deferred.links.adopt(ctx, key)
+
+
+def _list_links(server: Server, key: bytes, series: Series | None) -> list[bytes]:
+    """Return the keys that a series names, and those that a new series at its key would name."""
+    if series is not None and series.name != key:
+        return []
+    rules = defaults.parse_default_rules(server.get(DEFAULT_RULES))
+    keys = [rule.name_destination(key) for rule in rules]
+    return keys if series is None else keys + deferred.links.list_links(series)
+
+
+module.links(SERIES, _list_links, lambda old, new: [b"TS._RELINK", old, b"RENAME", new])
 
 
 read: Final = partial(module.command, categories="read")
@@ -111,6 +154,7 @@ def alter(ctx: Context, key: Key, *words: bytes) -> Reply:
 
 @write(
     "ts.add",
+    follows_links=True,
     complexity=ADDING,
     syntax=f"key timestamp value:double {ENCODING} {SETTINGS} "
     f"[ON_DUPLICATE override={POLICIES}] {LABELS}",
@@ -122,6 +166,7 @@ def add(ctx: Context, key: Key, timestamp: bytes, value: bytes, *words: bytes) -
 
 @write(
     "ts.madd",
+    follows_links=True,
     complexity=f"For each sample: {ADDING}",
     syntax="key timestamp value:double [key timestamp value:double ...]",
 )
@@ -133,19 +178,26 @@ def add_many(ctx: Context, samples: list[tuple[Key, bytes, bytes]]) -> Reply:
 INCREMENT: Final = f"key amount:double [TIMESTAMP timestamp] {ENCODING} {SETTINGS} {LABELS}"
 
 
-@write("ts.incrby", complexity=ADDING, syntax=INCREMENT)
+@write("ts.incrby", follows_links=True, complexity=ADDING, syntax=INCREMENT)
 def increment(ctx: Context, key: Key, amount: bytes, *words: bytes) -> Reply:
     """Add a sample whose value is greater than the last one by an amount."""
     return deferred.writing.increment(ctx, "ts.incrby", key, amount, words)
 
 
-@write("ts.decrby", complexity=ADDING, syntax=INCREMENT)
+@write("ts.decrby", follows_links=True, complexity=ADDING, syntax=INCREMENT)
 def decrement(ctx: Context, key: Key, amount: bytes, *words: bytes) -> Reply:
     """Add a sample whose value is less than the last one by an amount."""
     return deferred.writing.increment(ctx, "ts.decrby", key, amount, words)
 
 
-@write("ts.del", allow_oom=True, since="1.6.0", complexity=SCANNING, syntax="key from to")
+@write(
+    "ts.del",
+    follows_links=True,
+    allow_oom=True,
+    since="1.6.0",
+    complexity=SCANNING,
+    syntax="key from to",
+)
 def delete(ctx: Context, key: Key, start: bytes, end: bytes) -> Reply:
     """Delete the samples in a range of time."""
     return deferred.writing.delete(ctx, key, start, end)
@@ -153,6 +205,7 @@ def delete(ctx: Context, key: Key, start: bytes, end: bytes) -> Reply:
 
 @write(
     "ts.createrule",
+    follows_links=True,
     allow_oom=True,
     fast=True,
     complexity="O(1)",
@@ -161,37 +214,65 @@ def delete(ctx: Context, key: Key, start: bytes, end: bytes) -> Reply:
 )
 def create_rule(ctx: Context, source: Key, destination: Key, *words: bytes) -> Reply:
     """Create a compaction rule, which aggregates one time series into another."""
-    return deferred.writing.create_rule(ctx, source, destination, words)
+    return deferred.rules.create_rule(ctx, source, destination, words)
 
 
-@write("ts.deleterule", allow_oom=True, categories="write fast", complexity="O(1)")
+@write(
+    "ts.deleterule", follows_links=True, allow_oom=True, categories="write fast", complexity="O(1)"
+)
 def delete_rule(ctx: Context, source: Key, destination: Key) -> Reply:
     """Delete a compaction rule."""
-    return deferred.writing.delete_rule(ctx, source, destination)
+    return deferred.rules.delete_rule(ctx, source, destination)
+
+
+# The internal commands with which the two keys of a rule reach each other across slots.
+
+
+@read("ts._links", complexity="O(R) for R compaction rules")
+def describe_links(ctx: Context, key: Key) -> bytes:
+    """Return the compaction rules of a time series to another shard. This command is internal."""
+    return deferred.links.answer(ctx, key)
+
+
+@write(
+    "ts._relink",
+    follows_links=True,
+    allow_oom=True,
+    complexity="O(R) for R compaction rules",
+    arity=-4,
+    syntax="key operation argument [argument ...]",
+)
+def relink(ctx: Context, key: Key, *words: bytes) -> Reply:
+    """Change one end of a compaction rule for another shard. This command is internal."""
+    return deferred.links.relink(ctx, key, words)
 
 
 # Commands that read one series.
 
 
-@read("ts.get", categories="read fast", complexity="O(1)", syntax="key [LATEST]")
+@read(
+    "ts.get", follows_links=True, categories="read fast", complexity="O(1)", syntax="key [LATEST]"
+)
 def get(ctx: Context, key: Key, word: bytes | None = None) -> Reply:
     """Return the last sample of a time series."""
     return deferred.reading.get(ctx, key, word)
 
 
-@read("ts.info", categories="read fast", complexity="O(1)", syntax="key [DEBUG]")
+@read(
+    "ts.info", follows_links=True, categories="read fast", complexity="O(1)", syntax="key [DEBUG]"
+)
 def describe(ctx: Context, key: Key, *words: bytes) -> Reply:
     """Return the settings and statistics of a time series."""
     return deferred.reading.describe(ctx, key, words)
 
 
-@read("ts.range", complexity=SCANNING, syntax=f"key {RANGE}")
+@read("ts.range", follows_links=True, complexity=SCANNING, syntax=f"key {RANGE}")
 def get_range(ctx: Context, key: Key, start: bytes, end: bytes, *words: bytes) -> Reply:
     """Return the samples or the aggregates in a range of time."""
     return deferred.reading.get_range(ctx, "ts.range", key, start, end, words)
 
 
-@read("ts.revrange", since="1.4.0", complexity=SCANNING, syntax=f"key {RANGE}")
+@read("ts.revrange", follows_links=True, since="1.4.0", complexity=SCANNING, syntax=f"key {RANGE}")
 def get_reversed_range(ctx: Context, key: Key, start: bytes, end: bytes, *words: bytes) -> Reply:
     """Return the samples or the aggregates in a range of time, the latest first."""
     return deferred.reading.get_range(ctx, "ts.revrange", key, start, end, words)
@@ -216,6 +297,7 @@ join: Final = partial(
     complexity=SCANNING,
     arity=-5,
     counted_keys=1,
+    follows_links=True,
     syntax=f"numkeys:integer key [key ...] {RANGE}",
 )
 
@@ -239,6 +321,12 @@ def join_reversed_ranges(ctx: Context, *words: bytes) -> Reply:
 async def select_series(ctx: Context, request: bytes) -> bytes:
     """Return one shard's part of the reply to a command with a FILTER."""
     return await deferred.gathering.select_here(ctx, request)
+
+
+@module.shard_function()
+def find_open_buckets(ctx: Context, request: bytes) -> bytes:
+    """Return the open buckets of those of some rules whose sources are on one shard."""
+    return deferred.gathering.find_buckets_here(ctx, request)
 
 
 @read("ts.queryindex", complexity=SELECTING, syntax="filter [filter ...]")

@@ -9,14 +9,15 @@ from importlib import import_module
 from types import ModuleType
 from typing import TYPE_CHECKING
 
-__all__ = ["compaction", "gathering", "joining", "reading", "saving", "writing"]
+__all__ = ["gathering", "joining", "links", "reading", "rules", "saving", "writing"]
 
 if TYPE_CHECKING:
     from sentrio.node.modules.timeseries import (
-        compaction,
         gathering,
         joining,
+        links,
         reading,
+        rules,
         saving,
         writing,
     )

@@ -5,6 +5,9 @@ for each of its matching series: the key, the value of the GROUPBY label, and th
 GROUPBY the data are the series' part of the reply in RESP, so the coordinator only sorts and joins
 them. With GROUPBY they are a block of samples. TS.QUERYLABELS has an entry for each name or value
 instead.
+
+LATEST needs the open bucket of a destination's source, which may be on another shard. The shards
+name such rules, and the coordinator then fetches their buckets and asks again.
 """
 
 from __future__ import annotations
@@ -34,10 +37,10 @@ from sentrio.node.modules.timeseries.aggregators import (
     TWA,
 )
 from sentrio.node.modules.timeseries.chunks import SAMPLE_BYTES
-from sentrio.node.modules.timeseries.compaction import get_open_bucket
-from sentrio.node.modules.timeseries.declaration import SERIES, select_series
+from sentrio.node.modules.timeseries.declaration import SERIES, find_open_buckets, select_series
 from sentrio.node.modules.timeseries.grouping import GroupReducer
 from sentrio.node.modules.timeseries.labels import LabelFilter, LabelIndex, parse_filters
+from sentrio.node.modules.timeseries.links import is_remote, pack_open
 from sentrio.node.modules.timeseries.options import (
     OptionWords,
     make_arity_error,
@@ -51,11 +54,17 @@ from sentrio.node.modules.timeseries.ranges import (
     compute_rows,
     make_rows_reply,
 )
-from sentrio.node.modules.timeseries.reading import make_labels_reply, make_last_reply
+from sentrio.node.modules.timeseries.reading import (
+    make_labels_reply,
+    make_last_reply,
+    select_latest,
+)
 from sentrio.node.modules.timeseries.series import Labels, Series
 from sentrio.node.modules.timeseries.values import encode_rows
 
 Entry: TypeAlias = tuple[bytes, bytes, bytes]
+Sources: TypeAlias = dict[bytes, bytes]  # the source of each of some destinations
+Buckets: TypeAlias = dict[bytes, bytes]  # a block with the open bucket of each of some destinations
 
 MAX_SELECTED_LABELS: Final = 50
 # The words that end the list after SELECTED_LABELS.
@@ -218,19 +227,52 @@ class SeriesSelection:
 
 
 async def select_here(ctx: Context, request: bytes) -> bytes:
-    """Return this shard's entries for a request. Raises ReplyError if a key is not permitted."""
-    command, words, protocol = msgpack.decode(request, type=tuple[str, list[bytes], int])
+    """Return this shard's entries for a request, and the remote sources that LATEST needs.
+
+    Raises ReplyError if a key is not permitted.
+    """
+    command, words, protocol, buckets = msgpack.decode(
+        request, type=tuple[str, list[bytes], int, Buckets]
+    )
     selection = SeriesSelection(command, words, protocol)
     index = await ctx.server.state(LabelIndexes).get(ctx)
     budget = RangeBudget(ctx)
     entries: list[Entry] = []
+    remote: Sources = {}
     for key, series in _find_matches(ctx, index, selection, budget):
         if ctx.may_read_key(key):
             budget.spend(ENTRY_NS)
-            entries += _describe(ctx, key, series, selection, budget)
+            bucket = buckets.get(key, b"")
+            if selection.wants_latest and series.source is not None:
+                if is_remote(ctx, key, series.source):
+                    remote[key] = series.source
+                else:
+                    bucket = _find_open_bucket(ctx, series.source, key)
+            entries += _describe(key, series, select_latest(series, bucket), selection, budget)
         elif not selection.is_set:
             raise ReplyError(NO_PERMISSION)
-    return msgpack.encode(sorted(set(entries) if selection.is_set else entries))
+    return msgpack.encode((sorted(set(entries) if selection.is_set else entries), remote))
+
+
+def find_buckets_here(ctx: Context, request: bytes) -> bytes:
+    """Return the Buckets for those of the requested Sources that this shard has."""
+    sources = msgpack.decode(request, type=Sources)
+    ctx.offload(CANDIDATE_NS * len(sources))
+    excluded = ctx.find_exclusions()
+    slots, keys = set(excluded[0]), set(excluded[1])
+    buckets = {
+        key: bucket
+        for key, source in sources.items()
+        if (bucket := _find_open_bucket(ctx, source, key))
+        and not (source in keys or key_slot(source) in slots)
+    }
+    return msgpack.encode(buckets)
+
+
+def _find_open_bucket(ctx: Context, source: bytes, destination: bytes) -> bytes:
+    series = _find_unexpired(ctx, source)
+    rule = None if series is None else series.find_rule(destination)
+    return b"" if rule is None else pack_open(rule)
 
 
 def _find_matches(
@@ -256,17 +298,13 @@ def _find_unexpired(ctx: Context, key: bytes) -> Series | None:
 
 
 def _describe(
-    ctx: Context, key: bytes, series: Series, selection: SeriesSelection, budget: RangeBudget
+    key: bytes, series: Series, latest: bytes, selection: SeriesSelection, budget: RangeBudget
 ) -> list[Entry]:
-    """Return the entries for a series, of which there may be none."""
+    """Return the entries for a series, of which there may be none. LATEST adds ``latest``."""
     query, protocol = selection.query, selection.protocol
     if selection.is_set:
         members = selection.list_members(key, series.labels)
         return [(member, b"", encode_reply(member, protocol)) for member in members]
-    latest = b""
-    if selection.wants_latest and series.source is not None:
-        source = _find_unexpired(ctx, series.source)
-        latest = get_open_bucket(source.find_rule(key) if source else None, series)
     if query is not None and selection.group is not None:
         values = [value for name, value in series.labels if name == selection.group]
         scan = SampleScan(series, query, budget, latest)
@@ -290,10 +328,12 @@ def _describe(
 async def select(ctx: Context, command: str, words: Sequence[bytes]) -> Reply:
     """Execute a command that selects series by their labels. The reply is sorted."""
     selection = SeriesSelection(command, words, ctx.protocol)
-    entries: list[Entry] = []
-    for result in await ctx.gather(select_series, msgpack.encode((command, words, ctx.protocol))):
-        entries += msgpack.decode(result, type=list[Entry])
-        await ctx.checkpoint()
+    entries, remote = await _gather_entries(ctx, command, words, {})
+    if remote:
+        buckets: Buckets = {}
+        for result in await ctx.gather(find_open_buckets, msgpack.encode(remote)):
+            buckets |= msgpack.decode(result, type=Buckets)
+        entries, _ = await _gather_entries(ctx, command, words, buckets)
     entries.sort(key=itemgetter(0))
     if selection.is_set:
         items = list(dict.fromkeys(map(itemgetter(2), entries)))
@@ -305,6 +345,21 @@ async def select(ctx: Context, command: str, words: Sequence[bytes]) -> Reply:
         items = [await _reduce(ctx, selection, list(members)) for _, members in groups]
     kind = b"*" if selection.protocol == 2 else b"~" if selection.is_set else b"%"
     return Encoded(b"".join([b"%b%d\r\n" % (kind, len(items)), *items]))
+
+
+async def _gather_entries(
+    ctx: Context, command: str, words: Sequence[bytes], buckets: Buckets
+) -> tuple[list[Entry], Sources]:
+    """Return the entries of all shards, and the remote sources whose ``buckets`` LATEST needs."""
+    entries: list[Entry] = []
+    remote: Sources = {}
+    request = msgpack.encode((command, words, ctx.protocol, buckets))
+    for result in await ctx.gather(select_series, request):
+        found, sources = msgpack.decode(result, type=tuple[list[Entry], Sources])
+        entries += found
+        remote |= sources
+        await ctx.checkpoint()
+    return entries, remote
 
 
 async def _reduce(ctx: Context, selection: SeriesSelection, members: list[Entry]) -> bytes:

@@ -13,11 +13,10 @@ from typing import Final
 from sentrio.node.module_api import ReplyError, parse_float, parse_integer
 from sentrio.node.modules.timeseries.aggregators import AGGREGATORS
 from sentrio.node.modules.timeseries.chunks import MAX_TIMESTAMP
+from sentrio.node.modules.timeseries.defaults import is_chunk_size
 from sentrio.node.modules.timeseries.ranges import UNLIMITED, RangeQuery
 from sentrio.node.modules.timeseries.series import POLICY_NAMES, Labels, Series
 
-MIN_CHUNK_BYTES: Final = 48
-MAX_CHUNK_BYTES: Final = 1048576
 MAX_AGGREGATORS: Final = 16
 MAX_FILTER_TIMESTAMPS: Final = 128
 
@@ -138,7 +137,7 @@ def _parse_chunk_size(options: OptionWords) -> int | None:
     if (at := options.find(b"chunk_size")) is None:
         return None
     size = options.get_integer(at + 1, "CHUNK_SIZE")
-    if size % 8 or not MIN_CHUNK_BYTES <= size <= MAX_CHUNK_BYTES:
+    if not is_chunk_size(size):
         raise make_error("CHUNK_SIZE value must be a multiple of 8 in the range [48 .. 1048576]")
     return size
 

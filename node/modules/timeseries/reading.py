@@ -4,14 +4,13 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
-from functools import partial
+from collections.abc import Sequence
 from typing import Final
 
 from librt.strings import read_i64_le
 
 from sentrio.node.module_api import Context, Encoded, Reply, ReplyError, Status
-from sentrio.node.modules.timeseries import compaction
+from sentrio.node.modules.timeseries import links
 from sentrio.node.modules.timeseries.aggregators import AGGREGATOR_NAMES
 from sentrio.node.modules.timeseries.chunks import (
     MAX_TIMESTAMP,
@@ -21,6 +20,7 @@ from sentrio.node.modules.timeseries.chunks import (
     pack_sample,
 )
 from sentrio.node.modules.timeseries.declaration import SERIES
+from sentrio.node.modules.timeseries.links import NO_SUCH_KEY, WRONG_TYPE
 from sentrio.node.modules.timeseries.options import (
     OptionWords,
     make_arity_error,
@@ -43,7 +43,6 @@ CANNOT_BLOCK: Final = (
     b"REFUSED TSDB: TS.READ cannot wait for samples. Leave out BLOCK, and poll or subscribe to the "
     b"key's events instead."
 )
-WRONG_TYPE: Final = b"ERR WRONGTYPE Operation against a key holding the wrong kind of value"
 
 
 def find_series(ctx: Context, key: bytes, wrong_type: bytes = WRONG_TYPE) -> Series | None:
@@ -58,13 +57,21 @@ def get_series(ctx: Context, key: bytes) -> Series:
     """Return a key's series. Raises ReplyError if the key is missing or has another type."""
     series = find_series(ctx, key)
     if series is None:
-        raise make_error("the key does not exist")
+        raise ReplyError(NO_SUCH_KEY)
     return series
 
 
 def find_latest(ctx: Context, key: bytes, series: Series) -> bytes:
     """Return a block with the sample that LATEST adds to a series, or b"". Raises ReplyError."""
-    return compaction.get_open_bucket(compaction.find_feeding_rule(ctx, key, series), series)
+    source = series.source
+    if source is None:
+        return b""
+    return select_latest(series, links.read(ctx, key, [source])[source].buckets.get(key, b""))
+
+
+def select_latest(destination: Series, bucket: bytes) -> bytes:
+    """Return a block with an open bucket if that follows the destination's samples, or b""."""
+    return b"" if not bucket or destination.is_late(int(read_i64_le(bucket, 0))) else bucket
 
 
 def make_last_reply(series: Series, latest: bytes, protocol: int) -> Encoded:
@@ -127,7 +134,7 @@ def describe(ctx: Context, key: bytes, words: Sequence[bytes]) -> Reply:
     series = get_series(ctx, key)
     count, first = _count_retained(series)
     policy = POLICY_NAMES.get(series.policy)
-    has_source = _is_shown(partial(compaction.find_feeding_rule, ctx, key, series))
+    has_source, destinations = _find_shown_links(ctx, key, series)
     fields: dict[bytes, Reply] = {
         b"totalSamples": count,
         b"memoryUsage": series.memory,
@@ -140,7 +147,7 @@ def describe(ctx: Context, key: bytes, words: Sequence[bytes]) -> Reply:
         b"duplicatePolicy": None if policy is None else Status(policy),
         b"labels": make_labels_reply(series.labels, ctx.protocol),
         b"sourceKey": series.source if has_source else None,
-        b"rules": _describe_rules(ctx, key, series),
+        b"rules": _describe_rules(ctx, series, destinations),
         b"ignoreMaxTimeDiff": series.ignore_ms,
         b"ignoreMaxValDiff": series.ignore_difference,
     }
@@ -166,18 +173,26 @@ def _count_retained(series: Series) -> tuple[int, int]:
     return series.count - expired, int(read_i64_le(block, at))
 
 
-def _is_shown(check_link: Callable[[], object]) -> bool:
-    """Return whether a link is intact, or is out of reach in a cluster and may need deleting."""
+def _find_shown_links(ctx: Context, key: bytes, series: Series) -> tuple[bool, list[bytes]]:
+    """Return whether a series has a source, and its destinations. Raises ReplyError.
+
+    If a linked key is out of reach in a cluster, and no router can reach it, all links are shown.
+    """
+    own = links.describe(series)
     try:
-        return bool(check_link())
+        return links.find_intact(ctx, key, key, own)
     except ReplyError:
-        return True
+        remote = [each for each in links.list_links(series) if links.is_remote(ctx, key, each)]
+        if remote and ctx.is_routed:
+            raise
+        return series.source is not None, list(own.buckets)
 
 
-def _describe_rules(ctx: Context, key: bytes, series: Series) -> Reply:
+def _describe_rules(ctx: Context, series: Series, destinations: list[bytes]) -> Reply:
     rules: dict[bytes, list[Reply]] = {}
+    shown = set(destinations)
     for rule in series.rules:
-        if _is_shown(partial(compaction.is_intact, ctx, key, rule)):
+        if rule.destination in shown:
             name = Status(AGGREGATOR_NAMES[rule.accumulator.kind].upper())
             rules[rule.destination] = [rule.duration, name, rule.alignment]
     return rules if ctx.protocol == 3 else [[name, *rest] for name, rest in rules.items()]

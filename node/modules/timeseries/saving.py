@@ -27,8 +27,8 @@ from sentrio.node.modules.timeseries.aggregators import (
     is_count,
 )
 from sentrio.node.modules.timeseries.chunks import MAX_TIMESTAMP, SampleChunk, load_plain_chunk
+from sentrio.node.modules.timeseries.defaults import MAX_CHUNK_BYTES
 from sentrio.node.modules.timeseries.gorilla import GorillaChunk, load_gorilla_chunk
-from sentrio.node.modules.timeseries.options import MAX_CHUNK_BYTES
 from sentrio.node.modules.timeseries.series import NO_POLICY, POLICY_NAMES, CompactionRule, Series
 
 # The versions that have changed the form.

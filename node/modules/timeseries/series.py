@@ -31,7 +31,6 @@ KEEP_MAX: Final = 5
 KEEP_SUM: Final = 6
 POLICY_NAMES: Final = dict(enumerate(b"block last first min max sum".split(), BLOCK))
 
-DEFAULT_CHUNK_BYTES: Final = 4096
 SERIES_OVERHEAD_BYTES: Final = 350
 LABEL_OVERHEAD_BYTES: Final = 140
 RULE_BYTES: Final = 300

@@ -21,25 +21,32 @@ from sentrio.node.module_api import (
     parse_float,
     parse_integer,
 )
-from sentrio.node.modules.timeseries import compaction
-from sentrio.node.modules.timeseries.aggregators import Accumulator
-from sentrio.node.modules.timeseries.declaration import DUPLICATE_POLICY, RETENTION, SERIES
+from sentrio.node.modules.timeseries import compaction, links
+from sentrio.node.modules.timeseries.aggregators import AGGREGATORS, Accumulator
+from sentrio.node.modules.timeseries.compaction import StaleBuckets
+from sentrio.node.modules.timeseries.declaration import (
+    CHUNK_SIZE,
+    DEFAULT_RULES,
+    DUPLICATE_POLICY,
+    ENCODING_OF_RULES,
+    IGNORE_DIFFERENCE,
+    IGNORE_MS,
+    RETENTION,
+    SERIES,
+)
+from sentrio.node.modules.timeseries.defaults import DefaultRule, parse_default_rules
 from sentrio.node.modules.timeseries.options import (
     POLICIES,
     OptionWords,
     SeriesSettings,
-    make_arity_error,
     make_error,
-    parse_aggregation,
     parse_bounds,
     parse_policy,
     parse_settings,
-    parse_time,
 )
 from sentrio.node.modules.timeseries.reading import find_series, get_series
 from sentrio.node.modules.timeseries.series import (
     BLOCK,
-    DEFAULT_CHUNK_BYTES,
     KEEP_FIRST,
     KEEP_LAST,
     KEEP_MAX,
@@ -64,10 +71,6 @@ BEYOND_RETENTION: Final = (
     b"ERR TSDB: When a series has compactions, deleting samples or compaction buckets beyond the "
     b"series retention period is not possible"
 )
-RULE_ACROSS_SLOTS: Final = (
-    b"CROSSSLOT The source and the destination of a compaction rule must be in the same slot. Give "
-    b"both keys the same hash tag, as in {cpu} and {cpu}:hourly."
-)
 
 
 # Creating and altering.
@@ -83,12 +86,62 @@ def create(ctx: Context, key: bytes, words: Sequence[bytes]) -> Reply:
 
 
 def _create(ctx: Context, key: bytes, settings: SeriesSettings) -> Series:
-    series = Series(key, settings.chunk_bytes or DEFAULT_CHUNK_BYTES, settings.is_compressed)
+    series = _make_series(ctx, key, settings.is_compressed)
     series.retention = ctx.server.get(RETENTION)
-    series.policy = _get_default_policy(ctx)
+    series.ignore_ms = ctx.server.get(IGNORE_MS)
+    series.ignore_difference = parse_float(ctx.server.get(IGNORE_DIFFERENCE).encode()) or 0.0
     settings.apply(series)
     ctx.set(key, SERIES, series)
     return series
+
+
+def _make_series(ctx: Context, key: bytes, is_compressed: bool) -> Series:
+    series = Series(key, int(ctx.server.get(CHUNK_SIZE)), is_compressed)
+    series.policy = _get_default_policy(ctx)
+    return series
+
+
+def _create_with_rules(
+    ctx: Context, key: bytes, options: OptionWords, log: list[list[bytes]]
+) -> Series:
+    """Create a series for its first sample, with the rules of `ts-compaction-policy`.
+
+    A rule is left out if its destination exists. Raises ReplyError before any change.
+    """
+    settings = parse_settings(options)
+    defaults: dict[bytes, DefaultRule] = {}
+    for each in parse_default_rules(ctx.server.get(DEFAULT_RULES)):
+        defaults.setdefault(each.name_destination(key), each)
+    found = links.read(ctx, key, list(defaults)) if defaults else {}
+    series = _create(ctx, key, settings)
+    log.append(_describe_creation(series))
+    for name, default in defaults.items():
+        if found[name].error == links.NO_SUCH_KEY:
+            _add_default_rule(ctx, series, name, default, log)
+    return series
+
+
+def _add_default_rule(
+    ctx: Context, source: Series, name: bytes, default: DefaultRule, log: list[list[bytes]]
+) -> None:
+    key = source.name
+    destination = _make_series(ctx, name, ctx.server.get(ENCODING_OF_RULES) == "compressed")
+    destination.retention, destination.source = default.retention, key
+    duration, alignment = b"%d" % default.duration, b"%d" % default.alignment
+    own = [(b"aggregation", default.aggregator), (b"time_bucket", duration)]
+    destination.set_labels(tuple(list(source.labels) + own))
+    state = Accumulator(AGGREGATORS[default.aggregator.lower()])
+    rule = CompactionRule(name, default.duration, default.alignment, state)
+    source.rules.append(rule)
+    if links.is_remote(ctx, key, name):
+        ctx.send(_describe_creation(destination))
+        links.send(ctx, name, b"SOURCE", key)
+        log.append([b"TS._RELINK", key, *links.describe_rule(rule)])
+    else:
+        ctx.set(name, SERIES, destination)
+        log.append(_describe_creation(destination))
+        aggregation = [b"AGGREGATION", default.aggregator, duration, alignment]
+        log.append([b"TS.CREATERULE", key, name, *aggregation])
 
 
 def _get_default_policy(ctx: Context) -> int:
@@ -125,16 +178,17 @@ def add(ctx: Context, key: bytes, when: bytes, text: bytes, words: tuple[bytes, 
     value = parse_value(text)
     timestamp = _parse_timestamp(ctx, when)
     series = find_series(ctx, key, NOT_A_SERIES)
+    if series is not None and series.rules:
+        compaction.reach_destinations(ctx, key, series, timestamp, timestamp)
     if series is not None and not words and when != b"*" and series.policy != NO_POLICY:
-        return _add(ctx, key, series, timestamp, value, series.policy, None)
+        return _add(ctx, key, series, timestamp, value, series.policy, None, None)
     log: list[list[bytes]] = []
     policy = NO_POLICY
     if series is None:
-        series = _create(ctx, key, parse_settings(OptionWords("ts.add", words)))
-        log.append(_describe_creation(series))
+        series = _create_with_rules(ctx, key, OptionWords("ts.add", words), log)
     elif _may_override_policy(words):
         policy = parse_policy(OptionWords("ts.add", words), b"on_duplicate") or NO_POLICY
-    result = _add_and_log(ctx, key, series, timestamp, value, text, policy, log)
+    result = _add_and_log(ctx, key, series, timestamp, value, text, policy, log, None)
     ctx.replicate_as(log)
     return result
 
@@ -145,29 +199,57 @@ def _may_override_policy(words: tuple[bytes, ...]) -> bool:
 
 
 def add_many(ctx: Context, samples: list[tuple[bytes, bytes, bytes]]) -> list[int | ReplyError]:
-    """Execute TS.MADD. Each sample fails or succeeds by itself, and is logged as a TS.ADD."""
+    """Execute TS.MADD. Each sample fails or succeeds by itself, and is logged as a TS.ADD.
+
+    If a large bucket was aggregated once for several samples, replicas get a TS.MADD instead.
+    """
     results: list[int | ReplyError] = []
     log: list[list[bytes]] = []
-    for key, _, _ in samples:  # an error of the cluster must come before the first change
-        _follow_rules(ctx, key)
+    if ctx.is_sharded:
+        _reach_destinations(ctx, samples)
+    stale = StaleBuckets(ctx)
     for key, when, text in samples:
         try:
             value = parse_value(text)
-            timestamp = _parse_timestamp(ctx, when)
+            at = _parse_timestamp(ctx, when)
             series = find_series(ctx, key, NOT_A_SERIES)
             if series is None:
                 raise ReplyError(NOT_A_SERIES)
-            results.append(_add_and_log(ctx, key, series, timestamp, value, text, NO_POLICY, log))
+            results.append(_add_and_log(ctx, key, series, at, value, text, NO_POLICY, log, stale))
         except ReplyError as error:
             results.append(ReplyError(error.text))  # without the traceback, which has a cycle
-    ctx.replicate_as(log)
+    stale.finish()
+    ctx.replicate_as(_join_additions(ctx, log) if stale.was_used else log)
     return results
 
 
-def _follow_rules(ctx: Context, key: bytes) -> None:
-    series = _find_if_series(ctx, key) if ctx.is_sharded else None
-    if series is not None:
-        compaction.find_intact_rules(ctx, key, series)
+def _reach_destinations(ctx: Context, samples: list[tuple[bytes, bytes, bytes]]) -> None:
+    """Raise any error of the cluster that the samples' rules would meet after the first change."""
+    times: dict[bytes, list[int]] = {}
+    for key, when, _ in samples:
+        series = _find_if_series(ctx, key)
+        if series is not None and series.rules:
+            timestamp = ctx.now if when == b"*" else parse_integer(when)
+            if timestamp is not None and timestamp >= 0:
+                times.setdefault(key, []).append(timestamp)
+    for key, timestamps in times.items():
+        source = get_series(ctx, key)
+        compaction.find_live_rules(ctx, key, source)
+        compaction.reach_destinations(ctx, key, source, min(timestamps), max(timestamps))
+
+
+def _join_additions(ctx: Context, log: list[list[bytes]]) -> list[list[bytes]]:
+    """Join each slot's consecutive TS.ADD requests into a TS.MADD, unless they have options."""
+    slots: dict[int, list[list[bytes]]] = {}
+    for request in log:
+        joined = slots.setdefault(key_slot(request[1]) if ctx.is_sharded else 0, [])
+        if len(request) > 4:
+            joined.append(request)
+        elif joined and joined[-1][0] == b"TS.MADD":
+            joined[-1].extend(request[1:])
+        else:
+            joined.append([b"TS.MADD", *request[1:]])
+    return [request for requests in slots.values() for request in requests]
 
 
 def _parse_timestamp(ctx: Context, word: bytes) -> int:
@@ -188,15 +270,18 @@ def _add_and_log(
     text: bytes,
     override: int,
     log: list[list[bytes]],
+    stale: StaleBuckets | None,
 ) -> int:
     """Add a sample, and append a request to ``log`` that depends on neither time nor directives."""
     policy = override or series.policy or _get_default_policy(ctx)
     request = [b"TS.ADD", key, b"%d" % timestamp, text]
-    if policy != series.policy:
-        request += [b"ON_DUPLICATE", POLICY_NAMES[policy]]
     if _is_ignored(series, timestamp, value, policy):
         return series.last_timestamp
-    _add(ctx, key, series, timestamp, value, policy, b"ts.add")
+    is_late, count = series.is_late(timestamp), series.count
+    _add(ctx, key, series, timestamp, value, policy, b"ts.add", stale)
+    is_inserted = is_late and series.count > count  # every policy does that in the same way
+    if policy != series.policy and not is_inserted:
+        request += [b"ON_DUPLICATE", POLICY_NAMES[policy]]
     log.append(request)
     return timestamp
 
@@ -219,6 +304,7 @@ def _add(
     value: float,
     policy: int,
     event: bytes | None,
+    stale: StaleBuckets | None,
 ) -> int:
     """Add a sample, and return the timestamp to reply with. Raises ReplyError before any change."""
     if _is_ignored(series, timestamp, value, policy):
@@ -230,14 +316,16 @@ def _add(
         old = series.find_value(timestamp)
         if old is not None:
             value = _resolve_duplicate(old, value, policy)
-    rules = compaction.find_intact_rules(ctx, key, series) if series.rules else series.rules
+    rules = compaction.find_live_rules(ctx, key, series) if series.rules else series.rules
+    if stale is not None and stale.was_used:
+        stale.prepare(key, series, timestamp)
     ctx.edit(key, SERIES, None, event)
     series.rules = rules
     series.put(timestamp, value)
     if is_late:
-        compaction.apply_late_sample(ctx, series, timestamp)
+        compaction.apply_late_sample(ctx, key, series, timestamp, stale)
     else:
-        compaction.apply_new_sample(ctx, series, timestamp, value)
+        compaction.apply_new_sample(ctx, key, series, timestamp, value)
     return timestamp
 
 
@@ -263,8 +351,9 @@ def increment(ctx: Context, command: str, key: bytes, text: bytes, words: Sequen
     timestamp = _find_timestamp(ctx, OptionWords(command, words)) if words else ctx.now
     log: list[list[bytes]] = []
     if series is None:
-        series = _create(ctx, key, parse_settings(OptionWords(command, words)))
-        log.append(_describe_creation(series))
+        series = _create_with_rules(ctx, key, OptionWords(command, words), log)
+    elif series.rules:
+        compaction.reach_destinations(ctx, key, series, timestamp, timestamp)
     if timestamp < series.last_timestamp:
         raise ReplyError(NOT_THE_LATEST)
     if math.isnan(series.last_value):
@@ -272,7 +361,7 @@ def increment(ctx: Context, command: str, key: bytes, text: bytes, words: Sequen
     value = series.last_value + amount if command == "ts.incrby" else series.last_value - amount
     if _is_ignored(series, timestamp, value, KEEP_LAST):
         return series.last_timestamp
-    _add(ctx, key, series, timestamp, value, KEEP_LAST, None)
+    _add(ctx, key, series, timestamp, value, KEEP_LAST, None, None)
     log.append([command.upper().encode(), key, text, b"TIMESTAMP", b"%d" % timestamp])
     ctx.replicate_as(log)
     return timestamp
@@ -292,84 +381,20 @@ def delete(ctx: Context, key: bytes, first: bytes, last: bytes) -> int:
     """Execute TS.DEL."""
     start, end = parse_bounds(first, last)
     series = get_series(ctx, key)
-    rules = compaction.find_intact_rules(ctx, key, series)
-    if any(max(0, rule.find_bucket(start)) < series.horizon for rule in rules):
-        raise ReplyError(BEYOND_RETENTION)
+    rules = compaction.find_live_rules(ctx, key, series)
+    ended = [rule.destination for rule in rules if links.is_remote(ctx, key, rule.destination)]
+    if ended and not ctx.is_replaying:  # a replica trusts its master's check of remote rules
+        ended = compaction.drop_ended_rules(ctx, key, ended)
+    for rule in rules:
+        if max(0, rule.find_bucket(start)) < series.horizon and rule.destination not in ended:
+            raise ReplyError(BEYOND_RETENTION)
     ctx.edit(key, SERIES)
     series.rules = rules
     old_last = series.last_timestamp
     count = series.delete(start, end)
     if count:
-        compaction.apply_deletion(ctx, series, start, end, old_last)
+        compaction.apply_deletion(ctx, key, series, start, end, old_last)
     return count
-
-
-# Compaction rules.
-
-
-def create_rule(ctx: Context, key: bytes, other: bytes, words: Sequence[bytes]) -> Reply:
-    """Execute TS.CREATERULE."""
-    rule = _parse_rule(other, OptionWords("ts.createrule", words))
-    if key == other:
-        raise make_error("the source key and destination key should be different")
-    if _is_across_slots(ctx, key, other):
-        raise ReplyError(RULE_ACROSS_SLOTS)
-    source = get_series(ctx, key)
-    if compaction.find_feeding_rule(ctx, key, source) is not None:
-        raise make_error("the source key already has a source rule")
-    destination = get_series(ctx, other)
-    if compaction.find_intact_rules(ctx, other, destination):
-        raise make_error("the destination key already has a dst rule")
-    if compaction.find_feeding_rule(ctx, other, destination) is not None:
-        raise make_error("the destination key already has a src rule")
-    rules = compaction.find_intact_rules(ctx, key, source)
-    ctx.edit(key, SERIES, None, b"ts.createrule:src")
-    ctx.edit(other, SERIES, None, b"ts.createrule:dest")
-    source.source, source.rules = None, [*rules, rule]
-    destination.source, destination.rules = key, []
-    return OK
-
-
-def _parse_rule(destination: bytes, options: OptionWords) -> CompactionRule:
-    at = options.find(b"aggregation")
-    if at is None or len(options.words) > 4:
-        raise make_arity_error(options.command)
-    aggregators, duration = parse_aggregation(options, at)
-    alignment = parse_time(options.get(at + 3)) if len(options.words) == 4 else 0
-    if alignment is None:
-        raise make_error("Couldn't parse alignTimestamp")
-    if len(aggregators) > 1:
-        raise make_error("CREATERULE requires exactly one aggregation type")
-    return CompactionRule(destination, duration, alignment, Accumulator(aggregators[0]))
-
-
-def _is_across_slots(ctx: Context, key: bytes, other: bytes) -> bool:
-    return ctx.is_sharded and key_slot(key) != key_slot(other)
-
-
-def delete_rule(ctx: Context, key: bytes, other: bytes) -> Reply:
-    """Execute TS.DELETERULE, also for a rule across slots from the data of a single server."""
-    if _is_across_slots(ctx, key, other):
-        is_deleted = _unlink(ctx, key, other)
-    else:
-        rule = get_series(ctx, key).find_rule(other)
-        is_intact = rule is not None and compaction.is_intact(ctx, key, rule)
-        is_deleted = is_intact and _unlink(ctx, key, other)
-    if not is_deleted:
-        raise make_error("compaction rule does not exist")
-    return OK
-
-
-def _unlink(ctx: Context, key: bytes, other: bytes) -> bool:
-    """Delete whichever ends of a rule are left in two keys, and return whether there were any."""
-    source, destination = _find_if_series(ctx, key), _find_if_series(ctx, other)
-    rule = None if source is None else source.find_rule(other)
-    is_fed = destination is not None and destination.source == key
-    if rule is not None:
-        ctx.edit(key, SERIES, None, b"ts.deleterule:src").rules.remove(rule)
-    if is_fed:
-        ctx.edit(other, SERIES, None, b"ts.deleterule:dest").source = None
-    return rule is not None or is_fed
 
 
 def _find_if_series(ctx: Context, key: bytes) -> Series | None:

@@ -185,4 +185,5 @@ def test_a_node_imports_only_the_declarations_of_bundled_modules() -> None:
     names = subprocess.check_output([sys.executable, "-P", "-c", code], text=True).split()
     assert not {"faiss", "msgspec", "numpy", "orjson", "pyroaring", "Stemmer"} & set(names)
     bundled = {name.rpartition(".")[2] for name in names if ".node.modules." in name}
-    assert bundled == {"json", "probabilistic", "search", "timeseries", "declaration", "deferred"}
+    modules = {"json", "probabilistic", "search", "timeseries"}
+    assert bundled == {*modules, "declaration", "defaults", "deferred"}

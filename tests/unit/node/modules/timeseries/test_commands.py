@@ -166,6 +166,48 @@ def test_the_log_depends_on_neither_time_nor_directives(server: LocalServer) -> 
     assert run(client, "TS.GET k") == rows((now, "7"))[0]
 
 
+def test_directives_give_a_new_series_its_rules_and_settings(server: LocalServer) -> None:
+    client, log = server.connect(), follow_log(server)
+    policy = "sum:10m:1h;std.p:1d:0s:6h;max:1M:0m"
+    assert client("CONFIG", "SET", "ts-compaction-policy", policy) == OK
+    run(client, "CONFIG SET ts-encoding uncompressed ts-chunk-size-bytes 64")
+    run(client, "CONFIG SET ts-ignore-max-time-diff 3 ts-ignore-max-val-diff 0.5")
+    run(client, "SET k_MAX_60000 taken; TS.CREATE plain; TS.ADD k 1 2 LABELS a b; TS.ADD k 11 1")
+    source, sums = describe(client, "k"), describe(client, "k_SUM_10")
+    assert [rule[0] for rule in source["rules"]] == [b"k_SUM_10", b"k_STD.P_86400000_21600000"]
+    assert (source["chunkSize"], source["ignoreMaxTimeDiff"]) == (64, 3)
+    assert (source["ignoreMaxValDiff"], source["chunkType"]) == (b"0.5", Simple(b"compressed"))
+    assert sums["labels"] == [[b"a", b"b"], [b"aggregation", b"SUM"], [b"time_bucket", b"10"]]
+    assert (sums["retentionTime"], sums["chunkType"]) == (3_600_000, Simple(b"uncompressed"))
+    assert run(client, "TS.RANGE k_SUM_10 - +") == rows((0, "2"))
+    assert describe(client, "plain")["rules"] == []
+    requests = read_log(log)
+    run(client, "CONFIG SET ts-chunk-size-bytes 128 ts-encoding compressed; FLUSHALL")
+    for request in requests:
+        client(*request)
+    assert (describe(client, "k"), describe(client, "k_SUM_10")) == (source, sums)
+
+
+@pytest.mark.parametrize(
+    "setting",
+    [
+        *(f"ts-compaction-policy {each}" for each in ("sum:1s", "sum:0s:1s", "odd:1s:1s")),
+        *("ts-chunk-size-bytes 50", "ts-ignore-max-val-diff -1"),
+    ],
+)
+def test_an_invalid_directive_is_refused(client: LocalClient, setting: str) -> None:
+    assert run(client, f"CONFIG SET {setting}").text.startswith(b"ERR CONFIG SET failed")
+
+
+def test_the_internal_commands_cannot_damage_a_series(linked: LocalClient) -> None:
+    before = run(linked, "DUMP s"), run(linked, "DUMP d"), run(linked, "TS._LINKS s")
+    for words in ("RULE x sum 0 0", "RULE x odd 1 0", "PUT s short", "DEL s -1 5", "OTHER x"):
+        assert isinstance(run(linked, f"TS._RELINK d {words}"), Error)
+    for words in ("s RULE s sum 1 0", "s MOVED d s", "d PUT other 0123456789abcdef"):
+        assert run(linked, f"TS._RELINK {words}") == OK
+    assert (run(linked, "DUMP s"), run(linked, "DUMP d"), run(linked, "TS._LINKS s")) == before
+
+
 def test_a_rule_follows_both_keys_through_renames(linked: LocalClient) -> None:
     run(linked, "MULTI; RENAME s t; RENAMENX d e; TS.ADD t 10 1; EXEC")
     assert run(linked, "TS.RANGE e - + LATEST") == rows((0, "5"), (10, "1"))

@@ -1,4 +1,4 @@
-"""The cached prefix of a rule's open bucket, which must never change a result."""
+"""The shortcuts for late samples, which must never change a result."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.clients.wire import OK
-from tests.support.engine.inprocess import LocalClient, LocalServer
+from tests.support.clients.wire import OK, Simple
+from tests.support.engine.inprocess import LocalClient, LocalServer, follow_log, read_log
 
 
 def link(client: LocalClient, name: str, aggregator: str) -> None:
@@ -62,6 +62,43 @@ def test_a_series_that_was_just_loaded_computes_the_same(
             for name in ("warm", "cold")
         )
         assert warm == cold
+
+
+def test_late_samples_in_a_large_bucket_are_logged_together(
+    server: LocalServer,
+) -> None:
+    client = server.connect()
+    link(client, "s", "count")
+    for timestamp in range(0, 60, 2):
+        client("TS.ADD", "s", timestamp, 1)
+    log = follow_log(server)
+    request = ["TS.MADD", *(str(word) for at in range(1, 49, 2) for word in ("s", at, 1))]
+    client(*request)
+    assert client("TS.GET", "s:out") == [0, Simple(b"49")]
+    assert read_log(log) == [[word.encode() for word in request]]  # so replicas do the same
+
+
+@pytest.mark.parametrize("aggregator", ["avg", "twa"])
+@pytest.mark.parametrize("retention", [0, 70])
+def test_many_samples_at_once_compute_the_same_as_one_by_one(
+    client: LocalClient, aggregator: str, retention: int
+) -> None:
+    random, now = Random(2), 100
+    for name in ("many", "single"):
+        link(client, name, aggregator)
+        client("TS.ALTER", name, "RETENTION", retention)
+    for _ in range(40):
+        request: list[str | int] = []
+        for _ in range(20):
+            now += random.randrange(2)
+            sample = now - random.choice([0, random.randrange(90)]), repr(random.random())
+            client("TS.ADD", "single", *sample)
+            request += ["many", *sample]
+        client("TS.MADD", *request)
+        many, single = (
+            client("TS.RANGE", f"{name}:out", "-", "+", "LATEST") for name in ("many", "single")
+        )
+        assert many == single
 
 
 def dump(client: LocalClient, key: str) -> bytes:
