@@ -37,6 +37,7 @@ from sentrio.cluster.operator.tool.migration.module_keys import (
     may_have_module_keys,
 )
 from sentrio.cluster.operator.tool.migration.report import check_types
+from sentrio.cluster.operator.tool.migration.series_rules import find_linked_series, is_series
 from sentrio.cluster.operator.tool.migration.source import (
     FETCH_KEYS,
     Fetched,
@@ -491,6 +492,18 @@ class Mirror:
     async def _refetch(
         self, feed: ChangeSource, names: set[Name], at_once: int = FETCH_KEYS
     ) -> None:
+        """Copy keys again, and the keys to which their compaction rules link them."""
+        if series := await self._copy_keys(feed, names, at_once):
+            find = partial(find_linked_series, self.source.pool, feed.master)
+            sources, _ = await self.retry(partial(find, series))
+            series |= await self._copy_keys(feed, sources - names, at_once)
+            # A destination is read after its source, so that it lacks none of the source's buckets.
+            _, destinations = await self.retry(partial(find, series))
+            await self._copy_keys(feed, destinations, at_once)
+
+    async def _copy_keys(self, feed: ChangeSource, names: set[Name], at_once: int) -> set[Name]:
+        """Copy keys from the source to the target, and return those that hold time series."""
+        series: set[Name] = set()
         by_database: dict[int, list[bytes]] = {}
         for database, key in names:
             by_database.setdefault(database, []).append(key)
@@ -503,7 +516,9 @@ class Mirror:
                     records, [(database, each.key) for each in fetched if not each.record]
                 )
                 feed.fetched |= {(database, each.key): each.offset for each in fetched}
+                series |= {(database, each.key) for each in fetched if is_series(each.record)}
         self.refetched += len(names)
+        return series
 
 
 def _describe_rules(key: bytes) -> str:
