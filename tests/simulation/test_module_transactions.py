@@ -200,3 +200,65 @@ def test_a_command_uses_keys_with_the_rights_of_its_user() -> None:
 
     line = "loadmodule tests.support.samples.spanning"
     play(scenario, line, router_line=line)
+
+
+async def query_during(
+    scene: Scene, client: AsyncConnection, changes: list[Sequence[Word]], query: Sequence[Word]
+) -> set[str]:
+    """Send each master a query over and over during a transaction. Return the distinct replies."""
+    replies = set()
+
+    async def repeat(node: Process) -> None:
+        while True:
+            replies.add(str(await scene.cluster.route(node, *query)))
+
+    async with trio.open_nursery() as nursery:
+        for node in (scene.master, scene.cluster.second[0]) * 2:
+            nursery.start_soon(repeat, node)
+        await scene.cluster.wait_until(lambda: bool(replies))
+        await transact(client, *changes)
+        await scene.cluster.route(scene.master, *query)
+        nursery.cancel_scope.cancel()
+    return replies
+
+
+def test_other_clients_never_query_an_index_that_a_transaction_has_emptied() -> None:
+    """An index with SKIPINITIALSCAN has no documents after its FT.DROPINDEX is undone."""
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.pipeline([("FT.CREATE", "docs", "SKIPINITIALSCAN", *SCHEMA), *WRITES])
+        changes = [("FT.DROPINDEX", "docs"), *[("TS.QUERYINDEX", "l=x")] * 5]
+        replies = await query_during(scene, client, changes, SEARCH)
+        assert {each for each in replies if "no such index" not in each} == {str([2, B, A])}
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("command", ["FT.SEARCH", "FT.AGGREGATE"])
+def test_a_query_follows_an_alias_whose_old_index_is_dropped(command: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.pipeline([CREATE, *WRITES, ("FT.ALIASADD", "live", "docs")])
+        await client.call("FT.CREATE", "new", *SCHEMA)
+        query = (command, "live", "red", "LIMIT", 0, 0)
+        changes = [("FT.ALIASUPDATE", "live", "new"), ("FT.DROPINDEX", "docs")]
+        assert await query_during(scene, client, changes, query) == {"[2]"}
+
+    play(scenario)
+
+
+def test_module_dump_shows_no_uncommitted_definition() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        assert isinstance(scene.router, Helper)
+        metadata, router = get_modules(scene.master).metadata, scene.router.processor
+        frozen = scene.cluster.when(
+            scene.master,
+            lambda: b"index:docs" in metadata.get("search"),
+            lambda: router.freeze(True),
+        )
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(transact, client, CREATE, SEARCH)
+            await frozen.wait()
+            assert b"docs" not in await scene.cluster.call(scene.master, "MODULE", "DUMP")
+            router.freeze(False)
+
+    play(scenario)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -17,13 +18,13 @@ from sentrio.cluster.mode.modules.messages import (
     CALL,
     METADATA,
     PROPOSE,
+    READING,
     ShardRequest,
     parse_request,
 )
 from sentrio.cluster.mode.modules.relaying import Relaying
 from sentrio.cluster.mode.modules.retries import Retries, ShardUnavailable
 from sentrio.cluster.mode.tasks import TaskComponent
-from sentrio.cluster.mode.transactions.guard import IS_LOCKED
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import WRITE
 from sentrio.node.engine.component import MAX_IDLE_SECONDS
@@ -90,7 +91,15 @@ class ClusterShards(TaskComponent):
         if function.is_write:
             execution.note_write()
         gathering = Gathering(self._state, self._links, self._agreement, call, function.is_write)
-        return await gathering.run(Retries(execution))
+        try:
+            return await gathering.run(Retries(execution))
+        except ReplyError:
+            # The cause may be a change of the metadata that another shard has committed first. Wait
+            # for the commit here, so that the command can see that change.
+            if self._cluster.transactions.participant.locks.is_shard_exclusive():
+                with suppress(ShardUnavailable):
+                    await self._links.call(self._state.myself, [*READING, METADATA])
+            raise
 
     async def update_metadata(self, execution: AsyncExecution, changes: Changes) -> None:
         await self._agreement.update(execution, changes)
@@ -115,9 +124,6 @@ class ClusterShards(TaskComponent):
             self._consider(link, data, is_proposal=word == PROPOSE)
         elif word != METADATA:
             raise ReplyError(SYNTAX_ERROR)
-        elif self._cluster.transactions.participant.locks.is_shard_exclusive():
-            # The transaction may replace this revision, so the caller must not rely on it.
-            raise ReplyError(IS_LOCKED.text)
         return self._metadata.revision.encode()
 
     def _consider(self, link: Session, data: bytes, *, is_proposal: bool) -> None:

@@ -12,7 +12,7 @@ from sentrio.cluster.mode.migration.grant_guard import list_requests
 from sentrio.cluster.mode.routing import SHARD_CHANNEL_COMMANDS, Redirector
 from sentrio.cluster.mode.transactions.in_place import InPlaceWrites
 from sentrio.node.engine.blocking import Wait
-from sentrio.node.engine.command import NO_MANDATORY_KEYS, READONLY, WRITE, Command
+from sentrio.node.engine.command import MODULE, NO_MANDATORY_KEYS, READONLY, WRITE, Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.number import parse_integer
@@ -37,9 +37,12 @@ UNLOCKED_COMMANDS: Final = frozenset(
         *(b"cluster|transaction_recovery", *SHARD_CHANNEL_COMMANDS),
     )
 )
-# Commands that see keys, although they neither name them nor are flagged as reads.
+# Commands that see data, although they neither name keys nor are flagged as reads.
 INSPECTING_COMMANDS: Final = frozenset(
-    (b"debug", b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"cluster|slot-stats")
+    (
+        *(b"debug", b"module|dump"),
+        *(b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"cluster|slot-stats"),
+    )
 )
 
 
@@ -123,10 +126,22 @@ class LockGuard:
             if session.is_proxy:
                 return -1
         elif not command.flags & WRITE:
+            if self._awaits_metadata(command):
+                return WHOLE_SHARD
             if command.flags & READONLY or name in INSPECTING_COMMANDS:
                 self._engine.keyspace.hide_uncommitted()
             return -1
         return WHOLE_SHARD if self._locks.find_holder(WHOLE_SHARD, is_exclusive) else -1
+
+    def _awaits_metadata(self, command: Command) -> bool:
+        """Return whether a keyless read must wait, because the modules' metadata may be changing.
+
+        Undoing the change for the read would make a module build its indexes again. And another
+        node must not rely on a revision that the transaction may replace.
+        """
+        if not command.flags & MODULE and command.name != b"cluster|module_ro":
+            return False
+        return self._locks.is_shard_exclusive() and not self._in_place.writer
 
     def _postpone(
         self, session: Session, command: Command, argv: list[bytes], slot: int, is_exclusive: bool

@@ -369,9 +369,10 @@ def set_option(ctx: Context, option: bytes, value: bytes) -> Reply:
 )
 async def search(ctx: Context, index: bytes, query: bytes, args: Arguments) -> Reply:
     """Returns the documents that match a query."""
+    from sentrio.node.modules.search.aliasing import follow_alias
     from sentrio.node.modules.search.searching import command as searching
 
-    return await searching.search(ctx, index, query, args)
+    return await follow_alias(ctx, index, args, lambda: searching.search(ctx, index, query, args))
 
 
 @module.shard_function(unchanged_since=2)
@@ -580,8 +581,9 @@ _STEPS_SYNTAX: Final = (
 async def aggregate(ctx: Context, index: bytes, query: bytes, args: Arguments) -> Reply:
     """Groups, transforms and sorts the documents that match a query."""
     from sentrio.node.modules.search.aggregation import command as aggregation
+    from sentrio.node.modules.search.aliasing import follow_alias
 
-    return await aggregation.aggregate(ctx, index, query, args)
+    return await follow_alias(ctx, index, args, lambda: aggregation.aggregate(ctx, index, query, args))
 
 
 @module.shard_function(unchanged_since=2)
@@ -652,8 +654,9 @@ def advance_cursor(ctx: Context, request: bytes) -> bytes:
 async def search_hybrid(ctx: Context, index: bytes, args: Arguments) -> Reply:
     """Combines the rankings of a text search and a vector search."""
     from sentrio.node.modules.search.aggregation import hybrid
+    from sentrio.node.modules.search.aliasing import follow_alias
 
-    return await hybrid.search(ctx, index, args)
+    return await follow_alias(ctx, index, args, lambda: hybrid.search(ctx, index, args))
 
 
 @module.shard_function(unchanged_since=2)
