@@ -203,7 +203,7 @@ def test_a_command_uses_keys_with_the_rights_of_its_user() -> None:
 
 
 async def query_during(
-    scene: Scene, client: AsyncConnection, changes: list[Sequence[Word]], query: Sequence[Word]
+    scene: Scene, client: AsyncConnection, changes: Sequence[Sequence[Word]], query: Sequence[Word]
 ) -> set[str]:
     """Send each master a query over and over during a transaction. Return the distinct replies."""
     replies = set()

@@ -583,7 +583,9 @@ async def aggregate(ctx: Context, index: bytes, query: bytes, args: Arguments) -
     from sentrio.node.modules.search.aggregation import command as aggregation
     from sentrio.node.modules.search.aliasing import follow_alias
 
-    return await follow_alias(ctx, index, args, lambda: aggregation.aggregate(ctx, index, query, args))
+    return await follow_alias(
+        ctx, index, args, lambda: aggregation.aggregate(ctx, index, query, args)
+    )
 
 
 @module.shard_function(unchanged_since=2)

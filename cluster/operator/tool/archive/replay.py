@@ -70,9 +70,11 @@ async def replay_track(
         writer.end()
         return sum(db.count for db in keyspace.databases)
     except (RdbError, DatasetError, ReplayError, StreamError) as error:
+        skipped = "; ".join(omissions.describe())
+        cause = f" It may need the data of missing modules: {skipped}." if skipped else ""
         raise Refused(
-            f"The archive cannot be replayed: {error}. If the servers had modules, name each of "
-            "them with --loadmodule."
+            f"The archive cannot be replayed: {error}.{cause} If the servers had modules, name "
+            "each of them with --loadmodule."
         ) from None
     finally:
         server.hub.close()

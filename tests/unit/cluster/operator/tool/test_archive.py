@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import io
 import shutil
 import tracemalloc
 from contextlib import closing
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -13,10 +15,12 @@ import trio
 from trio.testing import MockClock
 
 from sentrio.cluster.machine.transactions.messages import RELEASE
+from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.tool.archive.archiver import MAX_HOLDOFF_SECONDS, Holdoff
 from sentrio.cluster.operator.tool.archive.following import find_resumption
 from sentrio.cluster.operator.tool.archive.inventory import SegmentInventory, is_expired
 from sentrio.cluster.operator.tool.archive.marking import Marker
+from sentrio.cluster.operator.tool.archive.replay import replay_track
 from sentrio.cluster.operator.tool.archive.segments import (
     FORMAT,
     MAX_MARK_DISTANCE_MS,
@@ -32,6 +36,8 @@ from sentrio.cluster.operator.tool.archive.spool import MAX_WAITING_SEGMENTS, Sp
 from sentrio.cluster.operator.tool.backup.instant import COOLDOWN_FACTOR
 from sentrio.cluster.operator.tool.backup.servers import ShardMaster
 from sentrio.node.client.address import Address
+from sentrio.node.protocol.resp import encode
+from sentrio.node.rdb.omissions import Omissions
 from tests.support.deployments.clusters import run_tool
 
 SEGMENTS = [
@@ -212,3 +218,11 @@ def test_mistakes_on_the_command_line(words: str, code: int, text: str) -> None:
     outcome = run_tool(*words.split())
     assert outcome.code == code
     assert text in outcome.stdout + outcome.stderr
+
+
+def test_a_replay_that_fails_on_a_skipped_key_names_the_skipped_data(tmp_path: Path) -> None:
+    snapshot, stream = tmp_path / "snapshot", tmp_path / "stream"
+    snapshot.write_bytes(b"REDIS0009\xff" + bytes(8))
+    stream.write_bytes(encode([b"TALLY.ADD", b"a", b"x"], 2) + encode([b"RENAME", b"a", b"b"], 2))
+    with pytest.raises(Refused, match="'rename'.*may need .*TALLY.ADD"):
+        trio.run(replay_track, snapshot, stream, io.BytesIO(), 16, [], Omissions())
