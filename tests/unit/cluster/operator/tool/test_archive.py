@@ -224,5 +224,5 @@ def test_a_replay_that_fails_on_a_skipped_key_names_the_skipped_data(tmp_path: P
     snapshot, stream = tmp_path / "snapshot", tmp_path / "stream"
     snapshot.write_bytes(b"REDIS0009\xff" + bytes(8))
     stream.write_bytes(encode([b"TALLY.ADD", b"a", b"x"], 2) + encode([b"RENAME", b"a", b"b"], 2))
-    with pytest.raises(Refused, match="'rename'.*may need .*TALLY.ADD"):
+    with pytest.raises(Refused, match=r"'rename'.*may need .*TALLY.ADD"):
         trio.run(replay_track, snapshot, stream, io.BytesIO(), 16, [], Omissions())
