@@ -8,6 +8,7 @@ from __future__ import annotations
 from contextlib import closing
 from functools import partial
 from typing import Final
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -19,6 +20,8 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.replication.sync.catalog.messages import NodeReport
+from sentrio.node.replication.sync.catalog.topology import TopologyDraft, format_node
 from tests.simulation.test_exactly_once import Scene
 from tests.simulation.two_shards import (
     SLOT,
@@ -147,6 +150,27 @@ def test_a_forgotten_node_stays_out_until_it_is_met_again() -> None:
         await cluster.verify()
 
     run_scenario(scenario, "cluster-blacklist-ttl 1")
+
+
+def test_an_old_request_to_join_does_not_bring_a_forgotten_node_back() -> None:
+    """For a few seconds, the sentinels pass on the report with which a node has joined."""
+
+    async def scenario(cluster: TwoShards) -> None:
+        removed, proposer = cluster.second[1], cluster.first[1]
+        await await_catalog(cluster)
+        name = await cluster.identify(removed)
+        catalog = get_machine(proposer).catalog
+        entry = format_node(catalog.view.topology.nodes[name])
+        removed.crash(power=False)
+        await cluster.call(cluster.first[0], "CLUSTER", "FORGET", name)
+        await cluster.wait_until(lambda: name in catalog.view.topology.removed)
+        follower = Mock(catalog=Mock(epoch=catalog.epoch))
+        follower.list_reports.return_value = [NodeReport(name, entry, "", 0, 0, "", True)]
+        draft = TopologyDraft(catalog.view.topology)
+        catalog.planner.add_reports(draft, follower)
+        assert draft.list_changes() == {}
+
+    run_scenario(scenario)
 
 
 def test_a_lost_catalog_is_founded_again_from_the_shards_logs() -> None:

@@ -113,12 +113,13 @@ class CatalogPlanner:
     def add_reports(self, draft: TopologyDraft, follower: CatalogFollower) -> None:
         """Add to ``draft`` the changes that other nodes have asked for in their :meth:`report`.
 
-        Those nodes then need not make proposals of their own.
+        Those nodes then need not make proposals of their own. A removed node must propose its
+        return itself, because the report with which it first joined may still be passed on.
         """
         reports = follower.list_reports(self._machine.now)
         # If two new shards claim a slot, the one with the greater config epoch wins, as in Redis.
         for report in sorted(reports, key=lambda report: -report.config_epoch):
-            if report.node != self._state.myself.name and report.node not in self.removals:
+            if report.node != self._state.myself.name and report.node not in draft.removed:
                 self._enter(draft, report, follower.catalog.epoch + 1)
 
     # Reports: what a node wants the catalog to say about itself.
