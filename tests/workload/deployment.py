@@ -319,6 +319,11 @@ class Cluster(Deployment):
         router.start()
         return router
 
+    async def let_voter_write(self) -> None:
+        """Let the master without replicas accept writes. A fault may undo this. Raises NotYet."""
+        settings = ("min-replicas-to-write", 0, "min-sync-replicas", 0, "appendonly", "yes")
+        await self.call(self.voter, "CONFIG", "SET", *settings)
+
     async def check_no_transactions(self, nodes: Sequence[Process], *states: str) -> None:
         """Raise NotYet if a node has transactions over several slots in one of these states."""
         for node in nodes:

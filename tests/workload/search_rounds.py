@@ -85,8 +85,7 @@ class SearchWorkload(Workload):
     async def _let_voter_write(self) -> None:
         """Let the master without replicas store definitions. A fault may undo this."""
         if isinstance(cluster := self._deployment, Cluster):
-            settings = ("min-replicas-to-write", 0, "min-sync-replicas", 0, "appendonly", "yes")
-            await cluster.call(cluster.voter, "CONFIG", "SET", *settings)
+            await cluster.let_voter_write()
 
     async def _create_indexes(self) -> None:
         await self._let_voter_write()

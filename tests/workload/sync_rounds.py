@@ -18,12 +18,13 @@ from typing import ClassVar, Final
 
 import trio
 
+from sentrio.cluster.mode.recovery.steps import NO_WRITES
 from sentrio.node.client.codec import Reply
 from tests.workload.administrator import Administrator
 from tests.workload.backups import SOURCE as BACKUP
 from tests.workload.backups import BackupClient
 from tests.workload.clients import DONE, JOURNAL, LIBRARY, QUEUE, STREAM, Client
-from tests.workload.deployment import TAGS, NotYet, Shard
+from tests.workload.deployment import TAGS, NotYet, Shard, extend_config
 from tests.workload.faults import Fault, Round
 from tests.workload.observations import Observations
 from tests.workload.platform import Broken, Platform
@@ -169,8 +170,14 @@ class SyncWorkload(Workload):
         cluster = self._deployment
         assert isinstance(cluster, SyncCluster)
         await cluster.check_health()
-        if any("yet to be checked" in report for report in self._list_rollbacks()):
-            raise NotYet("a shard is recovering")
+        if waiting := [each for each in self._list_rollbacks() if "yet to be checked" in each]:
+            # The voter has no replica, so most deployments leave it read-only. If it has lost
+            # writes, the recovery waits until an operator lets it log the outcome.
+            obstacle = f"{cluster.voter.host}:{self._platform.port}: {NO_WRITES.decode()}"
+            if any(obstacle in each for each in waiting):
+                await cluster.let_voter_write()
+                extend_config(cluster.voter, ["appendonly yes"])
+            raise NotYet(f"a shard is recovering: {waiting[0]}")
         readings: list[dict[bytes, Reply]] = []
         for _ in range(2):
             await cluster.check_no_transactions(cluster.nodes, "open", "prepared")
