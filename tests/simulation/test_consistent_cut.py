@@ -256,6 +256,39 @@ def test_values_of_all_types_come_back_from_the_base(preamble: str) -> None:
     run(scenario, CHUNKS, "cluster-databases 4", f"aof-use-rdb-preamble {preamble}")
 
 
+@pytest.mark.parametrize(
+    ("victim", "history"),
+    [("{a}source", "log"), ("{a}source", "base"), ("{a}sums", "base"), ("{a}source", "renamed")],
+)
+def test_both_keys_of_a_compaction_rule_are_rolled_back(victim: str, history: str) -> None:
+    """The logged samples name the source alone."""
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        first, second = scene.cluster.shards
+        source = "{a}old" if history == "renamed" else "{a}source"
+        await client.pipeline([OPENING, ("TS.CREATE", "{a}model"), ("TS.CREATE", "{a}sums")])
+        await client.call("COPY", "{a}model", source)
+        await client.call("TS.CREATERULE", source, "{a}sums", "AGGREGATION", "sum", 10)
+        if history == "base":
+            await rewrite(scene, client)
+        await client.call("TS.ADD", source, 1, 1)
+        if history == "renamed":
+            await client.call("RENAME", source, "{a}source")
+        await client.call("TS.ADD", "{a}source", 11, 2)
+        await sync_disks(first, second)
+        await client.pipeline([*TRANSFER[:-1], ("TS.ADD", victim, 21, 3), ("EXEC",)])
+        await trio.sleep(0.3)
+        crash(first, power=True)
+        await client.call("TS.ADD", "{a}source", 31, 4)
+        await recover(scene)
+        assert (await read_report(scene, first)).startswith("2 writes were rolled back")
+        assert await client.call("TS.RANGE", "{a}sums", "-", "+") == [[0, b"1"]]
+        await client.call("TS.ADD", "{a}source", 41, 5)
+        assert await client.call("TS.RANGE", "{a}sums", "-", "+") == [[0, b"1"], [10, b"2"]]
+
+    run(scenario)
+
+
 def test_a_rewrite_keeps_the_log_until_the_other_shards_have_synced() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         first, second = scene.cluster.shards

@@ -55,11 +55,12 @@ class LogUnit:
     keys        the keys that the commands name
     written     the named keys that the commands may change
     is_global   a command changes keys that it does not name, as FLUSHALL does
+    may_follow  a command may also use the keys that the values of its keys name (their *links*)
     """
 
     __slots__ = (
         *("file", "start", "end", "db", "time", "commands", "commit", "summary"),
-        *("keys", "written", "is_global"),
+        *("keys", "written", "is_global", "may_follow"),
     )
 
     def __init__(self, file: int, db: int, time: int) -> None:
@@ -74,6 +75,7 @@ class LogUnit:
         self.keys: list[Key] = []
         self.written: list[Key] = []
         self.is_global = False
+        self.may_follow = False
 
 
 class Trace:

@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.cluster.machine.transactions.rollback import CannotRollBack, Commit, LogUnit, Trace
+from sentrio.cluster.mode.recovery.linked_keys import LinkedKeys
 from sentrio.cluster.mode.recovery.log_files import LogFiles
+from sentrio.cluster.mode.recovery.replay import PartialReplay
 from sentrio.cluster.mode.transactions.in_place import EFFECT, add_change
-from sentrio.cluster.mode.transactions.log_units import GLOBAL_COMMANDS, UNNAMED_KEYS
-from sentrio.node.engine.command import Command
-from sentrio.node.persistence.aof_replay import AofReplay, ReplayError
-from sentrio.node.persistence.dataset import AUTOSYNC_BYTES, RecordInserter
+from sentrio.cluster.mode.transactions.log_units import UNNAMED_KEYS
+from sentrio.node.persistence.aof_replay import ReplayError
+from sentrio.node.persistence.dataset import AUTOSYNC_BYTES
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.payload import dump_chunks
@@ -55,27 +56,42 @@ class ShardRollback:
         # The places in the log at which a later pass can begin. Each has the time of the latest
         # transaction before that place, and the unit (request or MULTI) that starts there.
         self._bookmarks: list[tuple[int, LogUnit]] = []
+        self._links = LinkedKeys()
 
-    async def trace(self, gaps: list[Gap], void: dict[bytes, Commit], window_ms: int) -> Trace:
+    async def trace(
+        self, gaps: list[Gap], void: dict[bytes, Commit], window_ms: int, scratch: ScratchEngine
+    ) -> Trace:
         """Find the writes that this shard must undo.
 
         ``gaps`` are the ranges of their logs that shards have lost, and ``void`` has the
         transactions that are already known to need a rollback.
         """
-        dependencies = self._cluster.transactions.participant.dependencies
-        trace = self._trace = Trace(dependencies.shard, gaps, void, window_ms)
-        if self._log is not None:
-            began = min([commit.time for commit in void.values()], default=0)
-            earlier = [unit for time, unit in self._bookmarks if time < began]
-            await self._log.read(trace.add, first=earlier[-1] if earlier else None)
-        elif trace.may_find(dependencies.seen):
-            self._log = LogFiles(self._server, self._aof)
-            await self._read_all(self._log, trace)
+        while True:
+            trace = await self._search(gaps, void, window_ms)
+            if self._log is None:
+                break
+            names = _add_sources([name for _, name in trace.touched], self._log.sources)
+            if not await self._links.explore(self._log, scratch, names):
+                break
         trace.finish()
         state = self._cluster.state
         for slot in {key_slot(key) for _, key in trace.touched}:
             if state.owners[slot] is not state.myself or slot in state.migrating:
                 raise CannotRollBack(f"slot {slot} has moved since")
+        return trace
+
+    async def _search(self, gaps: list[Gap], void: dict[bytes, Commit], window_ms: int) -> Trace:
+        """Make one pass over the log, with the links between keys that are known so far."""
+        dependencies = self._cluster.transactions.participant.dependencies
+        trace = self._trace = Trace(dependencies.shard, gaps, void, window_ms)
+        if self._log is not None:
+            began = min([commit.time for commit in void.values()], default=0)
+            earlier = [unit for time, unit in self._bookmarks if time < began]
+            first = earlier[-1] if earlier else None
+            await self._log.read(lambda unit: trace.add(self._links.extend(unit)), first=first)
+        elif trace.may_find(dependencies.seen):
+            self._log = LogFiles(self._server, self._aof)
+            await self._read_all(self._log, trace)
         return trace
 
     async def _read_all(self, log: LogFiles, trace: Trace) -> None:
@@ -92,7 +108,7 @@ class ShardRollback:
                 self._bookmarks.append((latest, bookmark))
             if unit.commit is not None:
                 latest = max(latest, unit.commit.time)
-            trace.add(unit)
+            trace.add(self._links.extend(unit))
 
         await log.read(add)
 
@@ -105,7 +121,7 @@ class ShardRollback:
         if UNNAMED_KEYS in names:
             raise CannotRollBack("one of their keys is the result of a SORT with a pattern")
         try:
-            await _replay(log, trace, scratch, names)
+            await PartialReplay(scratch, names).run(log, trace.units)
             for index, name in sorted(trace.tainted):
                 await self._restore_key(scratch.keyspace.databases[index], name)
         except ReplayError as error:
@@ -169,36 +185,3 @@ def _add_sources(keys: Iterable[bytes], sources: dict[bytes, set[bytes]]) -> set
         found |= new
         pending += new
     return found
-
-
-async def _replay(log: LogFiles, trace: Trace, scratch: ScratchEngine, keys: set[bytes]) -> None:
-    """Replay the log for ``keys`` in a private engine, skipping the writes to roll back."""
-    engine = scratch.begin_replay()
-    replay = AofReplay(engine)
-    inserter = RecordInserter(scratch.keyspace, 0, "", keep_expired=True)
-    void = {(unit.file, unit.end) for unit in trace.units}
-
-    def is_needed(argv: list[bytes]) -> bool:
-        command = engine.table.find_logged(argv)
-        return type(command) is Command and (
-            command.name in GLOBAL_COMMANDS
-            or any(
-                argv[at] in keys and "RO" not in flags
-                for at, flags in command.keys_with_flags(argv)
-            )
-        )
-
-    def run(unit: LogUnit) -> None:
-        is_wanted = unit.is_global or any(name in keys for _, name in unit.keys)
-        if is_wanted and (unit.file, unit.end) not in void:
-            replay.select(unit.db)
-            for argv in unit.commands:
-                if argv[0].upper() == b"SELECT":
-                    replay.select(int(argv[1]))
-                elif is_needed(argv):
-                    replay.run([argv], [unit.end])
-
-    try:
-        await log.read(run, lambda records: inserter.insert([r for r in records if r.key in keys]))
-    finally:
-        replay.close()

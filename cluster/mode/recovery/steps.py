@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 import traceback
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -75,7 +76,9 @@ class RecoverySteps(TaskComponent):
             window_ms = int(words[1])
 
             async def trace() -> bytes:
-                return messages.encode_commits((await rollback.trace(gaps, void, window_ms)).found)
+                with self._borrow_scratch() as scratch:
+                    result = await rollback.trace(gaps, void, window_ms, scratch)
+                return messages.encode_commits(result.found)
 
             return self._begin(trace)
         if step == messages.RESTORE:
@@ -160,12 +163,18 @@ class RecoverySteps(TaskComponent):
         return OK
 
     async def _restore(self, rollback: ShardRollback) -> bytes:
+        with self._borrow_scratch() as scratch:
+            await rollback.restore(scratch)
+        return b""
+
+    @contextmanager
+    def _borrow_scratch(self) -> Iterator[ScratchEngine]:
+        """Lend out a private engine that no other step uses, not even a cancelled one."""
         scratch, self._scratch = self._scratch or ScratchEngine(self.engine, DATA_GROUPS), None
         try:
-            await rollback.restore(scratch)
+            yield scratch
         finally:
             self._scratch = scratch
-        return b""
 
     def end(
         self,

@@ -15,7 +15,7 @@ from sentrio.cluster.machine.transactions.rollback import CannotRollBack, Commit
 from sentrio.cluster.mode.completion_log import COMPLETIONS
 from sentrio.cluster.mode.transactions.in_place import METADATA
 from sentrio.cluster.mode.transactions.workspace import LOG_NAME
-from sentrio.node.engine.command import MODULE, WRITE, Command
+from sentrio.node.engine.command import FOLLOWS_LINKS, MODULE, WRITE, Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.persistence.aof_parser import AofParser
@@ -143,6 +143,8 @@ class UnitParser:
             keys = [argv[at] for at in command.key_positions(argv)]
             if not keys and command.flags & MODULE and command.flags & WRITE:
                 raise CannotRollBack(f"the module's command {name!r} does not declare its keys")
+            if command.flags & FOLLOWS_LINKS:
+                unit.may_follow = True
             written = keys
             if len(keys) > 1 and name not in INDEPENDENT_COMMANDS:
                 named = command.keys_with_flags(argv)

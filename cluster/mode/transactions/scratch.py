@@ -170,6 +170,9 @@ class ScratchEngine(KeyspaceObserver):
         self.keyspace.unobserve(self)
         self.keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, True)
         self._engine.command_log.detach(self._log)
+        # A logged RENAME, COPY or RESTORE must adapt a module's value and its links again.
+        self._engine.links.types = self._original.links.types
+        self._engine.on_value_placed = self._original.on_value_placed
         return self._engine
 
     def clear(self) -> None:
