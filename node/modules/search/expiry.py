@@ -20,7 +20,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from math import inf
 from typing import Final
 
 from msgspec import msgpack
@@ -33,6 +32,7 @@ from sentrio.node.modules.search.indexer import Indexer
 
 CLOSING: Final = b"closing"
 INTERVAL_SECONDS: Final = 0.25
+MAX_INTERVAL_SECONDS: Final = 1.0  # the interval of a timer at the lowest `hz`
 
 IS_EXPIRING: Final = b"TRYAGAIN The temporary index %b is expiring. Try again in a second"
 NEEDS_MASTER: Final = (
@@ -44,7 +44,7 @@ NEEDS_MASTER: Final = (
 class TemporaryIndex:
     """What this server knows about the use and the expiry of one index.
 
-    used_at     the monotonic time of the last use, in seconds
+    used_at     the time of the last use, in seconds on the clock of :class:`IndexExpiry`
     writes      the indexer's count of written documents at that time
     stage       the value of the metadata entry, or None
     to_delete   the documents that the index had when it began to expire, and that have not changed
@@ -68,13 +68,22 @@ class TemporaryIndex:
 
 
 class IndexExpiry:
-    """The temporary indexes of a server, by name, and the timers that let them expire."""
+    """The temporary indexes of a server, by name, and the timers that let them expire.
+
+    Timeouts run on a clock that stops while the writing timer is overdue, because clients cannot
+    use an index during a pause, a stall or an outage either.
+    """
 
     def __init__(self, server: Server) -> None:
         self.indexes: dict[bytes, TemporaryIndex] = {}
         self._server = server
         self._timers: list[Handle] = []
-        self._replica_until = -inf  # the monotonic time up to which this server was a replica
+        self._fired_at = server.monotonic()  # when the writing timer last ran
+        self._clock_seconds = 0.0  # the clock's time at that moment
+
+    def _read_clock(self) -> float:
+        elapsed = self._server.monotonic() - self._fired_at
+        return self._clock_seconds + min(elapsed, MAX_INTERVAL_SECONDS)
 
     def follow(self, indexers: Mapping[bytes, Indexer]) -> None:
         """Catch up with the server's indexes and with their stages in the metadata."""
@@ -84,7 +93,7 @@ class IndexExpiry:
             if indexer.index.schema.idle_seconds is not None:
                 stage, index = server.metadata.get(EXPIRY_PREFIX + name), previous.get(name)
                 if index is None or index.indexer is not indexer:
-                    index = TemporaryIndex(indexer, server.monotonic(), stage)
+                    index = TemporaryIndex(indexer, self._read_clock(), stage)
                 index.set_stage(stage)
                 self.indexes[name] = index
         if self.indexes and not self._timers:
@@ -103,17 +112,18 @@ class IndexExpiry:
             raise ReplyError(IS_EXPIRING % name)
         if self._server.is_replica and not ctx.is_sharded:
             raise ReplyError(NEEDS_MASTER % name)
-        index.used_at = self._server.monotonic()
+        index.used_at = self._read_clock()
         return index.stage is None
 
     def _watch_role(self, ctx: Context) -> None:
         """Restart all timeouts on a replica, which does not see the uses that its master sees."""
         if self._server.is_replica:
-            self._replica_until = self._server.monotonic() + INTERVAL_SECONDS
+            for index in self.indexes.values():
+                index.used_at = self._read_clock()
 
     def _is_ready(self, name: bytes) -> bool:
         """Return whether this server agrees that an index advances to its next stage."""
-        index, now = self.indexes.get(name), self._server.monotonic()
+        index, now = self.indexes.get(name), self._read_clock()
         if index is None:
             return False
         if index.stage == DELETING:
@@ -121,7 +131,7 @@ class IndexExpiry:
         indexer = index.indexer
         if indexer.is_scanning or indexer.writes != index.writes:
             index.used_at, index.writes = now, indexer.writes
-        idle_seconds = now - max(index.used_at, self._replica_until)
+        idle_seconds = now - index.used_at
         return not indexer.pending and idle_seconds > (indexer.index.schema.idle_seconds or 0)
 
     def list_objections(self, request: bytes) -> bytes:
@@ -131,6 +141,7 @@ class IndexExpiry:
 
     async def expire_indexes(self, ctx: Context) -> None:
         """Delete the documents of expired indexes, or else advance the indexes that are ready."""
+        self._clock_seconds, self._fired_at = self._read_clock(), self._server.monotonic()
         # After a write, `update_metadata` would no longer check that the metadata are unchanged.
         if await self._delete_documents(ctx):
             return

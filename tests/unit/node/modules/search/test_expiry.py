@@ -91,3 +91,29 @@ def test_the_creator_must_be_allowed_to_delete_the_documents(
     run(client, "AUTH u any")
     reply = run(client, "FT.CREATE j PREFIX 1 doc: TEMPORARY 5 SCHEMA n NUMERIC")
     assert reply == OK if is_allowed else "NOPERM A temporary" in repr(reply)
+
+
+def test_the_expiry_needs_no_rights_of_the_default_user(
+    server: LocalServer, client: LocalClient
+) -> None:
+    run(client, "ACL SETUSER admin on nopass +@all ~*")
+    run(client, "AUTH admin any")
+    assert run(client, "ACL SETUSER default off -@all resetkeys") == OK
+    wait(server, 7)
+    assert run(client, "KEYS *") == [b"other"]
+
+
+@pytest.mark.parametrize("is_paused", [True, False], ids=["pause", "stall"])
+def test_the_time_in_which_clients_must_wait_does_not_count(
+    server: LocalServer, client: LocalClient, is_paused: bool
+) -> None:
+    wait(server, 1)
+    if is_paused:
+        run(client, "CLIENT PAUSE 20000 ALL")
+        wait(server, 20)
+    else:
+        server.advance(20)
+    wait(server, 2)
+    assert client("FT._LIST") == [b"i"]
+    wait(server, 4)
+    assert client("FT._LIST") == []
