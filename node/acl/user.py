@@ -333,6 +333,10 @@ class User:
             for each in self._find_selectors(database)
         )
 
+    def allows_writing(self, key: bytes, database: int) -> bool:
+        """Return whether the key patterns allow writing a key, whichever commands are allowed."""
+        return any(each.allows_key(key, WRITE) for each in self._find_selectors(database))
+
     def allows_database(self, command: bytes, database: int) -> bool:
         """Return whether the command with this full name may be used in a database."""
         return any(each.allows(command) for each in self._find_selectors(database))

@@ -270,6 +270,10 @@ class Context:
         invocation = self._invocation
         return invocation.session.user.allows_key(invocation.requested, key, self.db)
 
+    def may_write_key(self, key: bytes) -> bool:
+        """Return whether the user's key patterns allow writing a key of the selected database."""
+        return self._invocation.session.user.allows_writing(key, self.db)
+
     def may_use_database(self, db: int) -> bool:
         """Return whether the user may run this command on ``db``, which need not be selected."""
         invocation = self._invocation

@@ -228,7 +228,12 @@ def delete_buckets(ctx: Context, key: bytes, start: int, end: int) -> None:
 
 
 def _prepare_rename(ctx: Context, key: bytes, series: Series, new: bytes) -> None:
-    """Tell a series and its linked keys the new name. The key that is replaced loses its links."""
+    """Tell a series and its linked keys the new name. The key that is replaced loses its links.
+
+    Raises ReplyError unless the user may write that key, because any client can call TS._RELINK.
+    """
+    if not ctx.is_replaying and not ctx.may_write_key(new):
+        raise ReplyError("NOPERM No permissions to access a key")
     others = [other for other in list_links(series) if other not in (key, new)]
     for other in others:  # an error of the cluster must come before the first change
         if is_remote(ctx, key, other):

@@ -208,6 +208,15 @@ def test_the_internal_commands_cannot_damage_a_series(linked: LocalClient) -> No
     assert (run(linked, "DUMP s"), run(linked, "DUMP d"), run(linked, "TS._LINKS s")) == before
 
 
+def test_a_forged_rename_cannot_end_the_rule_of_other_users(linked: LocalClient) -> None:
+    run(linked, "ACL SETUSER u on nopass +@timeseries +rename +auth ~own %W~new; AUTH u any")
+    run(linked, "TS.CREATE own; TS._RELINK own RULE s sum 10 0")
+    assert run(linked, "TS._RELINK own RENAME d").text.startswith(b"NOPERM")
+    assert run(linked, "RENAME own new") == OK
+    run(linked, "AUTH default any")
+    assert [rule[0] for rule in describe(linked, "s")["rules"]] == [b"d"]
+
+
 def test_a_rule_follows_both_keys_through_renames(linked: LocalClient) -> None:
     run(linked, "MULTI; RENAME s t; RENAMENX d e; TS.ADD t 10 1; EXEC")
     assert run(linked, "TS.RANGE e - + LATEST") == rows((0, "5"), (10, "1"))
