@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -154,6 +155,47 @@ def test_a_migration_follows_rules_across_slots(
         migration.finish("finish\n")
     assert read_counts(router, "replayed") == [[0, "10"], [10, "10"], [20, "5"]]
     assert read_counts(router, "copied") == [[0, "1"], [10, "1"]]
+
+
+def test_a_migration_follows_a_clusters_transactions_without_a_new_copy(
+    cluster: Cluster, start_node: StartServer, tmp_path: Path
+) -> None:
+    router, target = cluster.router, start_node()
+    router.call("FLUSHALL")
+    create(router, "old")
+    # The changes of definitions that are this large are logged as deltas.
+    router.call("FT.CREATE", "large", "SCHEMA", "n" * 5000, "NUMERIC")
+    with Migration(tmp_path, cluster.masters[0].endpoint, target.endpoint) as migration:
+        migration.expect(IN_SYNC)
+        router.call("FT.CREATE", "later", "SCHEMA", "n", "NUMERIC")
+        add(router, "old", range(15))
+        router.call("RENAME", "old", "new")
+        add(router, "new", range(15, 25))
+        migration.finish("finish\n")
+        assert "Copying again" not in migration.output
+    assert read_counts(target, "old") == [[0, "10"], [10, "10"], [20, "5"]]
+    assert target.call("FT._LIST") == ["large", "later"]
+
+
+@pytest.mark.long
+def test_a_migration_keeps_a_new_rule_whose_destinations_shard_lags(
+    cluster: Cluster, start_node: StartServer, tmp_path: Path
+) -> None:
+    router, target = cluster.router, start_node()
+    router.call("FLUSHALL")
+    with Migration(tmp_path, cluster.masters[0].endpoint, target.endpoint) as migration:
+        migration.expect(IN_SYNC)
+        with Client(cluster.master_of("{b}")) as client:
+            migration.process.send_signal(signal.SIGSTOP)
+            client.pipeline([[b"SET", b"{b}%d" % (n % 9), bytes(1000)] for n in range(20_000)])
+        router.call("TS.CREATE", "{a}")
+        router.call("TS.CREATE", "{b}")
+        router.call("TS.CREATERULE", "{a}", "{b}", "AGGREGATION", "count", 1)
+        migration.process.send_signal(signal.SIGCONT)
+        for at in range(100):
+            router.call("TS.ADD", "{a}", at, 1)
+        migration.finish("finish\n")
+    assert target.call("TS.GET", "{b}", "LATEST") == [99, "1"]
 
 
 def dump(server: ServerProcess, key: str) -> bytes:

@@ -18,6 +18,9 @@ Name: TypeAlias = tuple[int, bytes]
 IGNORED: Final = frozenset(
     b"MULTI EXEC PING REPLCONF PUBLISH SPUBLISH SCRIPT CLUSTER FUNCTION MODULE".split()
 )
+# The entries in which a Sentrio cluster logs its transactions and its routers' requests. The writes
+# of these are commands of their own.
+BOOKKEEPING: Final = (b"sentrio-transactions:", b"sentrio-completions:")
 FIELD_EXPIRY: Final = frozenset(b"HPEXPIREAT HPERSIST HSETEX HGETEX".split())
 LIST_REMOVALS: Final = frozenset(b"LPOP RPOP LREM LTRIM".split())
 NO_DEADLINE: Final = -1
@@ -72,7 +75,7 @@ def split_command(
     [KeyChange(database=0, key=b's', command=None, pops=None, pushes=None)]
     """
     name = argv[0]
-    if name in IGNORED:
+    if name in IGNORED or (name == b"ECHO" and argv[1].startswith(BOOKKEEPING)):
         return []
     if name in (b"DEL", b"UNLINK"):
         return [KeyChange(database, key, [b"UNLINK", key]) for key in argv[1:]]
@@ -82,6 +85,8 @@ def split_command(
     if name == b"TS.MADD":
         samples = zip(argv[1::3], argv[2::3], argv[3::3], strict=True)
         return [KeyChange(database, sample[0], [b"TS.ADD", *sample]) for sample in samples]
+    if name == b"TS._RELINK" and argv[2] not in (b"PUT", b"DEL"):
+        return [KeyChange(database, argv[1])]  # a replay could change the linked key a second time
     if name == b"MOVE":
         return [KeyChange(database, argv[1]), KeyChange(int(argv[2]), argv[1])]
     if name == b"COPY":

@@ -35,7 +35,7 @@ from sentrio.cluster.operator.tool.migration.source import Source
 from sentrio.node.client.codec import Request
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
-from sentrio.node.module_api.metadata import INITIAL, LOG_NAME, Revision, parse_revision
+from sentrio.node.module_api.metadata import INITIAL, LOG_NAME, Revision, replay_change
 from sentrio.node.protocol.resp import wire_size
 from sentrio.node.replication.stream import StreamParser
 
@@ -310,7 +310,7 @@ def _is_definition(argv: list[bytes]) -> bool:
 def _apply_definition(metadata: Revision, argv: list[bytes]) -> Revision:
     """Return the definitions of modules after a command that changes them. Raises ValueError."""
     if argv[0] == b"ECHO":
-        return parse_revision(argv[1].partition(b":")[2])
+        return replay_change(metadata, argv[1].partition(b":")[2])
     return TRANSLATIONS.import_commands(metadata, [argv])
 
 

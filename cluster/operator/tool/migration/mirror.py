@@ -492,14 +492,36 @@ class Mirror:
     async def _refetch(
         self, feed: ChangeSource, names: set[Name], at_once: int = FETCH_KEYS
     ) -> None:
-        """Copy keys again, and the keys to which their compaction rules link them."""
+        """Copy keys again, and the keys to which their compaction rules link them.
+
+        A linked key of another shard cannot wait for its own feed, because the target would end the
+        rule at the next bucket.
+        """
         if series := await self._copy_keys(feed, names, at_once):
-            find = partial(find_linked_series, self.source.pool, feed.master)
-            sources, _ = await self.retry(partial(find, series))
-            series |= await self._copy_keys(feed, sources - names, at_once)
+            sources, _ = await self._find_linked(series)
+            series |= await self._copy_from_owners(sources - names, at_once)
             # A destination is read after its source, so that it lacks none of the source's buckets.
-            _, destinations = await self.retry(partial(find, series))
-            await self._copy_keys(feed, destinations, at_once)
+            _, destinations = await self._find_linked(series)
+            await self._copy_from_owners(destinations, at_once)
+
+    async def _find_linked(self, series: set[Name]) -> tuple[set[Name], set[Name]]:
+        """Return the sources and the destinations that time series of any shards name."""
+        sources: set[Name] = set()
+        destinations: set[Name] = set()
+        for feed in self.feeds:
+            find = partial(find_linked_series, self.source.pool, feed.master, series)
+            found = await self.retry(find)
+            sources |= found[0]
+            destinations |= found[1]
+        return sources, destinations
+
+    async def _copy_from_owners(self, names: set[Name], at_once: int) -> set[Name]:
+        """Copy keys of any shards, and return those that hold time series."""
+        series: set[Name] = set()
+        for feed in self.feeds:
+            own = {name for name in names if feed.master.slots >> key_slot(name[1]) & 1}
+            series |= await self._copy_keys(feed, own, at_once)
+        return series
 
     async def _copy_keys(self, feed: ChangeSource, names: set[Name], at_once: int) -> set[Name]:
         """Copy keys from the source to the target, and return those that hold time series."""

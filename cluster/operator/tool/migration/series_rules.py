@@ -47,15 +47,16 @@ async def find_router(servers: Servers) -> Address | None:
 async def find_linked_series(
     pool: NodePool, master: ShardMaster, series: Iterable[Name]
 ) -> tuple[set[Name], set[Name]]:
-    """Return the sources and the destinations that these series have on their own master.
+    """Return the sources and the destinations that these series name, in any slot.
 
-    Raises Unreachable.
+    Leaves out the series that ``master`` does not serve. Raises Unreachable.
     """
     sources: set[Name] = set()
     destinations: set[Name] = set()
     requests: dict[int, list[list[bytes]]] = {}
     for database, key in series:
-        requests.setdefault(database, []).append([b"TS.INFO", key])
+        if master.slots >> key_slot(key) & 1:
+            requests.setdefault(database, []).append([b"TS.INFO", key])
     for database, asked in requests.items():
         for reply in await pool.pipeline(master.address, asked, database):
             if isinstance(reply, list):  # an error means that the key has just been deleted
@@ -63,5 +64,4 @@ async def find_linked_series(
                 destinations |= {(database, rule[0]) for rule in info[b"rules"]}
                 if info[b"sourceKey"] is not None:
                     sources.add((database, info[b"sourceKey"]))
-    foreign = {name for name in sources | destinations if not master.slots >> key_slot(name[1]) & 1}
-    return sources - foreign, destinations - foreign
+    return sources, destinations
