@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from sentrio.node.protocol.resp import encode_request
-from sentrio.testing import Cluster, ServerProcess, wait_until
+from sentrio.testing import Cluster, ServerProcess, scale_timeout, wait_until
 from tests.conftest import StartServer, require_newest
 from tests.support.deployments.servers import node_command
 from tests.support.operator.backups import expect, restore
@@ -18,6 +18,7 @@ from tests.support.operator.migrations import IN_SYNC, LIMIT, QUICK_SYNC, Migrat
 from tests.support.samples.modules import LOAD_EXAMPLES
 from tests.support.samples.search_records import TEMPORARY, make_stack_snapshot, module_key
 
+SCHEMA = ("SCHEMA", "name", "TAG")
 RULE = ("TS.CREATE {t}", "TS.CREATE {t}:sum", "TS.CREATERULE {t} {t}:sum AGGREGATION sum 10")
 
 
@@ -115,6 +116,30 @@ def test_a_scan_copies_all_definitions_of_sentrio(
         migration.finish("finish\n")
     assert (node.call("FT._LIST"), node.call("FT.DICTDUMP", "slang")) == (["new"], ["yak"])
     assert node.call("FT.SEARCH", "ships", "John", "NOCONTENT") == [1, "boat:1"]
+
+
+@pytest.mark.long
+def test_the_copy_of_a_temporary_index_lives_as_long_as_the_original(
+    target: Cluster, start_node: StartServer, tmp_path: Path
+) -> None:
+    source, node = start_node(*QUICK_SYNC), target.nodes[1]
+    seconds = round(scale_timeout(2))
+    source.call("HSET", "boat:1", "name", "Jon")
+    node.call("FT.CREATE", "warm", "PREFIX", 1, "none:", *SCHEMA)  # imports the code of search
+    with Migration(tmp_path, source.endpoint, node.endpoint) as migration:
+        migration.expect(IN_SYNC)
+        source.call("FT.CREATE", "boats", "TEMPORARY", seconds, *SCHEMA)
+
+        def has_index(name: str) -> bool:
+            source.call("FT.INFO", "boats")
+            return name in node.call("FT._LIST")
+
+        wait_until(lambda: has_index("boats"), "the copy")
+        # An unused index of the target shows when the copy would have expired.
+        node.call("FT.CREATE", "clock", "TEMPORARY", seconds + 1, "PREFIX", 1, "none:", *SCHEMA)
+        wait_until(lambda: not has_index("clock"), "the expiry of the unused index")
+        assert has_index("boats")
+        assert count_keys(target) == 1
 
 
 def test_a_scan_rebuilds_indexes_from_replies_and_names_what_they_lack(

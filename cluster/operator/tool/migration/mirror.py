@@ -113,6 +113,7 @@ class Mirror:
                 await self._check_silent_commands()
                 await gather(lambda feed: nursery.start(feed.run), self.feeds)
                 nursery.start_soon(self._watch)
+                nursery.start_soon(self.target.keep_indexes_in_use)
                 yield nursery
                 nursery.cancel_scope.cancel()
         finally:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -38,12 +39,14 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.module_api.metadata import INITIAL, Entries, Revision
+from sentrio.node.modules.search.declaration import INDEX_PREFIX
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import ALL_SLOTS, key_slot
 from sentrio.node.rdb.reader import RdbRecord
 
 MAX_REMEMBERED_DEADLINES: Final = 100_000
+INDEX_USE_INTERVAL_SECONDS: Final = 0.25  # the shortest timeout of an index is one second
 NEEDS_ROUTER: Final = refusals.LINK_NEEDS_ROUTER.partition(b"%")[0].decode()
 MIN_ROUND_TRIPS: Final = 8
 """The round trips that :meth:`Target.replay` may use even if the migration is falling behind.
@@ -342,6 +345,27 @@ class Target:
             if entries or self._metadata:
                 await self._loader.run(update)
             self._metadata = entries
+
+    async def keep_indexes_in_use(self) -> None:
+        """Keep the copies of temporary search indexes from expiring, until cancelled.
+
+        The target does not see the source's queries, so it would delete the documents of an index
+        that is still in use. When the original expires, the source's log deletes the copy.
+        """
+        while True:
+            await trio.sleep(INDEX_USE_INTERVAL_SECONDS)
+            master = next((each for each in self._loader.masters if each.slots), None)
+            uses = [
+                [b"FT.EXPLAIN", entry.removeprefix(INDEX_PREFIX), b"*"]
+                for entry, definition in self._metadata.get("search", {}).items()
+                if entry.startswith(INDEX_PREFIX) and b"TEMPORARY" in definition.upper()
+            ]
+            if master is None or not uses:
+                continue
+            # A master that is down lets no index expire, and its successor restarts the timeouts.
+            with suppress(ErrorReply, Unreachable):
+                async with self.servers.pool.connected(master.address) as connection:
+                    await connection.pipeline(uses)
 
     async def _change_library(self, master: ShardMaster, name: bytes, *words: Word) -> None:
         try:
