@@ -14,6 +14,7 @@ from typing import Final
 import pytest
 
 from sentrio.node.system.network import TCP_RTO_MAX_MS
+from sentrio.testing import wait_until
 from tests.support.clients.wire import OK, Client
 from tests.support.machines.hosts import Network, find_obstacle, make_hosted_cluster
 
@@ -48,7 +49,8 @@ def test_cluster_converges_soon_after_a_partition_heals(network: Network) -> Non
         cluster.form(3, {3: 0, 4: 1, 5: 2})
         network.cut([network.hosts[0], network.hosts[4]])
         time.sleep(CUT_SECONDS)
-        assert cluster[3].is_master
+        # On a slow machine, the nodes' timeout is longer, and the failover may not have ended yet.
+        wait_until(lambda: cluster[3].is_master, "the failover")
         with Client(cluster[1]) as client:
             assert client("SET", KEY, "missed") == OK
             network.heal()
