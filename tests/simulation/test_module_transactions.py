@@ -149,7 +149,7 @@ def test_the_revision_of_a_transaction_beats_a_later_one_with_the_same_parent() 
         metadata = get_modules(scene.master).metadata
         base = metadata.revision
         await transact(client, ("FT.CREATE", "new", *SCHEMA))
-        await trio.sleep(1)
+        await trio.sleep(1)  # versions contain the (virtual) time, so the next one is later
         assert metadata.derive(base, {}).version < metadata.revision.version
 
     play(scenario)

@@ -66,7 +66,11 @@ def delete_rule(ctx: Context, key: bytes, other: bytes) -> Reply:
 
 
 def _change_ends(ctx: Context, used: list[bytes | None], ends: dict[bytes, list[bytes]]) -> None:
-    """Apply operations of TS._RELINK to a source and a destination, after reading ``used`` keys."""
+    """Apply an operation of TS._RELINK to each key of ``ends``. The first is the rule's source.
+
+    ``used`` are the keys that the command has read. If one of them is in another slot, a replica
+    could not repeat the command. The operations are then sent and logged in place of the command.
+    """
     source = next(iter(ends))
     is_sent = any(each is not None and links.is_remote(ctx, source, each) for each in used)
     for key, words in ends.items():

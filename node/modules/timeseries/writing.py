@@ -224,7 +224,10 @@ def add_many(ctx: Context, samples: list[tuple[bytes, bytes, bytes]]) -> list[in
 
 
 def _reach_destinations(ctx: Context, samples: list[tuple[bytes, bytes, bytes]]) -> None:
-    """Raise any error of the cluster that the samples' rules would meet after the first change."""
+    """Raise ReplyError if the samples' rules need a destination that this node cannot reach.
+
+    TS.MADD checks this before it stores its first sample, so that it does not fail halfway.
+    """
     times: dict[bytes, list[int]] = {}
     for key, when, _ in samples:
         series = _find_if_series(ctx, key)

@@ -8,7 +8,7 @@ from typing import Final
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.backup.servers import ShardMaster
 from sentrio.cluster.operator.tool.data_types import FIRST_WITH_MORE_TYPES
-from sentrio.node.client.codec import raise_if_error
+from sentrio.node.client.codec import Reply, raise_if_error
 
 # The replies to TYPE that need no module. `none` means that the key has just been deleted.
 CORE_TYPES: Final = frozenset(b"string list set zset hash stream none".split())
@@ -45,11 +45,17 @@ async def find_series_with_rules(
     """
     if master.is_sentrio or not series:
         return []
+    found = await fetch_series_info(pool, master, database, series)
+    return [key for key, info in found.items() if info.get(b"rules") or info.get(b"sourceKey")]
+
+
+async def fetch_series_info(
+    pool: NodePool, master: ShardMaster, database: int, series: Sequence[bytes]
+) -> dict[bytes, dict[bytes, Reply]]:
+    """Return the fields of TS.INFO by key, for those series that exist. Raises Unreachable."""
     replies = await pool.pipeline(master.address, [["TS.INFO", key] for key in series], database)
-    found = []
-    for key, reply in zip(series, replies, strict=True):
-        if isinstance(reply, list):  # an error means that the key has just been deleted
-            info = dict(zip(reply[::2], reply[1::2], strict=True))
-            if info.get(b"rules") or info.get(b"sourceKey"):
-                found.append(key)
-    return found
+    return {
+        key: dict(zip(reply[::2], reply[1::2], strict=True))
+        for key, reply in zip(series, replies, strict=True)
+        if isinstance(reply, list)  # an error means that the key has just been deleted
+    }

@@ -14,6 +14,7 @@ from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.routers import fetch_routers
 from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.tool.migration.changes import KeyChange, Name
+from sentrio.cluster.operator.tool.migration.module_keys import SERIES_TYPE, fetch_series_info
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.protocol.slots import key_slot
@@ -26,7 +27,7 @@ SAMPLE_COMMANDS: Final = (b"TS.ADD", b"TS.INCRBY", b"TS.DECRBY", b"TS.DEL")
 def is_series(record: RdbRecord | None) -> bool:
     """Return whether a key holds a time series."""
     value = None if record is None else record.value
-    return isinstance(value, ModuleValue) and value.type_name == "TSDB-TYPE"
+    return isinstance(value, ModuleValue) and value.type_name == SERIES_TYPE
 
 
 def may_need_router(changes: Sequence[KeyChange]) -> bool:
@@ -53,15 +54,13 @@ async def find_linked_series(
     """
     sources: set[Name] = set()
     destinations: set[Name] = set()
-    requests: dict[int, list[list[bytes]]] = {}
+    served: dict[int, list[bytes]] = {}
     for database, key in series:
         if master.slots >> key_slot(key) & 1:
-            requests.setdefault(database, []).append([b"TS.INFO", key])
-    for database, asked in requests.items():
-        for reply in await pool.pipeline(master.address, asked, database):
-            if isinstance(reply, list):  # an error means that the key has just been deleted
-                info = dict(zip(reply[::2], reply[1::2], strict=True))
-                destinations |= {(database, rule[0]) for rule in info[b"rules"]}
-                if info[b"sourceKey"] is not None:
-                    sources.add((database, info[b"sourceKey"]))
+            served.setdefault(database, []).append(key)
+    for database, keys in served.items():
+        for info in (await fetch_series_info(pool, master, database, keys)).values():
+            destinations |= {(database, rule[0]) for rule in info[b"rules"]}
+            if info[b"sourceKey"] is not None:
+                sources.add((database, info[b"sourceKey"]))
     return sources, destinations
