@@ -14,7 +14,7 @@ from tests.conftest import StartServer, require_newest
 from tests.support.deployments.servers import node_command
 from tests.support.operator.backups import expect, restore
 from tests.support.operator.disguise import disguise
-from tests.support.operator.migrations import IN_SYNC, LIMIT, QUICK_SYNC, Migration
+from tests.support.operator.migrations import IN_SYNC, LIMIT, QUICK_SYNC, Migration, read_data
 from tests.support.samples.modules import LOAD_EXAMPLES
 from tests.support.samples.search_records import TEMPORARY, make_stack_snapshot, module_key
 
@@ -186,6 +186,33 @@ def test_a_rule_that_dump_would_lose_comes_from_a_new_snapshot(
         source.call("TS.MADD", "{t}", 1, 2, "{t}", 2, 3, "{t}", 10, 1)
         assert migration.finish("finish\n")["copies"] == 2
     assert node.call("TS.RANGE", "{t}:sum", "-", "+") == [[0, "5"]]
+
+
+def test_commands_that_depend_on_the_clock_or_on_settings_are_not_replayed(
+    start_node: StartServer, tmp_path: Path
+) -> None:
+    source, node = start_node(*QUICK_SYNC), start_node()
+    for line in ("TS.CREATE hits", *RULE):
+        source.call(*line.split())
+    # Each replacement has the length of the original, so that the offsets stay right.
+    as_redis_logs = {
+        b"$9\r\nTIMESTAMP": b"$9\r\nRETENTION",
+        b"$9\r\nTS.CREATE\r\n$3\r\nnew\r\n$9\r\nRETENTION\r\n$1\r\n7": (
+            b"$9\r\nTS.CREATE\r\n$3\r\nnew\r\n$9\r\nRETENTION\r\n$1\r\n0"
+        ),
+    }
+    with (
+        disguise(source, replacements=as_redis_logs) as address,
+        Migration(tmp_path, address, node.endpoint) as migration,
+    ):
+        migration.expect(IN_SYNC)
+        source.call("TS.CREATE", "new", "RETENTION", 7)
+        for number in range(100):
+            source.call("TS.INCRBY", "hits", 1, "TIMESTAMP", number)
+            source.call("TS.DECRBY", "{t}", "0.1", "TIMESTAMP", number // 2)
+        assert migration.finish("finish\n")["copies"] == 1
+    assert read_data([node]) == read_data([source])
+    assert node.call("TS.INFO", "new") == source.call("TS.INFO", "new")
 
 
 @pytest.mark.parametrize("diskless", ["disabled", "swapdb"])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Any, Final
@@ -35,8 +35,16 @@ from tests.support.clients.background import Background
 from tests.support.clients.wire import Argument, Client, Closed, log_in
 from tests.support.deployments.replicas import Traffic, stopped
 from tests.support.deployments.servers import node_command
-from tests.support.operator.migrations import IN_SYNC, LIMIT, QUICK_SYNC, Migration, read_data
+from tests.support.operator.migrations import (
+    IN_SYNC,
+    LIMIT,
+    QUICK_SYNC,
+    Migration,
+    lift_fence,
+    read_data,
+)
 
+WRITING_SCRIPT: Final = "return redis.call('INCR', 'a')"
 LIBRARY: Final = "#!lua name={0}\nredis.register_function('{0}', function() return {1} end)"
 
 
@@ -83,7 +91,7 @@ def source(start_oracle: StartServer) -> ServerProcess:
     return server
 
 
-def send(server: ServerProcess, *requests: tuple[Argument, ...]) -> None:
+def send(server: ServerProcess, *requests: Sequence[Argument]) -> None:
     """Send requests that must succeed, on one connection."""
     with log_in(server) as client:
         for request in requests:
@@ -113,7 +121,7 @@ def test_random_writes_arrive_exactly(
     find_command: Callable[[], list[str]], target: Cluster, tmp_path: Path
 ) -> None:
     with ServerProcess(find_command(), *QUICK_SYNC) as source, Client(source) as client:
-        # These would make the migration copy everything again, and so hide its mistakes.
+        # These would replace whole databases, and so hide the migration's mistakes.
         source.call("ACL", "SETUSER", "default", "-swapdb", "-flushdb")
         source.call("XGROUP", "CREATE", "events", "group", 0, "MKSTREAM")
         traffic = Traffic(client, 1)
@@ -272,9 +280,7 @@ def test_only_keys_that_the_migration_wrote_are_removed(
         migration.expect(IN_SYNC)
         assert read_data(target.nodes) == read_data([source]) | theirs
         source.call("SWAPDB", 0, 2)
-        migration.expect("SWAPDB. Copying again")
-        migration.expect(IN_SYNC)
-        migration.finish("finish")
+        assert migration.finish("finish")["copies"] == 1
     assert read_data(target.nodes) == read_data([source]) | theirs
     assert not list(tmp_path.glob("migrate-*"))
 
@@ -298,20 +304,147 @@ def test_a_broken_connection_resumes_and_an_emptied_source_is_not_followed(
     assert read_data(target.nodes) == data
 
 
-def test_the_source_stays_paused_until_the_operator_confirms(
+def await_blocked_write(server: ServerProcess) -> None:
+    wait_until(lambda: server.info("clients")["blocked_clients"] == "2", "the write", LIMIT)
+
+
+def assert_disconnected(*clients: Client) -> None:
+    for client in clients:
+        with pytest.raises((Closed, ConnectionResetError)):
+            client.read()
+
+
+def assert_fenced(server: ServerProcess) -> None:
+    with log_in(server) as client:
+        for request in [("SET", "a", 1), ("MSET", "a", 1, "b", 2), ("EVAL", WRITING_SCRIPT, 0)]:
+            assert "NOREPLICAS" in repr(client(*request))
+
+
+def test_a_cutover_disconnects_all_clients_and_fences_master_and_replica(
+    source: ServerProcess, start_oracle: StartServer, target: Cluster, tmp_path: Path
+) -> None:
+    source.call("CONFIG", "SET", "min-replicas-to-write", 3, "min-replicas-max-lag", 0)
+    replica = start_oracle("--replicaof", source.host, str(source.port))
+    wait_until(lambda: replica.info()["master_link_status"] == "up", "the replica", LIMIT)
+    with Migration(tmp_path, source.endpoint, target[0].endpoint) as migration:
+        migration.expect("survives a failover, but not a restart")
+        migration.expect(IN_SYNC)
+        migration.cut_over()
+        with Client(source) as late, Client(source) as subscriber, Client(replica) as reader:
+            subscriber("SUBSCRIBE", "news")
+            reader("PING")
+            late.send("SET", "late", "write")
+            await_blocked_write(source)
+            document = migration.finish("done")
+            assert_disconnected(late, subscriber, reader)
+    replica.call("REPLICAOF", "NO", "ONE")
+    assert_fenced(source)
+    assert_fenced(replica)
+    with Migration(tmp_path, target[0].endpoint, source.endpoint, "--replace") as back:
+        assert "min-replicas-to-write 3`" in back.finish(code=4)["error"]
+    lift_fence(document)
+    assert source.call("SETNX", "late", 1) == replica.call("SETNX", "late", 1) == 1
+    assert source.call("CONFIG", "GET", "min-replicas-to-write")[1] == "3"
+
+
+def test_the_fence_of_a_sentrio_cluster_survives_a_failover_and_a_restart(
+    node: ServerProcess, tmp_path: Path
+) -> None:
+    with Cluster(shards=2, replicas=1) as source:
+        router = source.router
+        with Migration(tmp_path, router.endpoint, node.endpoint) as migration:
+            migration.expect("survives a failover, and a restart")
+            migration.expect(IN_SYNC)
+            with Client(router) as late, Client(router) as subscriber:
+                subscriber("SUBSCRIBE", "news")
+                migration.cut_over()
+                late.send("SET", "late", "write")
+                await_blocked_write(source.master_of("late"))
+                document = migration.finish("done")
+                assert_disconnected(late, subscriber)
+        for _ in range(2):  # the second failover promotes the node that has restarted
+            with source.master_of("a").killed():
+                assert_fenced(router)
+        lift_fence(document)
+        assert router.call("MSETNX", "late", 1, "a", 1, "b", 1) == 1
+
+
+def test_a_source_without_config_stays_paused_and_one_without_pauses_is_not_cut_over(
+    source: ServerProcess, target: Cluster, tmp_path: Path
+) -> None:
+    words = tmp_path, source.endpoint, target[0].endpoint, "--cutover"
+    source.call("ACL", "SETUSER", "default", "-config", "-client|pause")
+    with Migration(*words) as migration:
+        assert "allows no fence" in migration.finish(code=4)["error"]
+    assert read_data(target.nodes) == {}
+    source.call("ACL", "SETUSER", "default", "+client")
+    with Migration(*words) as migration:
+        document = migration.finish("done")
+    with Client(source) as late:
+        late.send("INCR", "late")
+        wait_until(lambda: source.info()["blocked_clients"] == "1", "the write", LIMIT)
+        lift_fence(document)
+        assert late.read() == 1
+
+
+def test_finish_waits_until_the_writers_have_stopped(
     source: ServerProcess, target: Cluster, tmp_path: Path
 ) -> None:
     with Migration(tmp_path, source.endpoint, target[0].endpoint) as migration:
+        with Counter(source):
+            migration.type("finish")
+            migration.expect("still gets writes")
+        migration.finish()
+    assert read_data(target.nodes) == read_data([source])
+
+
+@pytest.mark.parametrize("options", [[], ["--scan"]], ids=["psync", "scan"])
+def test_a_full_source_that_flushes_its_cache_is_copied_once(
+    options: list[str], source: ServerProcess, target: Cluster, tmp_path: Path
+) -> None:
+    source.call("CONFIG", "SET", "notify-keyspace-events", "EA")
+    send(source, ("SELECT", 1), ("MSET", "", "empty", "home", "old"))
+    with Migration(tmp_path, source.endpoint, target[0].endpoint, *options) as migration:
         migration.expect(IN_SYNC)
-        migration.cut_over()
-        with Client(source) as late:
-            late.send("SET", "late", "write")
-            wait_until(lambda: "cmd=set" in source.call("CLIENT", "LIST"), "the write", LIMIT)
-            migration.finish("done")
-            with pytest.raises((Closed, ConnectionResetError)):
-                late.read()
-    assert source.call("GET", "late") is None
-    assert source.call("SET", "free", "again") == "OK"
+        for number in range(3):
+            pages = ("RPUSH", f"page:{number}", 1), ("COPY", f"page:{number}", "home")
+            send(source, ("SELECT", 1), *pages, ("FLUSHDB",), *pages, ("RPUSH", "home", 2))
+            source.call("SET", "round", number)
+            await_key(target, "round", str(number))
+        send(source, ("CONFIG", "SET", "maxmemory", 1), ("RENAME", "key:1", "renamed"))
+        assert migration.finish("cutover\ndone")["copies"] == 1
+    assert read_data(target.nodes) == read_data([source])
+
+
+def test_a_scan_carries_over_what_sends_no_notification(
+    start_node: StartServer, target: Cluster, tmp_path: Path
+) -> None:
+    """Turning the notifications off for a moment imitates RedisBloom, which sends none."""
+    source, events = start_node(), ("CONFIG", "SET", "notify-keyspace-events")
+    before = "BF.ADD seen a", "FT.SUGADD words a 1", "XADD jobs 1 a b", "XGROUP CREATE jobs g 0"
+    after = (
+        "BF.ADD seen b",
+        "CF.ADD new a",
+        "FT.SUGDEL words a",
+        "XREADGROUP GROUP g c STREAMS jobs >",
+    )
+    send(source, (*events, "EA"), *map(str.split, before))
+    with Migration(tmp_path, source.endpoint, target[0].endpoint, "--scan") as migration:
+        migration.expect(IN_SYNC)
+        send(source, (*events, ""), *map(str.split, after), (*events, "EA"))
+        migration.finish("cutover\ndone")
+    assert read_data(target.nodes) == read_data([source])
+
+
+def test_a_source_that_hides_its_settings_is_compared_at_the_end(
+    source: ServerProcess, target: Cluster, tmp_path: Path
+) -> None:
+    source.call("ACL", "SETUSER", "default", "-config", "-psync")
+    with Migration(tmp_path, source.endpoint, target[0].endpoint) as migration:
+        migration.expect(IN_SYNC)
+        send(source, ("INCR", "key:1"), ("DEL", "key:2"), ("SET", "new", 1, "EX", 10_000))
+        assert migration.finish("cutover\ndone")["repaired"] == 2
+    assert read_data(target.nodes) == read_data([source])
 
 
 def test_a_cutover_fails_if_the_pause_was_interrupted(
@@ -472,8 +605,8 @@ def test_a_cluster_that_flushes_a_shard_and_moves_a_slot(target: Cluster, tmp_pa
         with Migration(tmp_path, first.endpoint, target[0].endpoint) as migration:
             migration.expect(IN_SYNC)
             first.call("FLUSHALL")
-            migration.expect("FLUSHALL. Copying again")
-            migration.expect(IN_SYNC)
+            first.call("SET", "b", "flushed")
+            await_key(target, "b", "flushed")
             assert read_data(target.nodes) == read_data(source.nodes) != {}
             moving = second.call("RANDOMKEY")
             source.reshard([key_slot(moving.encode())], first)
@@ -494,9 +627,8 @@ def test_without_psync_changes_are_followed_by_notifications(
     source.call("CONFIG", "SET", "notify-keyspace-events", "EA")
     with Migration(*sides, "--verify-all") as migration:
         with Counter(source) as counter:
-            migration.expect("Changes that cause no notification are missed")
             migration.expect(IN_SYNC)
-            source.call("FLUSHDB")
+            source.call("SWAPDB", 0, 1)
             migration.expect("Copying again")
             migration.expect(IN_SYNC)
             counter.await_more()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -23,7 +24,8 @@ READERS: Final = {
     b"zset": "ZRANGE KEY 0 -1 WITHSCORES",
     b"stream": "XINFO STREAM KEY FULL COUNT 0",
     b"ReJSON-RL": "JSON.GET KEY",
-    **dict.fromkeys((b"MBbloom--", b"MBbloomCF", b"CMSk-TYPE", b"TSDB-TYPE"), "DUMP KEY"),
+    **dict.fromkeys((b"MBbloom--", b"MBbloomCF", b"CMSk-TYPE", b"trietype0"), "DUMP KEY"),
+    b"TSDB-TYPE": "TS.RANGE KEY - +",
 }
 MAX_FIELD_DEADLINE_MS: Final = (1 << 46) - 1  # Only Valkey accepts later ones.
 QUICK_SYNC: Final = ("--repl-diskless-sync-delay", "0", "--save", "")
@@ -96,6 +98,12 @@ class Migration:
         return document
 
 
+def lift_fence(document: dict[str, Any]) -> None:
+    """Run the commands that a migration has printed for opening its source again."""
+    for command in document["lift_fence"]:
+        assert subprocess.check_output(command.split(), timeout=scale_timeout(LIMIT)) == b"OK\n"
+
+
 def read_data(masters: Iterable[ServerProcess]) -> dict[tuple[int, bytes], Contents]:
     """Return every key, by database and name."""
     data: dict[tuple[int, bytes], Contents] = {}
@@ -111,7 +119,17 @@ def read_data(masters: Iterable[ServerProcess]) -> dict[tuple[int, bytes], Conte
     return data
 
 
-def drop_expired(
+def assert_equal_data(
+    original: dict[tuple[int, bytes], Contents], copy: dict[tuple[int, bytes], Contents]
+) -> None:
+    """Compare two results of :func:`read_data`, apart from what has expired by now."""
+    now = time.time() * 1000
+    original, copy = _drop_expired(original, now), _drop_expired(copy, now)
+    names = {name for name in copy | original if copy.get(name) != original.get(name)}
+    assert not names, {name: (original.get(name), copy.get(name)) for name in names}
+
+
+def _drop_expired(
     data: dict[tuple[int, bytes], Contents], now_ms: float
 ) -> dict[tuple[int, bytes], Contents]:
     """Return what is left of the result of :func:`read_data` at a later Unix time."""

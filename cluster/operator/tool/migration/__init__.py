@@ -16,9 +16,10 @@ pop has returned. Whenever replaying is impossible or its outcome is uncertain, 
 A fetch also returns the source's replication offset. The key's commands up to that offset are then
 skipped.
 
-Events that cannot be traced to individual keys, such as FLUSHALL, a slot move in the source or a
-lost backlog, make the migration copy everything again. :mod:`.target` first removes the keys that
-the migration has written so far, as listed in the :mod:`.ledger`.
+The :mod:`.ledger` lists the keys that the migration has written, so a flush deletes those and no
+others. After a slot move in the source or a lost backlog, :mod:`.target` removes them all, and the
+migration copies everything again. :mod:`.silent_changes` finds what notifications leave out.
 
-:mod:`.comparison` verifies the result, and :mod:`.pause` stops the source's writes for the cutover.
+:mod:`.comparison` verifies the result. :mod:`.pause` stops the source's writes during the cutover,
+and :mod:`.fence` keeps them stopped afterwards.
 """

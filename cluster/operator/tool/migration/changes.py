@@ -23,6 +23,12 @@ IGNORED: Final = frozenset(
 BOOKKEEPING: Final = (b"sentrio-transactions:", b"sentrio-completions:")
 FIELD_EXPIRY: Final = frozenset(b"HPEXPIREAT HPERSIST HSETEX HGETEX".split())
 LIST_REMOVALS: Final = frozenset(b"LPOP RPOP LREM LTRIM".split())
+REPLAYABLE_MODULES: Final = (b"JSON.", b"BF.", b"CF.", b"CMS.", b"TS.", b"FT.SUG")
+"""The prefixes of those modules of Redis whose replication this file knows. Another module may log
+a command whose effect depends on the clock, on random numbers or on the server's settings.
+"""
+MODULES_WITH_DEFAULTS: Final = (b"BF.", b"CF.", b"TS.")
+"""The prefixes of the commands that give a new key parameters from the server's settings."""
 NO_DEADLINE: Final = -1
 NO_SUCH_KEY: Final = -2  # the reply for a missing key or a missing hash field
 EXPIRY_MARGIN_MS: Final = 1000
@@ -59,6 +65,22 @@ class KeyChange(NamedTuple):
     pushes: ListMove | None = None
 
 
+class DatabaseChange(NamedTuple):
+    """A flush or a swap of one shard's ``databases``. None stands for all databases."""
+
+    databases: tuple[int, ...] | None
+    is_swap: bool = False
+
+
+def parse_database_change(database: int, argv: list[bytes]) -> DatabaseChange | None:
+    """Return the change of FLUSHALL, FLUSHDB or SWAPDB, or None for another command."""
+    if argv[0] == b"SWAPDB":
+        return DatabaseChange((int(argv[1]), int(argv[2])), is_swap=True)
+    if argv[0] == b"FLUSHDB":
+        return DatabaseChange((database,))
+    return DatabaseChange(None) if argv[0] == b"FLUSHALL" else None
+
+
 def split_command(
     database: int, argv: list[bytes], single_key: frozenset[bytes]
 ) -> list[KeyChange] | None:
@@ -75,6 +97,8 @@ def split_command(
     [KeyChange(database=0, key=b's', command=None, pops=None, pushes=None)]
     """
     name = argv[0]
+    if name == b"CLUSTER" and argv[1].upper() == b"FLUSHSLOT":
+        return None  # Valkey logs the command itself, and not the keys that it has deleted
     if name in IGNORED or (name == b"ECHO" and argv[1].startswith(BOOKKEEPING)):
         return []
     if name in (b"DEL", b"UNLINK"):
@@ -84,7 +108,11 @@ def split_command(
         return [KeyChange(database, key, [b"SET", key, value]) for key, value in pairs]
     if name == b"TS.MADD":
         samples = zip(argv[1::3], argv[2::3], argv[3::3], strict=True)
-        return [KeyChange(database, sample[0], [b"TS.ADD", *sample]) for sample in samples]
+        return [_change_series(database, [b"TS.ADD", *sample]) for sample in samples]
+    if name in (b"TS.ADD", b"TS.INCRBY", b"TS.DECRBY"):
+        return [_change_series(database, argv)]
+    if name in (b"TS.CREATERULE", b"TS.DELETERULE"):
+        return [KeyChange(database, key) for key in argv[1:3]]
     if name == b"TS._RELINK" and argv[2] not in (b"PUT", b"DEL"):
         return [KeyChange(database, argv[1])]  # a replay could change the linked key a second time
     if name == b"MOVE":
@@ -94,7 +122,9 @@ def split_command(
         return [KeyChange(int(numbers[-1]) if numbers else database, argv[2])]
     if name in (b"LMOVE", b"RPOPLPUSH", b"SMOVE"):
         return _split_move(database, argv)
-    if name == b"PFMERGE":  # COMMAND GETKEYSANDFLAGS fails for a PFMERGE with only one key.
+    # COMMAND GETKEYSANDFLAGS fails for a PFMERGE with only one key, and RedisBloom does not declare
+    # the sketches that CMS.MERGE reads.
+    if name in (b"PFMERGE", b"CMS.MERGE"):
         return [KeyChange(database, argv[1])]
     if name == b"XGROUP":
         return [KeyChange(database, argv[2], argv)]
@@ -103,6 +133,19 @@ def split_command(
     if name in single_key:
         return [KeyChange(database, argv[1], None if name.startswith(b"RESTORE") else argv)]
     return None
+
+
+def _change_series(database: int, argv: list[bytes]) -> KeyChange:
+    """Return the change of a command that adds a sample. A replay needs the sample's timestamp.
+
+    RedisTimeSeries logs TS.INCRBY and TS.DECRBY as the client sent them (Redis Stack 7.4), so the
+    target would date the sample by its own clock.
+    """
+    if argv[0] == b"TS.ADD":
+        has_timestamp = argv[2].isdigit()
+    else:
+        has_timestamp = len(argv) > 4 and argv[3].upper() == b"TIMESTAMP" and argv[4].isdigit()
+    return KeyChange(database, argv[1], argv if has_timestamp else None)
 
 
 def _trims_by_references(words: list[bytes]) -> bool:
@@ -135,7 +178,7 @@ def _split_move(database: int, argv: list[bytes]) -> list[KeyChange]:
 def list_written_keys(database: int, argv: list[bytes], keys: Reply) -> list[KeyChange]:
     """Return the changes of a command, given the reply to COMMAND GETKEYSANDFLAGS for it.
 
-    Raises CopyAgain for a command without keys, such as FLUSHALL and SWAPDB.
+    Raises CopyAgain for a command without keys.
     """
     if isinstance(keys, ErrorReply) or not keys:
         raise CopyAgain(f"The source has executed {argv[0].decode(errors='replace')}")
@@ -161,6 +204,8 @@ def is_exact(
     that expire.
     """
     if isinstance(reply, ErrorReply) or not isinstance(deadline, int):
+        return False
+    if isinstance(reply, list) and any(isinstance(each, ErrorReply) for each in reply):
         return False
     if deadline == NO_SUCH_KEY or 0 <= deadline <= now + EXPIRY_MARGIN_MS:
         return False

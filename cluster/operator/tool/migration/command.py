@@ -139,7 +139,8 @@ def migrate(source: Address, target: Address, folder: Path | None, **options: An
 
     The command copies all databases, functions and search indexes, follows the changes, and
     verifies the copy. When you type `cutover`, it pauses the source's writes until you confirm that
-    the clients have moved.
+    the clients have moved. It then disconnects the source's clients, and leaves the source fenced
+    until you run the command that it prints.
     """
     from sentrio.cluster.operator.cli.run import CommandRunner
     from sentrio.cluster.operator.tool import journal

@@ -27,13 +27,12 @@ HIDDEN_ALIASES: Final = "the aliases of search indexes, which the source cannot 
 class LiveDefinitions:
     """What a server tells about the definitions of its modules.
 
-    ``omissions`` describes the definitions that exist, and cannot be carried over. ``hidden``
-    describes the kinds of definitions of which the server does not tell whether it has any.
+    ``omissions`` describes the definitions that cannot be carried over, including the kinds of
+    which the server does not tell whether it has any.
     """
 
     metadata: Revision = INITIAL
     omissions: list[str] = field(default_factory=list)
-    hidden: list[str] = field(default_factory=list)
 
 
 async def read_definitions(pool: NodePool, address: Address) -> LiveDefinitions:
@@ -57,9 +56,9 @@ async def _read_index(
     requests: list[Request] = [[each, name] for each in ("FT.INFO", "FT.SYNDUMP", "FT.ALIASLIST")]
     requests.append(["FT.EXPLAIN", name, PHONETIC_QUERY])
     info, synonyms, aliases, phonetic = await _ask(pool, address, requests)
-    found.hidden.append(HIDDEN_BY_FT_INFO)
+    found.omissions.append(HIDDEN_BY_FT_INFO)
     if isinstance(aliases, ErrorReply):
-        found.hidden.append(HIDDEN_ALIASES)
+        found.omissions.append(HIDDEN_ALIASES)
         aliases = []
     subject = f"the search index {name.decode(errors='backslashreplace')}"
     try:

@@ -10,6 +10,7 @@ import os
 import tempfile
 from abc import ABC, abstractmethod
 from collections import deque
+from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import replace
 from itertools import accumulate
@@ -26,9 +27,11 @@ from sentrio.cluster.operator.tool.backup.snapshot import Snapshot
 from sentrio.cluster.operator.tool.backup.verification import TRANSLATIONS
 from sentrio.cluster.operator.tool.migration.changes import (
     CopyAgain,
+    DatabaseChange,
     KeyChange,
     Name,
     list_written_keys,
+    parse_database_change,
     split_command,
 )
 from sentrio.cluster.operator.tool.migration.source import Source
@@ -97,6 +100,8 @@ class ChangeSource(ABC):
       element from another list, as by LMOVE.
     - ``horizon`` is the highest position that any fetch has seen.
     - ``watched`` has the keys that are being compared. A key is removed when it changes.
+    - ``witnesses`` has some keys of each database, which are removed in the same way, and
+      ``silent`` has the keys whose changes the feed may miss (:mod:`.silent_changes`).
     - ``metadata`` has the definitions of the shard's modules, such as search indexes, at ``taken``.
     - ``omissions`` describes the changes of those definitions that cannot be carried over. The
       caller of :meth:`take` empties it.
@@ -110,6 +115,8 @@ class ChangeSource(ABC):
         self.fetched: dict[Name, int] = {}
         self.linked: set[Name] = set()
         self.watched: set[Name] = set()
+        self.witnesses: dict[int, set[bytes]] = {}
+        self.silent: set[Name] = set()
         self.metadata = INITIAL
         self.omissions: list[str] = []
         self.queue = DiskQueue(folder)
@@ -130,7 +137,7 @@ class ChangeSource(ABC):
         """Return a position in the stream of changes after all of the master's writes so far."""
 
     @abstractmethod
-    async def take(self) -> list[tuple[int, KeyChange]]:
+    async def take(self) -> Sequence[tuple[int, KeyChange | DatabaseChange]]:
         """Return the next changes, each with its position. The queue must not be empty."""
 
     def advance(self) -> None:
@@ -249,7 +256,7 @@ class ReplicationFeed(ChangeSource):
         self._receiver.pull()
         return int(info["master_repl_offset"])
 
-    async def take(self) -> list[tuple[int, KeyChange]]:
+    async def take(self) -> Sequence[tuple[int, KeyChange | DatabaseChange]]:
         if self._requests is None:
             self._requests = self._parser.feed(self.queue.take(ROUND_BYTES))
         requests = self._requests
@@ -259,8 +266,10 @@ class ReplicationFeed(ChangeSource):
         if ends and ends[-1] != self._parser.used:
             ends = [self._parser.end_of(count + 1, requests) for count in range(len(requests))]
         database = self._database
-        definitions = []
-        commands: list[tuple[int, int, list[bytes], list[KeyChange] | None]] = []
+        definitions: list[list[bytes]] = []
+        commands: list[
+            tuple[int, int, list[bytes], Sequence[KeyChange | DatabaseChange] | None]
+        ] = []
         for argv, end in zip(requests, ends, strict=True):
             if not argv:
                 continue
@@ -269,6 +278,11 @@ class ReplicationFeed(ChangeSource):
                 database = int(argv[1])
             elif _is_definition(argv):
                 definitions.append(argv)
+            elif whole := parse_database_change(database, argv):
+                # Search indexes belong to database 0, and the stream does not say which are gone.
+                if 0 in (whole.databases or [0]) and (self.metadata.entries or definitions):
+                    raise CopyAgain(f"The source has executed {argv[0].decode()}, and had indexes")
+                commands.append((self.taken + end, database, argv, [whole]))
             else:
                 known = split_command(database, argv, self._single_key)
                 commands.append((self.taken + end, database, argv, known))
@@ -350,7 +364,7 @@ class NotificationFeed(ChangeSource):
         self._receiver.pull()
         return self._pings + 1
 
-    async def take(self) -> list[tuple[int, KeyChange]]:
+    async def take(self) -> Sequence[tuple[int, KeyChange | DatabaseChange]]:
         changes = []
         for kind, *words in self._parser.feed(self.queue.take(ROUND_BYTES)):
             if kind == b"pong":

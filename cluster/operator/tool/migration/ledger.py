@@ -2,6 +2,8 @@
 
 A key is added to the ledger before it is written. It stays there until the migration ends, even if
 it is deleted, because a failover or a restart of the target may undo the deletion.
+Keys that are known to be deleted move to a table of their own, so that following a flush costs no
+more than the keys that were written since the last one.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from sentrio.cluster.operator.tool.migration.changes import Name
 LIBRARIES: Final = -1
 """The pseudo database number under which the names of function libraries are recorded."""
 CHUNK_KEYS: Final = 50_000
+KEY_TABLES: Final = ("batches", "names", "deleted")
 # Indexing each key would slow down the initial copy. So the keys of that copy are first appended to
 # `batches`, many per row, and moved to the indexed table `names` later.
 SCHEMA: Final = """
@@ -28,6 +31,7 @@ SCHEMA: Final = """
     CREATE TABLE IF NOT EXISTS targets (id TEXT PRIMARY KEY);
     CREATE TABLE IF NOT EXISTS batches (db INTEGER, names BLOB);
     CREATE TABLE IF NOT EXISTS names (db INTEGER, key BLOB, PRIMARY KEY (db, key)) WITHOUT ROWID;
+    CREATE TABLE IF NOT EXISTS deleted (db INTEGER, key BLOB, PRIMARY KEY (db, key)) WITHOUT ROWID;
 """
 
 
@@ -60,7 +64,7 @@ class Ledger:
     @property
     def is_empty(self) -> bool:
         """Whether the ledger has no keys or libraries."""
-        query = "SELECT 1 FROM batches UNION ALL SELECT 1 FROM names LIMIT 1"
+        query = " UNION ALL ".join(f"SELECT 1 FROM {table}" for table in KEY_TABLES) + " LIMIT 1"
         return self._file.execute(query).fetchone() is None
 
     def append(self, database: int, keys: list[bytes]) -> None:
@@ -86,7 +90,7 @@ class Ledger:
         self._file.execute("DROP TABLE unsorted")
 
     def has(self, name: Name) -> bool:
-        """Return whether the migration has written a key."""
+        """Return whether the migration has written a key, and has not marked it as deleted."""
         query = "SELECT 1 FROM names WHERE db = ? AND key = ?"
         return self._file.execute(query, name).fetchone() is not None
 
@@ -94,6 +98,25 @@ class Ledger:
         """Add keys directly to the index, so that :meth:`has` sees them at once."""
         with self._file:
             self._file.executemany("INSERT OR IGNORE INTO names VALUES (?, ?)", names)
+
+    def mark_deleted(self, names: list[Name]) -> None:
+        """Record that keys are no longer on the target. Only :meth:`read` still returns them."""
+        with self._file:
+            self._file.executemany("INSERT OR IGNORE INTO deleted VALUES (?, ?)", names)
+            self._file.executemany("DELETE FROM names WHERE db = ? AND key = ?", names)
+
+    def list_databases(self) -> list[int]:
+        """Return the databases that have indexed keys."""
+        found = [LIBRARIES]
+        query = "SELECT db FROM names WHERE db > ? ORDER BY db LIMIT 1"
+        while row := self._file.execute(query, found[-1:]).fetchone():
+            found += row
+        return found[1:]
+
+    def list_keys(self, database: int, start: bytes, count: int) -> list[bytes]:
+        """Return up to ``count`` indexed keys of a database in order, from ``start`` on."""
+        query = "SELECT key FROM names WHERE db = ? AND key >= ? ORDER BY key LIMIT ?"
+        return [row[0] for row in self._file.execute(query, (database, start, count))]
 
     def list_libraries(self) -> list[bytes]:
         """Return the names of the function libraries that the migration has loaded."""
@@ -104,15 +127,16 @@ class Ledger:
         """Yield all keys in chunks. A key may appear twice."""
         for database, names in self._file.execute("SELECT db, names FROM batches"):
             yield [(database, key) for key in marshal.loads(names)]
-        rows = self._file.execute("SELECT db, key FROM names WHERE db != ?", [LIBRARIES])
+        query = "SELECT * FROM names WHERE db != ? UNION ALL SELECT * FROM deleted"
+        rows = self._file.execute(query, [LIBRARIES])
         while chunk := rows.fetchmany(CHUNK_KEYS):
             yield chunk
 
     def clear(self) -> None:
         """Forget all keys."""
         with self._file:
-            self._file.execute("DELETE FROM batches")
-            self._file.execute("DELETE FROM names")
+            for table in KEY_TABLES:
+                self._file.execute(f"DELETE FROM {table}")
 
     def close(self) -> None:
         """Close the file."""

@@ -21,16 +21,18 @@ from sentrio.cluster.operator.cli.display import Display, format_seconds
 from sentrio.cluster.operator.deployment.errors import Declined, Failed, Refused, find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.retries import Backoff
-from sentrio.cluster.operator.tool.backup.attempts import is_transient, retry
+from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather, is_transient, retry
 from sentrio.cluster.operator.tool.backup.loader import WritesLost
 from sentrio.cluster.operator.tool.backup.preflight import find_conflicting_libraries
 from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.tool.migration import report
 from sentrio.cluster.operator.tool.migration.changes import CopyAgain
-from sentrio.cluster.operator.tool.migration.comparison import check_counts, compare
+from sentrio.cluster.operator.tool.migration.comparison import Comparison, check_counts
+from sentrio.cluster.operator.tool.migration.fence import Fence, check_unfenced, format_command
 from sentrio.cluster.operator.tool.migration.ledger import Ledger
 from sentrio.cluster.operator.tool.migration.mirror import Mirror
 from sentrio.cluster.operator.tool.migration.pause import PauseBroken, SourcePause
+from sentrio.cluster.operator.tool.migration.silent_changes import SilentChanges
 from sentrio.cluster.operator.tool.migration.source import Source
 from sentrio.cluster.operator.tool.migration.target import Target
 from sentrio.node.client.address import Address
@@ -38,6 +40,8 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 
 LAG_INTERVAL_SECONDS: Final = 5.0
 PAUSE_CHECK_INTERVAL_SECONDS: Final = 0.5
+QUIET_SECONDS: Final = 1.0
+"""How long the source must get no write before `finish` believes that the writers have stopped."""
 CUTOVER_MARKER: Final = "cutover"
 """The file whose existence records that the clients were told to move to the target. They may have
 written to the target since then, so a later run must not remove anything there.
@@ -122,6 +126,10 @@ class _Migration:
         self._request = request
         self._display = display
         self._uses_psync = not request.scan
+        # Whether the source may miss notifications, so that the pause must cover a full comparison.
+        self._distrusts_feeds = False
+        self._fence = Fence(source)
+        self._silent_changes: list[SilentChanges] = []  # those of the current copy
         self._input = _Input()
         self._pause: SourcePause | None = None  # set while the source may be paused
         self._paused_at = 0.0
@@ -136,6 +144,7 @@ class _Migration:
         sources = await retry(source.find_masters, request.stall_timeout, display)
         targets = await retry(self._target.servers.find_masters, request.stall_timeout, display)
         report.check_pair(sources, targets)
+        await check_unfenced(pool, targets)
         libraries = await source.read_libraries(sources)
         display.say(f"From {_describe(sources)} and {len(libraries)} function libraries.")
         display.say(f"To {_describe(targets)}.")
@@ -143,15 +152,11 @@ class _Migration:
             if self._uses_psync and not await source.allows_psync(master):
                 display.say(f"{master.name} does not allow PSYNC.")
                 self._uses_psync = False
-        left = await report.report(source, sources, pool, targets, display)
-        if not self._uses_psync and request.follow:
-            check = partial(report.check_notifications, source, sources, Refused)
-            for master in await retry(check, request.stall_timeout, display):
-                display.warn(
-                    f"{master.name} does not show `notify-keyspace-events`. Make sure that it has "
-                    "the letters E and A, and keeps them. Otherwise changes are missed."
-                )
-            display.warn(report.WEAKER_GUARANTEE)
+        left = await report.report(
+            source, sources, pool, targets, request.skip_unsupported, display
+        )
+        if request.follow:
+            await self._plan_following(sources)
         # Other products may lack even built-in types, such as hashes with fields that expire. A
         # real run with PSYNC skips this scan, because the snapshots reveal such types sooner.
         if (display.dry_run or not self._uses_psync) and not targets[0].is_sentrio:
@@ -170,6 +175,23 @@ class _Migration:
         }
         if not display.dry_run:
             display.confirm("Migrate, and cut over?" if request.cutover else "Start the migration?")
+
+    async def _plan_following(self, sources: Sequence[ShardMaster]) -> None:
+        request, display = self._request, self._display
+        if not self._uses_psync:
+            check = partial(report.check_notifications, self._source, sources, Refused)
+            if hidden := await retry(check, request.stall_timeout, display):
+                self._distrusts_feeds = not request.skip_unsupported
+                display.warn(
+                    f"{hidden[0].name} does not show whether it publishes all changes. Make sure "
+                    "that `notify-keyspace-events` has the letters E and A. All keys are compared "
+                    "during the pause, unless --skip-unsupported accepts the risk."
+                )
+            display.warn(report.COST_OF_SCANNING)
+        text = await retry(partial(self._fence.plan, sources), request.stall_timeout, display)
+        if self._fence.obstacle and request.cutover:
+            raise Refused(f"{text} That needs a run without --cutover.")
+        (display.warn if self._fence.obstacle else display.say)(text)
 
     def _plan_overwriting(self, targets: Sequence[ShardMaster], conflicts: Sequence[str]) -> None:
         keys = sum(master.keys for master in targets)
@@ -243,6 +265,9 @@ class _Migration:
         began = trio.current_time()
         async with mirror.receive(self._folder, self._uses_psync) as nursery:
             await self._check_notifications(mirror)
+            feeds = [feed for feed in mirror.feeds if request.follow and not feed.has_offsets]
+            self._silent_changes = [SilentChanges(mirror, feed) for feed in feeds]
+            await gather(SilentChanges.begin, self._silent_changes)
             await mirror.copy()
             seconds = round(trio.current_time() - began, 3)
             self.document |= {"keys": mirror.copied, "copy_seconds": seconds}
@@ -250,13 +275,18 @@ class _Migration:
                 await self._target.survey()
                 self._target.check_evictions()
                 return
+            await self._target.index_ledger()
             nursery.start_soon(mirror.follow)
+            for changes in self._silent_changes:
+                nursery.start_soon(changes.watch)
             nursery.start_soon(self._show_lag, mirror)
             await mirror.catch_up()
             backoff.restart()
-            self.document |= (await compare(mirror, request.verify_all, display))._asdict()
+            comparison = Comparison(mirror, request.skip_unsupported, display)
+            await comparison.run(request.verify_all)
             display.good("The target is in sync, and follows the source.")
-            await self._finish_on_request(mirror)
+            await self._finish_on_request(mirror, comparison)
+            self.document |= {"compared": comparison.compared, "repaired": comparison.repaired}
 
     async def _check_notifications(self, mirror: Mirror) -> None:
         """Raise Failed if keyspace notifications are needed, but the source has them turned off.
@@ -284,7 +314,7 @@ class _Migration:
             await mirror.copy_libraries()
             await self._target.survey()
 
-    async def _finish_on_request(self, mirror: Mirror) -> None:
+    async def _finish_on_request(self, mirror: Mirror, comparison: Comparison) -> None:
         while True:
             word = "finish" if self._is_finishing else "cutover"
             if not self._request.cutover and not self._is_finishing:
@@ -298,14 +328,14 @@ class _Migration:
                 await trio.sleep_forever()
             if word == "finish":
                 self._is_finishing = True
-                await self._drain(mirror)
+                await mirror.retry(partial(self._drain_without_pause, mirror, comparison))
                 return
             try:
-                await self._pause_and_drain(mirror)
+                await self._pause_and_drain(mirror, comparison)
                 return
             except Exception as raised:
                 error = find_failure(raised)
-                if not isinstance(error, PauseBroken | ErrorReply | Unreachable):
+                if not isinstance(error, PauseBroken | Unavailable | ErrorReply | Unreachable):
                     raise
             await self._release()
             text = f"The cutover was called off, and the source serves as before: {error}."
@@ -313,8 +343,23 @@ class _Migration:
                 raise Failed(text)
             self._display.warn(text)
 
-    async def _pause_and_drain(self, mirror: Mirror) -> None:
+    async def _drain_without_pause(self, mirror: Mirror, comparison: Comparison) -> None:
+        """Finish as :meth:`_drain` does. Raises Unavailable if the source still gets writes."""
+        before = await mirror.survey()
+        await trio.sleep(QUIET_SECONDS)
+        _check_quiet(before, await mirror.survey())
+        if self._request.verify_all and not self._distrusts_feeds:
+            await comparison.run(True)
+        await self._drain(mirror, comparison)
+        _check_quiet(before, await mirror.survey())
+
+    async def _pause_and_drain(self, mirror: Mirror, comparison: Comparison) -> None:
         seconds = self._request.max_pause
+        if self._fence.obstacle:
+            raise PauseBroken(self._fence.obstacle)
+        # The operator may have typed `cutover` hours after the first comparison.
+        if self._request.verify_all and not self._request.cutover:
+            await comparison.run(True)
         # Catch up first, so that the pause only has to cover the latest writes.
         await mirror.catch_up()
         masters = await mirror.survey()
@@ -322,19 +367,24 @@ class _Migration:
         self._paused_at = trio.current_time()
         with trio.move_on_after(seconds) as limit:
             await pause.begin(seconds)
-            await self._drain(mirror)
+            await self._drain(mirror, comparison)
             await mirror.retry(pause.hold)
             await mirror.retry(pause.check)
         if limit.cancelled_caught:
             raise PauseBroken(f"The target did not catch up within {seconds:g} s (--max-pause)")
 
-    async def _drain(self, mirror: Mirror) -> None:
+    async def _drain(self, mirror: Mirror, comparison: Comparison) -> None:
         """Apply and check the last changes, after the source's writes have stopped."""
         sources = await mirror.survey()
         await mirror.catch_up()
         if [feed.master.history for feed in mirror.feeds] != [each.history for each in sources]:
             raise CopyAgain("The source has failed over")
         await self._check_notifications(mirror)
+        await gather(lambda changes: changes.finish(self._distrusts_feeds), self._silent_changes)
+        if self._distrusts_feeds:
+            await comparison.run(True)
+        if self._distrusts_feeds or self._request.verify_all:
+            await comparison.finish()
         await mirror.copy_libraries()
         await mirror.copy_definitions()
         targets = await self._target.survey()
@@ -360,12 +410,9 @@ class _Migration:
             if not word:
                 raise Failed("Nobody has confirmed that the clients have moved.")
             if word == "done":
-                await retry(pause.check, self._request.stall_timeout, self._display)
+                await self._fence_source(pause)
         except BaseException as raised:
-            self._display.warn(
-                "The source stays paused. To end that, send CLIENT UNPAUSE to "
-                f"{_join(self._source.addresses)}."
-            )
+            self._show_fence("The source stays paused", self._source.addresses)
             if isinstance(error := find_failure(raised), PauseBroken):
                 raise Failed(
                     f"The cutover has failed. {error}, so the source may have writes that the "
@@ -377,10 +424,34 @@ class _Migration:
                     "source has. Decide which side the clients keep."
                 ) from None
             raise
-        await self._release(disconnect=word == "done")
         if word == "abort":
+            await self._release()
             (self._folder / CUTOVER_MARKER).unlink()
             raise Declined("The cutover was aborted, and the source serves as before.")
+        paused = self._source.addresses if self._fence.keeps_pause else await pause.end()
+        self.document["paused_seconds"] = round(trio.current_time() - self._paused_at, 3)
+        self._show_fence("The source is fenced, and acknowledges no write", paused)
+
+    async def _fence_source(self, pause: SourcePause) -> None:
+        """Fence the source and disconnect its clients, before the pause ends."""
+        limits = self._request.stall_timeout, self._display
+        await retry(pause.check, *limits)
+        failed = await retry(partial(self._fence.refuse_writes, pause.masters), *limits)
+        await retry(pause.check, *limits)
+        await retry(partial(self._fence.disconnect_clients, pause.masters), *limits)
+        if missed := [*map(str, failed), *self._source.absent]:
+            self._display.warn(
+                f"The fence has not reached the replicas {', '.join(missed)}. Shut them down, so "
+                "that no failover promotes them."
+            )
+
+    def _show_fence(self, state: str, paused: Sequence[Address]) -> None:
+        commands = [format_command(address, "CLIENT UNPAUSE") for address in paused]
+        commands += self._fence.list_lifting_commands()
+        self.document["lift_fence"] = commands
+        self._display.step(f"{state}. To open it again, run this with its login and TLS options:")
+        for command in commands:
+            self._display.say(f"  {command}")
 
     async def _ask_for_confirmation(self) -> str:
         if command := self._request.switch_command:
@@ -403,13 +474,11 @@ class _Migration:
             await trio.sleep(PAUSE_CHECK_INTERVAL_SECONDS)
             await retry(pause.check, self._request.stall_timeout, self._display)
 
-    async def _release(self, *, disconnect: bool = False) -> None:
-        """End the source's write pause, if any. ``disconnect`` first disconnects its clients."""
+    async def _release(self) -> None:
+        """End the source's write pause, if any."""
         pause, self._pause = self._pause, None
-        if pause:
-            if left := await pause.end(disconnect=disconnect):
-                self._display.warn(f"Send CLIENT UNPAUSE to {_join(left)}, which may be paused.")
-            self.document["paused_seconds"] = round(trio.current_time() - self._paused_at, 3)
+        if pause and (paused := await pause.end()):
+            self._show_fence("The source may still be paused", paused)
 
 
 class _Input:
@@ -441,5 +510,9 @@ def _describe(masters: Sequence[ShardMaster]) -> str:
     return f"{place} ({first.product}), with {sum(master.keys for master in masters)} keys"
 
 
-def _join(addresses: Sequence[Address]) -> str:
-    return ", ".join(map(str, addresses))
+def _check_quiet(before: Sequence[ShardMaster], after: Sequence[ShardMaster]) -> None:
+    """Raise Unavailable if a client has written between two surveys. Expiry does not count."""
+    field = "rdb_changes_since_last_save"
+    for former, master in zip(before, after, strict=True):
+        if former.info.get(field) != master.info.get(field):
+            raise Unavailable(f"{master.name} still gets writes. Stop all its writers")

@@ -22,8 +22,15 @@ from sentrio.cluster.operator.tool.backup.unsupported import (
     skip_unknown_types,
 )
 from sentrio.cluster.operator.tool.backup.verification import TYPES, Contents, RdbFile
-from sentrio.cluster.operator.tool.migration.changes import FIELD_EXPIRY, CopyAgain, Name
+from sentrio.cluster.operator.tool.migration.changes import (
+    FIELD_EXPIRY,
+    CopyAgain,
+    DatabaseChange,
+    KeyChange,
+    Name,
+)
 from sentrio.cluster.operator.tool.migration.definitions import read_definitions
+from sentrio.cluster.operator.tool.migration.equality import is_equal
 from sentrio.cluster.operator.tool.migration.feeds import (
     ROUND_BYTES,
     ChangeSource,
@@ -34,10 +41,15 @@ from sentrio.cluster.operator.tool.migration.module_keys import (
     SERIES_TYPE,
     find_module_keys,
     find_series_with_rules,
+    may_change_silently,
     may_have_module_keys,
 )
 from sentrio.cluster.operator.tool.migration.report import check_types
-from sentrio.cluster.operator.tool.migration.series_rules import find_linked_series, is_series
+from sentrio.cluster.operator.tool.migration.series_rules import (
+    find_linked_series,
+    is_series,
+    list_new_samples,
+)
 from sentrio.cluster.operator.tool.migration.source import (
     FETCH_KEYS,
     Fetched,
@@ -46,7 +58,8 @@ from sentrio.cluster.operator.tool.migration.source import (
 )
 from sentrio.cluster.operator.tool.migration.target import Target
 from sentrio.cluster.operator.tool.mover import format_key
-from sentrio.node.client.info import count_keys, parse_info, parse_subfields
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.info import count_keys, parse_info
 from sentrio.node.module_api.metadata import Entries, apply_changes
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.omissions import Omissions
@@ -58,8 +71,6 @@ T = TypeVar("T")
 SURVEY_INTERVAL_SECONDS: Final = 1.0
 BUSY_FEED_BYTES: Final = 8 << 10
 MAX_YIELD_SECONDS: Final = 0.1
-SILENT_COMMANDS: Final = ("flushall", "flushdb", "swapdb")
-"""The commands that change keys without sending a keyspace notification."""
 
 
 class Mirror:
@@ -87,7 +98,6 @@ class Mirror:
         self._stall_timeout = stall_timeout
         self._display = display
         self._has_progressed = trio.Event()
-        self._silent_calls: dict[ChangeSource, list[str]] = {}
         self._lock = trio.Lock()  # held while keys of the target are changed
 
     @property
@@ -110,7 +120,6 @@ class Mirror:
         ]
         try:
             async with trio.open_nursery() as nursery:
-                await self._check_silent_commands()
                 await gather(lambda feed: nursery.start(feed.run), self.feeds)
                 nursery.start_soon(self._watch)
                 nursery.start_soon(self.target.keep_indexes_in_use)
@@ -182,10 +191,6 @@ class Mirror:
             found = await self.retry(read)
             feed.metadata = found.metadata
             omissions += found.omissions
-            for line in found.hidden:
-                if line not in self.omissions:
-                    self.omissions[line] = None
-                    self._display.warn(f"Not carried over: {line}.")
         return omissions
 
     async def _copy_metadata(self) -> None:
@@ -203,7 +208,6 @@ class Mirror:
 
     async def follow(self) -> None:
         """Apply the changes from all shards of the source to the target, until cancelled."""
-        await self.target.index_ledger()
         while True:
             has_data = trio.Event()
             for feed in self.feeds:
@@ -242,19 +246,22 @@ class Mirror:
             raise CopyAgain("The source is moving slots")
         for feed, master in zip(self.feeds, masters, strict=True):
             feed.candidate = master
-        await self.retry(self._check_silent_commands)
         return masters
 
-    async def scan(self, feed: ChangeSource) -> AsyncGenerator[tuple[int, list[bytes]], None]:
-        """Yield a shard's keys in batches, as (database, keys)."""
+    async def scan(
+        self, feed: ChangeSource, databases: Sequence[int] = ()
+    ) -> AsyncGenerator[tuple[int, list[bytes]], None]:
+        """Yield a shard's keys in batches, as (database, keys). The default is all databases."""
         pool = self.source.pool
         reply = await self.retry(lambda: pool.call(feed.master.address, "INFO", "keyspace"))
-        info = parse_info(reply)
-        for database in count_keys(info):
+        for database in databases or count_keys(parse_info(reply)):
+            master = feed.master
             cursor = b""
             while cursor != b"0":
                 step = partial(self._scan_step, feed, database, cursor or b"0")
                 cursor, keys = await self.retry(step)
+                if feed.master.history != master.history:
+                    master, cursor = feed.master, b""  # a cursor means nothing to another server
                 yield database, keys
 
     async def fetch(
@@ -271,6 +278,10 @@ class Mirror:
             if feed.master is not master:
                 raise Unavailable(f"The stream of {master.name} was interrupted")
             feed.horizon = max(feed.horizon, *(each.offset for each in fetched))
+            if not feed.has_offsets:
+                feed.silent.update(
+                    (database, e.key) for e in fetched if may_change_silently(e.record)
+                )
             return fetched
 
         return [await self._hide_unsupported(each) for each in await self.retry(attempt)]
@@ -328,27 +339,39 @@ class Mirror:
 
     async def _find_lost_rules(
         self, feed: ChangeSource, database: int, series: Sequence[bytes]
-    ) -> list[bytes]:
-        """Return those time series that would lose compaction rules if they were fetched."""
+    ) -> dict[bytes, dict[bytes, Reply]]:
+        """Return TS.INFO for the series that would lose compaction rules if they were fetched."""
         find = partial(find_series_with_rules, self.source.pool, feed.master, database, series)
         return await self.retry(find)
 
     async def _protect_rules(
-        self, feed: ChangeSource, database: int, records: Sequence[RdbRecord]
-    ) -> None:
-        """Raise CopyAgain or Failed if fetched time series lack their compaction rules.
+        self, feed: ChangeSource, database: int, records: list[RdbRecord]
+    ) -> list[RdbRecord]:
+        """Return those fetched keys that may be written whole. Raises CopyAgain and Failed.
 
-        A new snapshot has the rules. Without snapshots, the operator may agree to the loss.
+        A series whose DUMP lacks its compaction rules gets just its new samples instead. If that
+        does not make the copy equal, a new snapshot is needed. Without snapshots, the operator may
+        agree to the loss of the rules.
         """
-        series = [
-            each.key
-            for each in records
-            if isinstance(each.value, ModuleValue) and each.value.type_name == SERIES_TYPE
-        ]
-        keys = await self._find_lost_rules(feed, database, series)
-        if keys and feed.has_offsets:
-            raise CopyAgain(f"Only a snapshot has the compaction rules of {format_key(keys[0])}")
-        self._admit([*map(_describe_rules, keys)], Failed)
+        series = {each.key: each for each in records if is_series(each)}
+        infos = await self._find_lost_rules(feed, database, list(series))
+        if not feed.has_offsets:
+            self._admit([*map(_describe_rules, infos)], Failed)
+            return records
+        for key, info in infos.items():
+            if not await self._append_samples(series[key], info):
+                raise CopyAgain(f"Only a snapshot has the compaction rules of {format_key(key)}")
+        return [each for each in records if each.key not in infos]
+
+    async def _append_samples(self, original: RdbRecord, info: dict[bytes, Reply]) -> bool:
+        """Give a series's copy the new samples. Return whether it then equals the original."""
+        (copy,) = (await self.target.read(original.db, [original.key])).values()
+        changes = list_new_samples(original, info, copy)
+        if changes is None:
+            return False
+        await self.target.replay(changes, lambda: False)
+        (copy,) = (await self.target.read(original.db, [original.key])).values()
+        return is_equal(original, copy, 0)
 
     async def _scan_step(
         self, feed: ChangeSource, database: int, cursor: bytes
@@ -365,15 +388,6 @@ class Mirror:
         while True:
             await trio.sleep(SURVEY_INTERVAL_SECONDS)
             await self.survey()
-
-    async def _check_silent_commands(self) -> None:
-        for feed in self.feeds:
-            if not feed.has_offsets:
-                reply = await self.source.pool.call(feed.master.address, "INFO", "commandstats")
-                lines = [parse_info(reply).get(f"cmdstat_{name}", "") for name in SILENT_COMMANDS]
-                calls = [parse_subfields(line).get("calls", "0") for line in lines]
-                if self._silent_calls.setdefault(feed, calls) != calls:
-                    raise CopyAgain("The source has executed FLUSHALL, FLUSHDB or SWAPDB")
 
     async def _verify_snapshots(self) -> dict[ChangeSource, RdbFile]:
         """Read and check the downloaded snapshots. Raises Refused if the target can't load them."""
@@ -451,20 +465,54 @@ class Mirror:
     async def _apply(self, feed: ChangeSource) -> None:
         """Apply the next batch of one master's changes to the target."""
         spooled = feed.queue.size
-        stale: set[Name] = set()
-        replays = []
-        is_spreading = False
         metadata = feed.metadata
         changes = await self.retry(feed.take)
         self._admit(feed.omissions, Failed)
         feed.omissions.clear()
         if feed.metadata is not metadata:
             await self._copy_metadata()
+        pending = []
+        for position, change in changes:
+            if isinstance(change, KeyChange):
+                pending.append((position, change))
+            else:
+                await self._change_keys(feed, pending, spooled)
+                pending.clear()
+                await self._change_databases(feed, position, change)
+        await self._change_keys(feed, pending, spooled)
+        feed.advance()
+
+    async def _change_databases(
+        self, feed: ChangeSource, position: int, change: DatabaseChange
+    ) -> None:
+        """Follow a flush or a swap key by key, since the target also has other shards' keys."""
+        databases = change.databases or await self.target.list_databases()
+        feed.watched -= {name for name in feed.watched if name[0] in databases}
+        for database in databases:
+            async for keys in self.target.list_keys(database, feed.master.slots):
+                names = [(database, key) for key in keys]
+                await self.target.delete([n for n in names if feed.fetched.get(n, 0) < position])
+        if change.is_swap:
+            async for database, keys in self.scan(feed, databases):
+                await self._refetch(feed, {(database, key) for key in keys})
+                feed.fetched.clear()
+            # The scan misses keys that were deleted meanwhile, so replay none of their commands.
+            feed.forgotten = feed.horizon = max(feed.horizon, await self.retry(feed.mark))
+
+    async def _change_keys(
+        self, feed: ChangeSource, changes: list[tuple[int, KeyChange]], spooled: int
+    ) -> None:
+        """Replay changes, or fetch their keys. ``spooled`` is the queue's size before the batch."""
+        stale: set[Name] = set()
+        replays = []
+        is_spreading = False
         for position, change in changes:
             name = change.database, change.key
             if not feed.master.slots >> key_slot(change.key) & 1:
                 raise CopyAgain("The source is moving slots")
             feed.watched.discard(name)
+            if change.database in feed.witnesses:
+                feed.witnesses[change.database].discard(change.key)
             if name in stale or position <= feed.fetched.get(name, 0):
                 continue
             if change.command is None or position <= feed.forgotten:
@@ -488,7 +536,6 @@ class Mirror:
         together = set(feed.linked) if is_spreading else set()
         await self._refetch(feed, stale - together)
         await self._refetch(feed, together, len(together))
-        feed.advance()
 
     async def _refetch(
         self, feed: ChangeSource, names: set[Name], at_once: int = FETCH_KEYS
@@ -534,12 +581,12 @@ class Mirror:
             for at in range(0, len(keys), at_once):
                 fetched = await self.fetch(feed, database, keys[at : at + at_once])
                 records = [each.record for each in fetched if each.record]
-                await self._protect_rules(feed, database, records)
-                await self.target.replace(
-                    records, [(database, each.key) for each in fetched if not each.record]
-                )
+                records = await self._protect_rules(feed, database, records)
+                deleted = [(database, each.key) for each in fetched if not each.record]
+                await self.target.replace(records, deleted)
+                feed.silent.difference_update(deleted)
                 feed.fetched |= {(database, each.key): each.offset for each in fetched}
-                series |= {(database, each.key) for each in fetched if is_series(each.record)}
+                series |= {(database, each.key) for each in records if is_series(each)}
         self.refetched += len(names)
         return series
 

@@ -9,10 +9,23 @@ from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.backup.servers import ShardMaster
 from sentrio.cluster.operator.tool.data_types import FIRST_WITH_MORE_TYPES
 from sentrio.node.client.codec import Reply, raise_if_error
+from sentrio.node.rdb.reader import RdbRecord
+from sentrio.node.structures.module_value import ModuleValue
+from sentrio.node.types.stream.value import Stream
 
 # The replies to TYPE that need no module. `none` means that the key has just been deleted.
 CORE_TYPES: Final = frozenset(b"string list set zset hash stream none".split())
 SERIES_TYPE: Final = "TSDB-TYPE"
+NOTIFYING_MODULES: Final = {"json.": "ReJSON-RL", "ts.": SERIES_TYPE}
+"""The modules that are known to send keyspace notifications: their commands' prefix, and type."""
+
+
+def may_change_silently(record: RdbRecord | None) -> bool:
+    """Return whether a key can change without a keyspace notification."""
+    value = None if record is None else record.value
+    if isinstance(value, ModuleValue):
+        return value.type_name not in NOTIFYING_MODULES.values()
+    return isinstance(value, Stream) and bool(value.groups)
 
 
 def may_have_module_keys(info: Mapping[str, str]) -> bool:
@@ -37,16 +50,18 @@ async def find_module_keys(
 
 async def find_series_with_rules(
     pool: NodePool, master: ShardMaster, database: int, series: Sequence[bytes]
-) -> list[bytes]:
-    """Return those time series that have a compaction rule which the master's DUMP leaves out.
+) -> dict[bytes, dict[bytes, Reply]]:
+    """Return TS.INFO for those series that have a compaction rule which DUMP leaves out.
 
     RedisTimeSeries saves rules only in snapshots (`series_rdb_save`), whereas Sentrio's DUMP
     includes them. Both the source and the destination of a rule count. Raises Unreachable.
     """
     if master.is_sentrio or not series:
-        return []
+        return {}
     found = await fetch_series_info(pool, master, database, series)
-    return [key for key, info in found.items() if info.get(b"rules") or info.get(b"sourceKey")]
+    return {
+        key: info for key, info in found.items() if info.get(b"rules") or info.get(b"sourceKey")
+    }
 
 
 async def fetch_series_info(

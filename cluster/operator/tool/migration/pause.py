@@ -17,15 +17,16 @@ import trio
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.tool.backup.attempts import gather
 from sentrio.cluster.operator.tool.backup.servers import ShardMaster
+from sentrio.cluster.operator.tool.backup.write_pause import WritePause
 from sentrio.cluster.operator.tool.migration.source import Source
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Request, raise_if_error
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 
-HOLD_SECONDS: Final = 7 * 24 * 3600
+HOLD_SECONDS: Final = 100 * 365 * 24 * 3600
 """How long the source's write pause lasts after the clients were told to move. The pause outlives
-this process.
+this process, and only the operator may end it.
 """
 POLL_INTERVAL_SECONDS: Final = 0.005
 CANARY: Final = ("PUBLISH", "sentrio:migrate", "The pause has ended.")
@@ -38,13 +39,13 @@ class PauseBroken(Failed):
 class SourcePause:
     """A write pause of the source's masters.
 
-    The methods can raise PauseBroken, ErrorReply and Unreachable.
+    The methods can raise PauseBroken, Unavailable, ErrorReply and Unreachable.
     """
 
     def __init__(self, source: Source, masters: Sequence[ShardMaster]) -> None:
         self._source = source
         self._pool = source.pool
-        self._masters = masters
+        self.masters = masters
         self._canaries: list[AsyncConnection] = []
         # For each master, the client ID of the connection whose blocked PUBLISH (the canary) proves
         # that the pause still holds.
@@ -72,24 +73,28 @@ class SourcePause:
                 f"that command and the channel {CANARY[1]}"
             )
 
-        await gather(pause, self._masters)
+        # CLIENT PAUSE alone would hold up the rest of a transaction that one shard has committed.
+        # So begin the pause under Sentrio's locks, while no transaction across shards is open.
+        locked = [master for master in self.masters if master.member and master.is_sentrio]
+        await WritePause(self._pool, locked, seconds).run(lambda: gather(pause, self.masters))
 
     async def hold(self) -> None:
         """Extend the pause to HOLD_SECONDS. Pause the replicas too, in case of a failover."""
-        masters = [master.address for master in self._masters]
+        masters = [master.address for master in self.masters]
         self._replicas = [each for each in self._source.addresses if each not in masters]
         request = _make_pause(HOLD_SECONDS)
         await gather(lambda address: self._pool.call(address, *request), masters)
-        await gather(lambda address: self._try(address, [request]), self._replicas)
+        await gather(lambda address: self._try(address, request), self._replicas)
 
     async def check(self) -> None:
         """Raise PauseBroken unless the same masters have been paused ever since :meth:`begin`."""
-        for master in self._masters:
-            if not await self._is_canary_blocked(master):
-                raise PauseBroken(f"The pause of {master.name} has ended early")
-        before = [(master.history, master.slots) for master in self._masters]
+        # Look for a failover first, because a master that has died says nothing about its canary.
+        before = [(master.history, master.slots) for master in self.masters]
         if [(each.history, each.slots) for each in await self._source.find_masters()] != before:
             raise PauseBroken("The source has failed over or moved slots during the pause")
+        for master in self.masters:
+            if not await self._is_canary_blocked(master):
+                raise PauseBroken(f"The pause of {master.name} has ended early")
 
     async def unblock_sentinels(self) -> None:
         """Disconnect the sentinels that the pause blocks, so that they do not start a failover.
@@ -105,25 +110,14 @@ class SourcePause:
                     if b" name=sentinel-" in line and b"b" in (fields := _parse(line))[b"flags"]:
                         await self._pool.call(address, "CLIENT", "KILL", "ID", fields[b"id"])
 
-        if not self._masters[0].member:
-            await gather(unblock, [self._masters[0].address, *self._replicas])
+        if not self.masters[0].member:
+            await gather(unblock, [self.masters[0].address, *self._replicas])
 
-    async def end(self, *, disconnect: bool = False) -> list[Address]:
-        """End the pause. Return the servers that may still be paused because a request failed.
-
-        With ``disconnect``, the masters first close the connections of their clients. Otherwise the
-        masters would execute and acknowledge the writes that have been waiting.
-        """
+    async def end(self) -> list[Address]:
+        """End the pause. Return the servers that may still be paused because a request failed."""
         self.close()
-        unpause: list[Request] = [["CLIENT", "UNPAUSE"]]
-        kill: list[Request] = [["CLIENT", "KILL", "TYPE", "normal"]] if disconnect else []
-
-        async def release(address: Address) -> bool:
-            is_master = address not in self._replicas
-            return await self._try(address, kill * is_master + unpause)
-
-        addresses = [*(master.address for master in self._masters), *self._replicas]
-        done = await gather(release, addresses)
+        addresses = [*(master.address for master in self.masters), *self._replicas]
+        done = await gather(lambda address: self._try(address, ["CLIENT", "UNPAUSE"]), addresses)
         return [address for address, is_done in zip(addresses, done, strict=True) if not is_done]
 
     def close(self) -> None:
@@ -136,11 +130,10 @@ class SourcePause:
         (reply,) = await self._pool.send_repeatable(master.address, [request])
         return b"b" in _parse(raise_if_error(reply)).get(b"flags", b"")
 
-    async def _try(self, address: Address, requests: Sequence[Request]) -> bool:
-        """Send requests one by one until one fails. Return whether all succeeded."""
+    async def _try(self, address: Address, request: Request) -> bool:
+        """Send a request, and return whether it has succeeded."""
         with suppress(ErrorReply, Unreachable):
-            for request in requests:
-                raise_if_error(*await self._pool.send_repeatable(address, [request]))
+            raise_if_error(*await self._pool.send_repeatable(address, [request]))
             return True
         return False
 

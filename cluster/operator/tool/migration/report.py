@@ -11,6 +11,7 @@ from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.backup.attempts import is_transient
 from sentrio.cluster.operator.tool.backup.preflight import check_databases
 from sentrio.cluster.operator.tool.backup.servers import ShardMaster, format_slots
+from sentrio.cluster.operator.tool.backup.unsupported import admit_omissions
 from sentrio.cluster.operator.tool.data_types import choose_checks
 from sentrio.cluster.operator.tool.migration.source import Source
 from sentrio.node.client.errors import ErrorReply
@@ -24,10 +25,10 @@ EVENT_CLASSES: Final = frozenset(b"g$lshzxet")
 MODULE_EVENT_CLASS: Final = frozenset(b"d")  # events of module types, such as JSON.SET
 # Commands that only replicas and operators send.
 INTERNAL_COMMANDS: Final = frozenset(("psync", "sync", "replconf"))
-WEAKER_GUARANTEE: Final = (
+COST_OF_SCANNING: Final = (
     "Without PSYNC, the keys are read by SCAN and DUMP, and again after each keyspace "
-    "notification. Changes that cause no notification are missed, such as XREADGROUP, XACK and "
-    "XCLAIM on a stream that gets no further entry. A large key is copied whole after each change."
+    "notification, however large they are. Consumer groups and filters change without "
+    "notifications, so they are copied again at the end, which lengthens the pause."
 )
 
 
@@ -70,17 +71,18 @@ async def check_notifications(
 ) -> list[ShardMaster]:
     """Raise ``failure`` if a master does not publish all key event notifications.
 
-    Returns the masters whose `notify-keyspace-events` cannot be read.
+    Returns the masters whose `notify-keyspace-events` or INFO commandstats cannot be read.
     """
     hidden = []
     for master in sources:
         requests = [["CONFIG", "GET", "notify-keyspace-events"], ["MODULE", "LIST"]]
-        reply, modules = await source.pool.pipeline(master.address, requests)
+        requests.append(["INFO", "commandstats"])
+        reply, modules, statistics = await source.pool.pipeline(master.address, requests)
         if isinstance(reply, ErrorReply) and is_transient(reply):
             raise reply
         # Also require the events of module types, unless the server reports that it has no modules.
         needed = EVENT_CLASSES if modules == [] else EVENT_CLASSES | MODULE_EVENT_CLASS
-        if not isinstance(reply, list) or not reply:
+        if not isinstance(reply, list) or not reply or not parse_info(statistics):
             hidden.append(master)
         elif b"E" not in reply[1] or not (b"A" in reply[1] or needed.issubset(reply[1])):
             raise failure(
@@ -95,11 +97,13 @@ async def report(
     sources: Sequence[ShardMaster],
     pool: NodePool,
     targets: Sequence[ShardMaster],
+    may_skip: bool,
     display: Display,
 ) -> list[str]:
     """Print and return what will not be migrated.
 
-    Raises Refused if the target lacks a database in which the source has keys.
+    Raises Refused if the target lacks a database in which the source has keys. Without
+    ``may_skip``, that is also raised if the target cannot take the source's search indexes.
     """
     last = max((number for master in sources for number in count_keys(master.info)), default=0)
     for master in targets:
@@ -121,6 +125,7 @@ async def report(
         if targets[0].is_sentrio:
             display.say(f"The definitions of {listed} are checked before anything is written.")
         else:
+            admit_omissions([listed], may_skip, display, Refused)
             left.append(listed)
     display.say(f"Not carried over: {'; '.join(left)}.")
     if used and isinstance(known, list):

@@ -6,6 +6,7 @@ its rules have written.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Final
@@ -14,9 +15,16 @@ from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.routers import fetch_routers
 from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.tool.migration.changes import KeyChange, Name
+from sentrio.cluster.operator.tool.migration.equality import (
+    list_rules,
+    parse_module_value,
+    read_samples,
+)
 from sentrio.cluster.operator.tool.migration.module_keys import SERIES_TYPE, fetch_series_info
 from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply
 from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.modules.timeseries.aggregators import AGGREGATORS
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.reader import RdbRecord
 from sentrio.node.structures.module_value import ModuleValue
@@ -64,3 +72,28 @@ async def find_linked_series(
             if info[b"sourceKey"] is not None:
                 sources.add((database, info[b"sourceKey"]))
     return sources, destinations
+
+
+def list_new_samples(
+    original: RdbRecord, info: dict[bytes, Reply], copy: RdbRecord | None
+) -> list[KeyChange] | None:
+    """Return the commands that append a series's latest samples to its copy.
+
+    ``info`` is the original's TS.INFO. Returns None unless the copy has the same compaction rules.
+    """
+    if copy is None or not is_series(copy):
+        return None
+    ours, theirs = (parse_module_value(each.value).content for each in (original, copy))
+    rules = {
+        (key, ms, AGGREGATORS.get(name.lower()), *rest) for key, ms, name, *rest in info[b"rules"]
+    }
+    if rules != list_rules(theirs) or info[b"sourceKey"] != theirs.source:
+        return None
+    key, samples = copy.key, struct.iter_unpack("<qd", read_samples(ours, theirs.last_timestamp))
+    commands = [
+        [b"TS.ADD", key, b"%d" % timestamp, b"%r" % value, b"ON_DUPLICATE", b"LAST"]
+        for timestamp, value in samples
+    ]
+    if original.deadline is not None:
+        commands.append([b"PEXPIREAT", key, b"%d" % original.deadline])
+    return [KeyChange(copy.db, key, command) for command in commands]

@@ -13,6 +13,7 @@ from sentrio.cluster.operator.tool.backup.attempts import Unavailable
 from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.tool.backup.verification import TYPES
 from sentrio.cluster.operator.tool.libraries import read_libraries
+from sentrio.cluster.operator.tool.migration.changes import NO_SUCH_KEY, REPLAYABLE_MODULES
 from sentrio.cluster.operator.tool.mover import format_key
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request, raise_if_error
@@ -75,6 +76,11 @@ class Source:
         """The addresses of the masters and replicas that :meth:`find_masters` last found."""
         return self._servers.reachable
 
+    @property
+    def absent(self) -> list[str]:
+        """The names of the cluster nodes that did not answer :meth:`find_masters`."""
+        return self._servers.absent
+
     async def find_masters(self) -> list[ShardMaster]:
         """Return the masters that have slots, ordered by slot. Can also raise Failed."""
         if self._sentinels and not self._servers.is_cluster:
@@ -102,12 +108,23 @@ class Source:
         return libraries
 
     async def list_single_key_commands(self, master: ShardMaster) -> frozenset[bytes]:
-        """Return the commands whose only key is their first argument, in upper case."""
+        """Return the replayable commands whose only key is their first argument, in upper case."""
         return frozenset(
             name.upper()
             for name, _, flags, first, last, *_ in await self.pool.call(master.address, "COMMAND")
             if first == last == 1 and b"movablekeys" not in flags
+            if master.is_sentrio
+            or b"module" not in flags
+            or name.upper().startswith(REPLAYABLE_MODULES)
         )
+
+    async def list_module_writes(self, master: ShardMaster) -> list[str]:
+        """Return the commands of modules that write keys, in lower case."""
+        return [
+            name.decode().lower()
+            for name, _, flags, first, *_ in await self.pool.call(master.address, "COMMAND")
+            if first and b"module" in flags and b"write" in flags
+        ]
 
     async def allows_psync(self, master: ShardMaster) -> bool:
         """Return whether the user may run PSYNC.
@@ -143,15 +160,46 @@ class Source:
             requests += [["MULTI"], *reads, *[["ROLE"]] * with_offset, ["EXEC"]]
         async with self.pool.connected(master.address, database) as connection:
             replies = await connection.pipeline(requests, DUMP_TIMEOUT_SECONDS)
+        if any(isinstance(reply, ErrorReply) and reply.code == "OOM" for reply in replies):
+            return await self._fetch_without_multi(master, database, keys, with_offset)
         results = [reply for reply in map(raise_if_error, replies) if isinstance(reply, list)]
         fetched = []
         for group, result in zip(groups.values(), results, strict=True):
-            role, offset = raise_if_error(result.pop())[:2] if with_offset else (b"master", 0)
-            if role != b"master":
-                raise Unavailable(f"{master.name} is no longer a master")
+            offset = _read_offset(master, result.pop()) if with_offset else 0
             for key, payload, deadline in zip(group, result[::2], result[1::2], strict=True):
                 fetched.append(Fetched(key, decode(database, key, payload, deadline), offset))
         return fetched
+
+    async def _fetch_without_multi(
+        self, master: ShardMaster, database: int, keys: Sequence[bytes], with_offset: bool
+    ) -> list[Fetched]:
+        """Read keys from a server at its `maxmemory`, which queues nothing in a transaction.
+
+        A key was read at an offset if the server reports that offset both before and after. That
+        is the rule, since a server executes all requests that have arrived together in one go.
+        """
+        fetched: dict[bytes, Fetched] = {}
+        role: list[Request] = [["ROLE"]] if with_offset else []
+        while rest := [key for key in keys if key not in fetched]:
+            requests = [r for k in rest for r in (*role, [b"DUMP", k], [b"PEXPIRETIME", k], *role)]
+            async with self.pool.connected(master.address, database) as connection:
+                replies = iter(await connection.pipeline(requests, DUMP_TIMEOUT_SECONDS))
+            for key in rest:
+                offset = _read_offset(master, next(replies)) if with_offset else 0
+                record = decode(database, key, next(replies), next(replies))
+                if not with_offset or offset == _read_offset(master, next(replies)):
+                    fetched[key] = Fetched(key, record, offset)
+            if fetched.keys().isdisjoint(rest):
+                raise Unavailable(f"{master.name} is full, and changed while a key was read")
+        return list(fetched.values())
+
+
+def _read_offset(master: ShardMaster, reply: Reply) -> int:
+    """Return the replication offset in a reply to ROLE. Raises ErrorReply and Unavailable."""
+    role, offset = raise_if_error(reply)[:2]
+    if role != b"master":
+        raise Unavailable(f"{master.name} is no longer a master")
+    return int(offset)
 
 
 def decode(database: int, key: bytes, payload: Reply, deadline: Reply) -> RdbRecord | None:
@@ -159,7 +207,7 @@ def decode(database: int, key: bytes, payload: Reply, deadline: Reply) -> RdbRec
 
     Returns None if the key does not exist. Raises ErrorReply and Failed.
     """
-    if raise_if_error(payload) is None:
+    if raise_if_error(payload) is None or deadline == NO_SUCH_KEY:
         return None
     try:
         value = load(TYPES.codecs, payload, Limits())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -24,6 +24,7 @@ from sentrio.cluster.operator.tool.backup.verification import TYPES
 from sentrio.cluster.operator.tool.libraries import read_libraries
 from sentrio.cluster.operator.tool.migration.changes import (
     LIST_REMOVALS,
+    MODULES_WITH_DEFAULTS,
     NO_DEADLINE,
     NO_SUCH_KEY,
     KeyChange,
@@ -33,7 +34,7 @@ from sentrio.cluster.operator.tool.migration.changes import (
 )
 from sentrio.cluster.operator.tool.migration.ledger import LIBRARIES, Ledger
 from sentrio.cluster.operator.tool.migration.series_rules import find_router, may_need_router
-from sentrio.cluster.operator.tool.migration.source import DUMP_TIMEOUT_SECONDS, decode
+from sentrio.cluster.operator.tool.migration.source import DUMP_TIMEOUT_SECONDS, SCAN_COUNT, decode
 from sentrio.cluster.operator.tool.mover import format_key
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
@@ -156,9 +157,28 @@ class Target:
             self._deadlines.pop((record.db, record.key), None)
         for batch in [*self._builder.add(records), *self._builder.finish()]:
             await self._send(batch, None)
-        await self._unlink([name for name in deleted if self.ledger.has(name)])
-        for name in deleted:
-            self._remember(name, NO_DEADLINE)
+        await self.delete([name for name in deleted if self.ledger.has(name)])
+
+    async def delete(self, names: list[Name]) -> None:
+        """Delete keys that the migration has written."""
+        await self._unlink(names)
+        self.ledger.mark_deleted(names)
+
+    async def list_databases(self) -> list[int]:
+        """Return the databases in which the migration may have keys."""
+        async with self._lock:
+            return self.ledger.list_databases()
+
+    async def list_keys(self, database: int, slots: int) -> AsyncIterator[list[bytes]]:
+        """Yield chunks of the keys that the migration may have in a bitmask of slots."""
+        start = b""
+        while True:
+            async with self._lock:
+                keys = self.ledger.list_keys(database, start, SCAN_COUNT)
+            if not keys:
+                return
+            yield [key for key in keys if slots >> key_slot(key) & 1]
+            start = keys[-1] + b"\0"
 
     async def replay(
         self, changes: Sequence[KeyChange], is_behind: Callable[[], bool]
@@ -180,8 +200,10 @@ class Target:
                     continue  # A replicated DEL also lists keys that did not exist on the source.
                 new.add(name)
             waiting.setdefault(name, deque()).append(change)
-        self.ledger.add(new)
-        stale: set[Name] = set()
+        stale = {name for name in new if _takes_defaults(waiting[name][0].command)}
+        for name in stale:
+            del waiting[name]
+        self.ledger.add(new - stale)
         round_trips = 0
         while round_trips < MIN_ROUND_TRIPS or not is_behind():
             ready = {name: taken for name, rest in waiting.items() if (taken := _take_ready(rest))}
@@ -258,7 +280,8 @@ class Target:
                     "router. Start one that can be reached from here, and run the command again."
                 )
             remembered = self._deadlines.pop(name, NO_SUCH_KEY)
-            deadline = remembered if first == NO_SUCH_KEY else first
+            is_recreated = first == NO_SUCH_KEY and not _takes_defaults(command)
+            deadline = remembered if is_recreated else first
             if creates or is_absolute(command):
                 is_good = not isinstance(first, ErrorReply) and not isinstance(reply, ErrorReply)
             else:
@@ -399,6 +422,11 @@ class Target:
         self.fields_expire |= batch.has_expiring_elements
         async with self._lock:
             await self._loader.send(batch, meter)
+
+
+def _takes_defaults(command: list[bytes] | None) -> bool:
+    """Return whether a key that a command creates may differ between servers."""
+    return command is not None and command[0].startswith(MODULES_WITH_DEFAULTS)
 
 
 def _take_ready(changes: deque[KeyChange]) -> list[KeyChange]:
