@@ -223,6 +223,40 @@ def test_a_node_that_starts_serves_no_data_before_it_has_the_users() -> None:
     play(scenario)
 
 
+def test_a_fenced_master_takes_no_write_however_late_the_sentinels_start() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        await client.call("CONFIG", "SET", "min-replicas-to-write", 9)
+        await trio.sleep(2)
+        for process in (*cluster.first, cluster.sentinel):
+            process.crash(power=False)
+        cluster.repair()
+        await trio.sleep(6)
+        assert (await cluster.route(scene.master, "SET", KEY, 1)).code == "LOADING"
+        cluster.sentinel.start()
+        await cluster.settle()
+        assert (await send(client, "SET", KEY, 1)).code == "NOREPLICAS"
+
+    play(scenario)
+
+
+def test_a_refused_write_across_shards_leaves_no_lock() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        for node in cluster.nodes:
+            await cluster.call(node, "CLIENT", "PAUSE", 500, "WRITE")
+        await client.send("MSETNX", KEY, 1, OTHER_KEY, 1)
+        await trio.sleep(0.2)
+        for node in cluster.nodes:
+            await cluster.call(node, "CONFIG", "SET", "min-replicas-to-write", 9)
+        assert (await client.read()).code == "NOREPLICAS"
+        began = trio.current_time()
+        assert await client.call("MGET", KEY, OTHER_KEY) == [None, None]
+        assert trio.current_time() - began < 0.5
+
+    play(scenario)
+
+
 def test_unprotected_catalog_stores_no_password_and_creates_no_user() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster, closed = scene.cluster, scene.cluster.second[1]

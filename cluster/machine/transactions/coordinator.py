@@ -87,9 +87,11 @@ from sentrio.node.protocol import refusals, retries
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import encode_error
 
+# Errors with which a node refuses every write before executing it.
+WRITES_REFUSED: Final = (b"-NOREPLICAS ", b"-MISCONF ")
 # Errors with which a node refuses a whole request, and that a retry would not avoid.
 REFUSALS: Final = (
-    *(b"-NOSYNCREPLICAS ", b"-NOREPLICAS ", b"-MISCONF ", b"-BUSY "),
+    *(b"-NOSYNCREPLICAS ", *WRITES_REFUSED, b"-BUSY "),
     *(b"-" + refusals.REFUSED, b"-" + refusals.NOREPLY),
 )
 # Errors that prove that a COMMIT was not executed.
@@ -555,6 +557,9 @@ class Coordinator(Execution):
         if wire[0] == ERROR:
             if wire.startswith(retries.DENIALS):
                 raise StepRefused(encode_error(refusals.ROUTER_LACKS_RIGHTS % wire[1:-2]))
+            if wire.startswith(WRITES_REFUSED) and message.argv[ENDING_INDEX] == PREPARE:
+                # The abort of a prepared part is a write too, and would leave the slots locked.
+                shard.is_prepared = False
             if wire.startswith((*REFUSALS, b"-ERR ")):
                 raise StepRefused(wire)
             raise AttemptFailed(False)

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 SUFFIX: Final = ".settings"  # appended to `cluster-config-file`
 CHECKSUM_DIGITS: Final = 8
+MIN_REPLICAS: Final = DIRECTIVE, b"min-replicas-to-write"
 
 
 class Baseline:
@@ -50,9 +51,10 @@ class Baseline:
         self._has_file = False  # whether this process has read or written the file
 
     @property
-    def has_users(self) -> bool:
-        """Whether the sentinels' catalog had ACL users when last seen, or the file was damaged."""
-        return self._was_damaged or any(kind == USER for kind, _ in self._stamps)
+    def has_restrictions(self) -> bool:
+        """Whether the catalog may restrict clients, by ACL users or by `min-replicas-to-write`."""
+        has_users = any(kind == USER for kind, _ in self._stamps)
+        return self._was_damaged or has_users or MIN_REPLICAS in self._stamps
 
     def load(self) -> dict[Key, int]:
         """Read the checksum file, and return the catalog entries that local edits override.

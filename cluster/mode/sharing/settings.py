@@ -31,7 +31,7 @@ from sentrio.cluster.mode.sharing.scope import (
 from sentrio.node.acl.users import DEFAULT, UsersFileError
 from sentrio.node.config import LoadingError, SetError
 from sentrio.node.config.syntax import decode
-from sentrio.node.engine.command import LOADING, Command
+from sentrio.node.engine.command import LOADING, WRITE, Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_ACL
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
@@ -77,6 +77,7 @@ class SharedSettings(Component):
         self._stamps: dict[Key, int] = {}
         self._reviewed = -1  # the version of `Sharing.definitions` that has been applied
         self._refusing_until_ns = 0
+        self._serves_reads = False  # whether that time has passed without the catalog
         self._sharing.followers.append(self._follow)
         server.shutdown_hooks.append(lambda _: self._baseline.save())
 
@@ -105,18 +106,18 @@ class SharedSettings(Component):
             for key, stamp in self._stamps.items()
             if key in (REQUIREPASS, (USER, DEFAULT))
         ]
-        if self._baseline.has_users and self._sharing.scope != NOTHING:
+        if self._baseline.has_restrictions and self._sharing.scope != NOTHING:
             timeout_ns = self.engine.config.integer("cluster-node-timeout") * 1_000_000
             self._refusing_until_ns = self.engine.clock.monotonic_ns() + timeout_ns
             self.engine.guards.add(STAGE_ACL, self._refuse_outdated)
 
     def tick(self, now_ns: int) -> None:
         self._baseline.save()
-        if 0 < self._refusing_until_ns < now_ns:
-            self.engine.log.warning("No sentinel answers. Serving with the configured users.")
+        if self._refusing_until_ns and self._sharing.scope == NOTHING:
             self._stop_refusing()
-        elif self._refusing_until_ns and not self._sharing.is_trusted:
-            self._stop_refusing()
+        elif 0 < self._refusing_until_ns < now_ns and not self._serves_reads:
+            self.engine.log.warning("No sentinel answers. Serving reads with the configured users.")
+            self._serves_reads = True
 
     def idle_time(self) -> float:
         return MAX_IDLE_SECONDS
@@ -245,9 +246,10 @@ class SharedSettings(Component):
                     "it at this node's own port."
                 )
         self._revoke_logins(users)
-        self._stop_refusing()
         self._baseline.record({key: entry.stamp for key, entry in entries.items()})
         is_complete = all(self._has(key, entries[key]) for key in due)
+        if is_complete:
+            self._stop_refusing()
         self._reviewed = definitions.version if is_complete else 0
         return not is_complete
 
@@ -298,6 +300,9 @@ class SharedSettings(Component):
     def _refuse_outdated(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse access to data, and changes of users, until the current users are known."""
         if session.is_replaying or (command.flags & LOADING and command.name not in USER_CHANGES):
+            return None
+        # Writes need the sentinels anyway, and could otherwise run just before the catalog arrives.
+        if self._serves_reads and not command.flags & WRITE:
             return None
         return CATCHING_UP
 

@@ -112,8 +112,9 @@ async def _check_identity(pool: NodePool, process: ManagedProcess) -> None:
     try:
         await pool.call(process.address, "PING")
     except ErrorReply as error:
-        # A former master replies BEHIND until the sentinels have made it a replica.
-        if error.code != "BEHIND":
+        # A former master replies BEHIND until the sentinels have made it a replica, and any node
+        # may wait for their catalog. The sentinels start only after the nodes.
+        if error.code != "BEHIND" and not error.text.endswith("users come first"):
             raise
     info = parse_info(await pool.call(process.address, "INFO", "server"))
     found = int(info.get("process_id", 0))
