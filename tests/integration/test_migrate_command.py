@@ -40,7 +40,6 @@ from tests.support.operator.migrations import (
     LIMIT,
     QUICK_SYNC,
     Migration,
-    lift_fence,
     read_data,
 )
 
@@ -335,14 +334,14 @@ def test_a_cutover_disconnects_all_clients_and_fences_master_and_replica(
             reader("PING")
             late.send("SET", "late", "write")
             await_blocked_write(source)
-            document = migration.finish("done")
+            migration.finish("done")
             assert_disconnected(late, subscriber, reader)
     replica.call("REPLICAOF", "NO", "ONE")
     assert_fenced(source)
     assert_fenced(replica)
     with Migration(tmp_path, target[0].endpoint, source.endpoint, "--replace") as back:
         assert "min-replicas-to-write 3`" in back.finish(code=4)["error"]
-    lift_fence(document)
+    migration.lift_fence()
     assert source.call("SETNX", "late", 1) == replica.call("SETNX", "late", 1) == 1
     assert source.call("CONFIG", "GET", "min-replicas-to-write")[1] == "3"
 
@@ -360,12 +359,12 @@ def test_the_fence_of_a_sentrio_cluster_survives_a_failover_and_a_restart(
                 migration.cut_over()
                 late.send("SET", "late", "write")
                 await_blocked_write(source.master_of("late"))
-                document = migration.finish("done")
+                migration.finish("done")
                 assert_disconnected(late, subscriber)
         for _ in range(2):  # the second failover promotes the node that has restarted
             with source.master_of("a").killed():
                 assert_fenced(router)
-        lift_fence(document)
+        migration.lift_fence()
         assert router.call("MSETNX", "late", 1, "a", 1, "b", 1) == 1
 
 
@@ -379,11 +378,11 @@ def test_a_source_without_config_stays_paused_and_one_without_pauses_is_not_cut_
     assert read_data(target.nodes) == {}
     source.call("ACL", "SETUSER", "default", "+client")
     with Migration(*words) as migration:
-        document = migration.finish("done")
+        migration.finish("done")
     with Client(source) as late:
         late.send("INCR", "late")
         wait_until(lambda: source.info()["blocked_clients"] == "1", "the write", LIMIT)
-        lift_fence(document)
+        migration.lift_fence()
         assert late.read() == 1
 
 

@@ -12,7 +12,7 @@ import signal
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import pytest
 import redis
@@ -31,7 +31,6 @@ from tests.support.operator.migrations import (
     QUICK_SYNC,
     Migration,
     assert_equal_data,
-    lift_fence,
     read_data,
 )
 from tests.workload.requests import Requests
@@ -40,6 +39,8 @@ SEED: Final = int(os.environ.get("FIRST_SEED", "1"))
 ROUNDS: Final = 40
 BURSTS_PER_ROUND: Final = 10
 DATABASES: Final = (0, 0, 1, 9)
+# Colocation would move both books to one shard, where no transaction can be torn.
+DIRECTIVES: Final = {"notify-keyspace-events": "EA", "router-colocation": "no"}
 CUSTOMERS: Final = 3
 BOOKS: Final = ("{a}placed", "{b}billed")  # on different shards
 SCRIPT: Final = b"return redis.pcall(unpack(ARGV))"
@@ -187,8 +188,8 @@ class Journey:
         self._is_disturbed = is_disturbed
         self._draw = random.Random(SEED)
 
-    def migrate(self, source: Side, target: Side, *options: str) -> dict[str, Any]:
-        """Migrate and cut over under load, and return the tool's result."""
+    def migrate(self, source: Side, target: Side, *options: str) -> Migration:
+        """Migrate and cut over under load, and return the finished command."""
         old, new = get_entry(source), get_entry(target)
         with (
             self._serve(old, new),
@@ -205,14 +206,14 @@ class Journey:
                 self._draw.choice(source.masters).kill()
                 document = migration.finish("done", code=1)
                 assert "Decide which side the clients keep" in document["error"]
-                source.router.call("CLIENT", "UNPAUSE")
-                return document
+                migration.lift_fence()
+                return migration
             document = migration.finish("done")
             assert_equal_data(read_data(list_masters(source)), copy)
             self._await_orders()
         assert document["repaired"] == 0, migration.output
         self._check_orders(new)
-        return document
+        return migration
 
     def restore(self, cluster: Cluster) -> None:
         """Archive a cluster under load, erase its data, and restore them."""
@@ -277,10 +278,10 @@ def test_data_survive_a_migration_a_restore_and_the_way_back(
     journey = Journey(tmp_path, find_command is node_command, is_disturbed)
     with (
         ServerProcess(find_command(), *QUICK_SYNC, "--notify-keyspace-events", "EA") as old,
-        Cluster(shards=2, replicas=1, directives={"notify-keyspace-events": "EA"}) as cluster,
+        Cluster(shards=2, replicas=1, directives=DIRECTIVES) as cluster,
     ):
-        document = journey.migrate(old, cluster, option)
+        migration = journey.migrate(old, cluster, option)
         journey.restore(cluster)
-        lift_fence(document)
+        migration.lift_fence()
         old.call("FLUSHALL")
         journey.migrate(cluster, old, option)

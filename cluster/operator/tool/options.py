@@ -74,7 +74,7 @@ def skip_option(function: F) -> F:
         "--skip-unsupported",
         is_flag=True,
         help="Leave out the keys of unknown types and the search indexes that the target cannot "
-        "take, instead of refusing. The output names them.",
+        "take, and accept what cannot be verified, instead of refusing. The output names them.",
     )(function)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import tempfile
 import time
@@ -90,18 +91,17 @@ class Migration:
         self.type("cutover")
         self.expect("then type `done`")
 
+    def lift_fence(self) -> None:
+        """Run the commands that were printed for opening the source again."""
+        for command in re.findall(r"^  (redis-cli .*)", self.output, re.MULTILINE):
+            assert subprocess.check_output(command.split(), timeout=LIMIT) == b"OK\n"
+
     def finish(self, line: str = "", code: int = 0) -> dict[str, Any]:
         """Send a last line, check the exit code, and return the JSON document."""
         output, _ = self.process.communicate(line.encode(), scale_timeout(LIMIT))
         assert self.process.returncode == code, self.output
         document: dict[str, Any] = json.loads(output)
         return document
-
-
-def lift_fence(document: dict[str, Any]) -> None:
-    """Run the commands that a migration has printed for opening its source again."""
-    for command in document["lift_fence"]:
-        assert subprocess.check_output(command.split(), timeout=scale_timeout(LIMIT)) == b"OK\n"
 
 
 def read_data(masters: Iterable[ServerProcess]) -> dict[tuple[int, bytes], Contents]:

@@ -20,8 +20,8 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import Final, TypeVar
 
 import trio
@@ -68,7 +68,7 @@ class WritePause:
             await gather(lambda pause: pause.connection.connect(), self._pauses)
             began = trio.current_time()
             with trio.move_on_after(self._max_seconds) as limit:
-                result = await self._hold(work)
+                result = await _hold(self._pauses, work)
             # Check the clock and not the cancel scope. If the deadline passed after the last await,
             # nothing was cancelled, but the pause still took too long.
             if trio.current_time() >= limit.deadline:
@@ -87,15 +87,39 @@ class WritePause:
                 await gather(lambda pause: pause.abandon(), self._pauses)
             self.seconds = max(0.0, min(released, trio.current_time()) - began)
 
-    async def _hold(self, work: Callable[[], Awaitable[T]]) -> T:
-        done = trio.Event()
+
+@asynccontextmanager
+async def lock_shards(
+    pool: NodePool, masters: Sequence[ShardMaster], first: Callable[[], Awaitable[T]]
+) -> AsyncIterator[T]:
+    """Lock Sentrio masters, call ``first``, and yield its result.
+
+    The locks have certainly held during ``first``. They last for the block too, unless this process
+    stalls. Raises the errors of :meth:`WritePause.run`.
+    """
+    locks = [_ShardLock(pool.open(m.address, pool.timeout)) for m in sorted(masters, key=_rank)]
+    try:
+        result = await _hold(locks, first)
+        await gather(lambda lock: lock.confirm(KEEP), locks)
         async with trio.open_nursery() as nursery:
-            for pause in self._pauses:
-                await pause.begin()
-                nursery.start_soon(_send_heartbeats, pause.connection, done)
-            result = await work()
-            done.set()
-        return result
+            for lock in locks:
+                nursery.start_soon(_send_heartbeats, lock.connection, trio.Event())
+            yield result
+            nursery.cancel_scope.cancel()
+    finally:
+        for lock in locks:
+            lock.connection.close()
+
+
+async def _hold(pauses: Sequence[_ShardLock | _ClientPause], work: Callable[[], Awaitable[T]]) -> T:
+    done = trio.Event()
+    async with trio.open_nursery() as nursery:
+        for pause in pauses:
+            await pause.begin()
+            nursery.start_soon(_send_heartbeats, pause.connection, done)
+        result = await work()
+        done.set()
+    return result
 
 
 def _rank(master: ShardMaster) -> tuple[bool, bool, str]:
@@ -136,7 +160,11 @@ class _ShardLock:
             )
 
     async def end(self) -> None:
-        request = make_request(self._txid, MORE, {}, RELEASE, [], is_logged=False)
+        await self.confirm(RELEASE)
+
+    async def confirm(self, ending: bytes) -> None:
+        """Raise Unavailable unless the lock has held. ``ending`` is KEEP or RELEASE."""
+        request = make_request(self._txid, MORE, {}, ending, [], is_logged=False)
         if await self._send(request) != b"DONE":
             raise Unavailable(f"{self.connection.address} has ended its pause early")
 

@@ -14,13 +14,10 @@ Name: TypeAlias = tuple[int, bytes]
 """A key, as (database number, key name)."""
 
 # The commands that change no key. FUNCTION is not replayed, because the function libraries are
-# compared and copied separately.
+# compared and copied separately. Sentrio logs its own bookkeeping with ECHO.
 IGNORED: Final = frozenset(
-    b"MULTI EXEC PING REPLCONF PUBLISH SPUBLISH SCRIPT CLUSTER FUNCTION MODULE".split()
+    b"MULTI EXEC ECHO PING REPLCONF PUBLISH SPUBLISH SCRIPT CLUSTER FUNCTION MODULE".split()
 )
-# The entries in which a Sentrio cluster logs its transactions and its routers' requests. The writes
-# of these are commands of their own.
-BOOKKEEPING: Final = (b"sentrio-transactions:", b"sentrio-completions:")
 FIELD_EXPIRY: Final = frozenset(b"HPEXPIREAT HPERSIST HSETEX HGETEX".split())
 LIST_REMOVALS: Final = frozenset(b"LPOP RPOP LREM LTRIM".split())
 REPLAYABLE_MODULES: Final = (b"JSON.", b"BF.", b"CF.", b"CMS.", b"TS.", b"FT.SUG")
@@ -99,7 +96,7 @@ def split_command(
     name = argv[0]
     if name == b"CLUSTER" and argv[1].upper() == b"FLUSHSLOT":
         return None  # Valkey logs the command itself, and not the keys that it has deleted
-    if name in IGNORED or (name == b"ECHO" and argv[1].startswith(BOOKKEEPING)):
+    if name in IGNORED:
         return []
     if name in (b"DEL", b"UNLINK"):
         return [KeyChange(database, key, [b"UNLINK", key]) for key in argv[1:]]

@@ -350,7 +350,7 @@ class _Migration:
         _check_quiet(before, await mirror.survey())
         if self._request.verify_all and not self._distrusts_feeds:
             await comparison.run(True)
-        await self._drain(mirror, comparison)
+        await self._drain(mirror, comparison, before)
         _check_quiet(before, await mirror.survey())
 
     async def _pause_and_drain(self, mirror: Mirror, comparison: Comparison) -> None:
@@ -366,16 +366,18 @@ class _Migration:
         pause = self._pause = SourcePause(self._source, masters)
         self._paused_at = trio.current_time()
         with trio.move_on_after(seconds) as limit:
-            await pause.begin(seconds)
-            await self._drain(mirror, comparison)
+            async with pause.begin(seconds) as sources:
+                await self._drain(mirror, comparison, sources)
             await mirror.retry(pause.hold)
             await mirror.retry(pause.check)
         if limit.cancelled_caught:
             raise PauseBroken(f"The target did not catch up within {seconds:g} s (--max-pause)")
 
-    async def _drain(self, mirror: Mirror, comparison: Comparison) -> None:
-        """Apply and check the last changes, after the source's writes have stopped."""
-        sources = await mirror.survey()
+    async def _drain(
+        self, mirror: Mirror, comparison: Comparison, sources: Sequence[ShardMaster]
+    ) -> None:
+        """Apply and check the last changes. ``sources`` were surveyed after the last write."""
+        await mirror.survey()
         await mirror.catch_up()
         if [feed.master.history for feed in mirror.feeds] != [each.history for each in sources]:
             raise CopyAgain("The source has failed over")

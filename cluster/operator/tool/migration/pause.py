@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Final
 
 import trio
@@ -17,7 +17,7 @@ import trio
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.tool.backup.attempts import gather
 from sentrio.cluster.operator.tool.backup.servers import ShardMaster
-from sentrio.cluster.operator.tool.backup.write_pause import WritePause
+from sentrio.cluster.operator.tool.backup.write_pause import lock_shards
 from sentrio.cluster.operator.tool.migration.source import Source
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Request, raise_if_error
@@ -52,10 +52,11 @@ class SourcePause:
         self._ids: dict[Address, int] = {}
         self._replicas: list[Address] = []  # the replicas that `hold` has paused
 
-    async def begin(self, seconds: float) -> None:
-        """Pause the writes of all masters for ``seconds``.
+    def begin(self, seconds: float) -> AbstractAsyncContextManager[list[ShardMaster]]:
+        """Pause the writes of all masters for ``seconds``, and yield the masters' final state.
 
         Each master is then sent a *canary*: a PUBLISH that stays blocked while the pause lasts.
+        The pause outlasts the block, but only within the block can all keys be read.
         """
 
         async def pause(master: ShardMaster) -> None:
@@ -73,10 +74,14 @@ class SourcePause:
                 f"that command and the channel {CANARY[1]}"
             )
 
+        async def pause_all() -> list[ShardMaster]:
+            await gather(pause, self.masters)
+            return await self._source.find_masters()
+
         # CLIENT PAUSE alone would hold up the rest of a transaction that one shard has committed.
-        # So begin the pause under Sentrio's locks, while no transaction across shards is open.
+        # It would also let a new transaction lock keys, which could then not be read.
         locked = [master for master in self.masters if master.member and master.is_sentrio]
-        await WritePause(self._pool, locked, seconds).run(lambda: gather(pause, self.masters))
+        return lock_shards(self._pool, locked, pause_all)
 
     async def hold(self) -> None:
         """Extend the pause to HOLD_SECONDS. Pause the replicas too, in case of a failover."""

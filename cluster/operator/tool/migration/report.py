@@ -23,8 +23,8 @@ MAX_CLOCK_DIFFERENCE_SECONDS: Final = 1.0
 # The classes in `notify-keyspace-events A` that apply to Sentrio's built-in types.
 EVENT_CLASSES: Final = frozenset(b"g$lshzxet")
 MODULE_EVENT_CLASS: Final = frozenset(b"d")  # events of module types, such as JSON.SET
-# Commands that only replicas and operators send.
-INTERNAL_COMMANDS: Final = frozenset(("psync", "sync", "replconf"))
+# Commands that only replicas, operators and this program send.
+INTERNAL_COMMANDS: Final = frozenset(("psync", "sync", "replconf", "ft._list"))
 COST_OF_SCANNING: Final = (
     "Without PSYNC, the keys are read by SCAN and DUMP, and again after each keyspace "
     "notification, however large they are. Consumer groups and filters change without "
