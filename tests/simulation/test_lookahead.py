@@ -1,4 +1,4 @@
-"""Moves between lists of two shards share their reads, and behave as on one server.
+"""Moves and pops on lists of two shards share their reads, and behave as on one server.
 
 Keys tagged b and c belong to the first shard, and those tagged a and d to the second.
 """
@@ -71,5 +71,27 @@ def test_other_writes_between_moves_take_effect(is_transaction: bool) -> None:
                         lines = [move, move, write.replace("{list}", name), move, move]
                         found = await run(client, spread, lines)
                         assert found == await run(direct, together, lines), lines
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(
+    ("push", "pop"),
+    [
+        ("'RPUSH', ARGV[1], 'job'", "LMPOP 2 {a} {b} LEFT"),
+        ("'ZADD', ARGV[1], 1, 'job'", "ZMPOP 2 {a} {b} MIN"),
+        ("'RPUSH', ARGV[1], 'job'", "EVAL return(redis.call('BLPOP','{a}','{b}',0)) 2 {a} {b}"),
+    ],
+)
+def test_a_pop_finds_what_an_interleaved_script_has_pushed(push: str, pop: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        for round_trips in range(4):
+            delay = "redis.call('PING') " * round_trips
+            script = f"{delay}redis.call({push}) return redis.call('INCR', KEYS[1])"
+            requests = [["EVAL", script, "1", "{c}", "{a}"], ["GET", "{c}"], *[pop.split()] * 2]
+            for _ in range(3):
+                replies = await client.pipeline(requests * 3)
+                assert None not in replies[2::4]
+                assert replies[3::4] == [None] * 3
 
     play(scenario)

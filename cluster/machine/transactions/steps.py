@@ -206,7 +206,7 @@ class Execution(ABC):
     sources        the CHECK reply for each script, by command name and first argument. None while
                    the reply is pending
     passed_pops    the multi-key pops for which all keys but the last are known to be missing. Each
-                   is the words of its context, followed by its arguments
+                   is the words of its context, followed by its arguments. A write replaces the list
     lookaheads     the prefetched elements of recent moves between lists, keyed like passed_pops
     staged_values  how many large values have been sent to their destinations
     adopted_bytes  the total size of the small values that are sent to their destinations
@@ -276,11 +276,13 @@ class Execution(ABC):
         self.deferred.append(step)
 
     def note_step(self, step: Step) -> None:
-        """Note a new step, and drop the prefetched list elements that it may invalidate.
+        """Note a new step, and drop the results of earlier reads that it may invalidate.
 
         Raises OutOfTurn if several requests are interleaved, and this step would make the result
         differ from running them one after the other.
         """
+        if step.is_write:
+            self.passed_pops = []
         if step.is_write and self.lookaheads:
             if step.kind == WRITE:
                 for ahead in self.lookaheads.values():

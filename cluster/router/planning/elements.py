@@ -55,7 +55,10 @@ def plan_pop(
         head[-1] = b"1"
     key = argv[positions[-1]]
     request = execution.context.words + argv
-    if request not in execution.passed_pops:
+    # If an interleaved plan writes while this one awaits its tests, this list has been replaced, so
+    # no other pop sees the outdated result.
+    passed = execution.passed_pops
+    if request not in passed:
         check = execution.make(CHECK, argv, key_slot(argv[positions[0]]))
         tests = [_read(execution, b"EXISTS", argv[at]) for at in positions[:-1]]
         yield from execution.run([check, *tests])
@@ -65,9 +68,15 @@ def plan_pop(
         if existing:
             key = existing[0]
         else:
-            execution.passed_pops.append(request)
+            passed.append(request)
+    elif execution.turns is not None:
+        # A skipped test is still a read, which conflicts with a late push by an earlier plan.
+        for at in positions[:-1]:
+            execution.turns.use(key_slot(argv[at]), False)
     pop = execution.make(WRITE, [*head, key, *argv[positions[-1] + 1 :]], key_slot(key))
+    passed = execution.passed_pops
     execution.defer(pop)
+    execution.passed_pops = passed  # a pop creates no key
     return lambda: pop.reply
 
 

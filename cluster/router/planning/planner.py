@@ -18,7 +18,7 @@ from sentrio.cluster.machine.transactions.steps import (
 from sentrio.cluster.router.planning import gathering, keys, links, modules
 from sentrio.cluster.router.planning.broadcasts import Broadcasts
 from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
-from sentrio.cluster.router.planning.elements import ELEMENT_PLANS, POPS
+from sentrio.cluster.router.planning.elements import ELEMENT_PLANS
 from sentrio.cluster.router.planning.merging import Merge, take_first
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.node.engine import command as commands
@@ -117,8 +117,6 @@ class Planner:
 
     def plan(self, execution: Execution, command: Command, argv: list[bytes]) -> Plan:
         """Return the plan of any command that does not concern the client's connection."""
-        if execution.passed_pops and command.name not in POPS:
-            execution.passed_pops = []  # this command may create a key that a pop found missing
         if is_script(command):
             execution.is_private = True
             return (yield from self._plan_script(execution, command, argv))
