@@ -51,6 +51,8 @@ TICKET: Final = b"DEFERRED "
 UNKNOWN_TICKET: Final = Error(b"TRYAGAIN The ticket of the slow read has expired")
 CROWDED: Final = Error(b"TRYAGAIN All children for slow reads are busy")
 CANCELLED: Final = Error(refusals.SLOW_READ_CANCELLED)
+# Clients compare the whole text to tell a single server from a cluster, so it names no remedy.
+CLUSTER_DISABLED: Final = b"ERR This instance has cluster support disabled"
 HELLO_IS_RESERVED: Final = (
     b"NOPERM Only sentinels may publish to __sentinel__:hello. Use another channel."
 )

@@ -154,14 +154,25 @@ def test_a_script_that_fails_like_a_node_is_executed_once(client: Client, text: 
 
 
 @pytest.mark.parametrize("words", ["CLUSTER INFO", "CLUSTER SLOTS", "ASKING", "READONLY"])
-def test_commands_of_cluster_clients_name_their_remedy(client: Client, words: str) -> None:
-    assert re.match(
-        rb"ERR This instance has cluster support disabled.*node's own port",
-        get_error(client(*words.split())),
-    )
+def test_cluster_commands_get_the_error_of_a_single_server(client: Client, words: str) -> None:
+    disabled = Error(b"ERR This instance has cluster support disabled")
+    assert client(*words.split()) == disabled
+    for keys in (KEYS[:1], KEYS):
+        script = "return redis.pcall(unpack(ARGV))"
+        assert client("EVAL", script, len(keys), *keys, *words.split()) == disabled
     client("MULTI")
     client(*words.split())
-    assert get_error(client("EXEC")).startswith(b"EXECABORT")
+    client("INCR", "a")
+    assert client("EXEC") == [disabled, 1]
+
+
+def test_settings_and_scripts_do_not_reveal_the_cluster() -> None:
+    with Cluster(shards=1, replicas=0, sentinels=0) as cluster, Client(cluster.router) as client:
+        assert client("CONFIG", "GET", "cluster-en*") == [b"cluster-enabled", b"no"]
+        assert cluster[0].call("CONFIG", "GET", "cluster-en*") == ["cluster-enabled", "yes"]
+        info = repr(client("EVAL", "return redis.call('INFO')", 0))
+        assert "redis_mode:standalone" in info
+        assert "cluster_enabled:0" in info
 
 
 def test_config_set_does_not_pretend_to_configure_the_router(client: Client) -> None:

@@ -10,9 +10,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.cluster.machine.slot_moves import RESTARTED
 from sentrio.cluster.machine.state import ClusterNode, slot_bits
-from sentrio.cluster.mode.commands.family import DISABLED, ClusterFamily, expand_ranges, parse_slot
+from sentrio.cluster.mode.commands.family import ClusterFamily, expand_ranges, parse_slot
 from sentrio.cluster.mode.restrictions import restrict_commands
 from sentrio.cluster.mode.slot_contents import BATCH_KEYS
 from sentrio.node.engine.arguments import SYNTAX_ERROR, arity_error, integer, subcommand_error
@@ -758,7 +759,7 @@ class ClusterCommands(ClusterFamily):
 
 
 def _refuse(ctx: Session, argv: list[bytes]) -> Reply:
-    raise ReplyError(DISABLED)
+    raise ReplyError(CLUSTER_DISABLED)
 
 
 def _refuse_clients(ctx: Session, argv: list[bytes]) -> Reply:

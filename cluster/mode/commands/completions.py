@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.mode.commands.family import DISABLED
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
@@ -46,7 +46,7 @@ class CompletionCommands(Component):
         """
         log = self._log
         if log is None:
-            raise ReplyError(DISABLED)
+            raise ReplyError(CLUSTER_DISABLED)
         word = argv[2].upper()
         if word == b"ACK" and (len(argv) == 4 or (len(argv) > 5 and argv[4].upper() == b"KEEP")):
             if ctx.stream is None:

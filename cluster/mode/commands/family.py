@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.cluster.machine.state import ClusterNode
 from sentrio.node.engine.component import Component
 from sentrio.node.protocol.number import parse_integer
@@ -15,7 +16,6 @@ if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
     from sentrio.node.engine.session import Session
 
-DISABLED: Final = b"ERR This instance has cluster support disabled"
 BAD_SLOT: Final = b"ERR Invalid or out of range slot"
 
 
@@ -30,7 +30,7 @@ class ClusterFamily(Component):
     def _mode(self) -> ClusterMode:
         """The server's :class:`ClusterMode`. Raises ReplyError without cluster mode."""
         if self._cluster is None:
-            raise ReplyError(DISABLED)
+            raise ReplyError(CLUSTER_DISABLED)
         return self._cluster
 
     def _postpone(self, ctx: Session, argv: list[bytes]) -> Reply:

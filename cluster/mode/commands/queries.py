@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.cluster.machine import message
-from sentrio.cluster.mode.commands.family import DISABLED, ClusterFamily
+from sentrio.cluster.mode.commands.family import ClusterFamily
 from sentrio.cluster.mode.commands.topology import TopologyEncoder
 from sentrio.cluster.mode.description import describe_node, describe_nodes
 from sentrio.cluster.mode.endpoints import (
@@ -283,7 +284,7 @@ class ClusterQueries(ClusterFamily):
     def list_slots(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return for each range: first slot, last slot, master, replicas."""
         if self._topology is None or self._redirector is None:
-            raise ReplyError(DISABLED)
+            raise ReplyError(CLUSTER_DISABLED)
         redirector = self._redirector
         audience = find_audience(self._mode.state, ctx)
         return self._topology.slots_reply(
@@ -302,6 +303,6 @@ class ClusterQueries(ClusterFamily):
     def list_shards(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the slots and nodes of each shard."""
         if self._topology is None or self._redirector is None:
-            raise ReplyError(DISABLED)
+            raise ReplyError(CLUSTER_DISABLED)
         audience = find_audience(self._mode.state, ctx)
         return self._topology.shards_reply(self._redirector.endpoint, ctx.protocol, audience)

@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.mode.commands.family import DISABLED, ClusterFamily, parse_slot
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
+from sentrio.cluster.mode.commands.family import ClusterFamily, parse_slot
 from sentrio.cluster.mode.slot_keys import slot_index
 from sentrio.cluster.mode.slot_stats import SlotStats
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, subcommand_error
@@ -148,7 +149,7 @@ class SlotStatsCommand(ClusterFamily):
     def slot_memory(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the estimated bytes of each slot, regardless of ``cluster-slot-stats-enabled``."""
         if self._cluster is None:
-            raise ReplyError(DISABLED)
+            raise ReplyError(CLUSTER_DISABLED)
         slots = [parse_slot(word) for word in argv[2:]]
         # Take as many samples as the budget allows. One large key often accounts for most of a
         # slot's memory, and a small sample would miss that key.

@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.cluster.machine.transactions.messages import (
     TransactionRequest,
 )
-from sentrio.cluster.mode.commands.family import DISABLED, ClusterFamily, parse_slot
+from sentrio.cluster.mode.commands.family import ClusterFamily, parse_slot
 from sentrio.node.engine.arguments import arity_error
 from sentrio.node.engine.command import WRITE, Group
 from sentrio.node.engine.session import Session
@@ -132,7 +133,7 @@ class TransactionCommands(ClusterFamily):
     def recover(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Execute one step of the rollback (:mod:`sentrio.cluster.mode.recovery.messages`)."""
         if self._recovery is None:
-            raise ReplyError(DISABLED)
+            raise ReplyError(CLUSTER_DISABLED)
         try:
             return self._recovery.execute(ctx, argv[2].upper(), argv[3:])
         except (ValueError, IndexError) as error:

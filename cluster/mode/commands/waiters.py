@@ -16,7 +16,8 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sentrio.cluster.mode.commands.family import DISABLED, ClusterFamily
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
+from sentrio.cluster.mode.commands.family import ClusterFamily
 from sentrio.node.engine.arguments import integer
 from sentrio.node.engine.command import Group, key
 from sentrio.node.protocol.resp import Reply, ReplyError, encode_request
@@ -83,7 +84,7 @@ class WaiterRegistry(ClusterFamily):
         gets an invalidation message, if the key exists.
         """
         if self._cluster is None:
-            raise ReplyError(DISABLED)
+            raise ReplyError(CLUSTER_DISABLED)
         waited_us, now_ns = integer(argv[4]), self.engine.ended_ns
         arrived_ns = now_ns - waited_us * 1000
         if self._last_session not in (0, ctx.id):

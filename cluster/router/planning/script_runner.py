@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import greenlet
 
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.cluster.router.planning.planner import FLUSHES, is_setting
 from sentrio.node.engine.command import (
     MAY_REPLICATE,
@@ -187,6 +188,8 @@ class ScriptRunner(Runner):
         assert run is not None
         if run.stop:
             return make_error(run.stop)
+        if command.spec.group == "cluster":
+            return make_error(CLUSTER_DISABLED)
         if command.flags & NOSCRIPT:
             return make_error(b"ERR This Redis command is not allowed from script")
         problem = _find_problem(run, command)

@@ -35,7 +35,7 @@ from sentrio.cluster.router.planning.script_runner import make_digest
 from sentrio.cluster.router.planning.scripts import EVALS
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests, may_share
-from sentrio.cluster.router.sessions.unsupported import UNSHAREABLE, find_refusal
+from sentrio.cluster.router.sessions.unsupported import CLUSTER_COMMANDS, UNSHAREABLE, find_refusal
 from sentrio.cluster.router.upstream.dispatcher import NEEDS_TRANSACTION
 from sentrio.cluster.router.upstream.request import ABORTED, Receiver, Request, RequestGroup
 from sentrio.node.engine.command import (
@@ -204,7 +204,7 @@ class TransactionRouter:
         for queued in queue:
             command, argv = queued.command, queued.argv
             slot = self._cross_slot.choose_slot(command, argv, find_slot(command, argv))
-            if slot == MULTI_SLOT or command.name == b"select" or _is_client(command):
+            if slot == MULTI_SLOT or command.name == b"select" or _runs_in_router(command):
                 return MULTI_SLOT
             if client.watched and command.flags & (NO_MANDATORY_KEYS | TOUCHES_ARBITRARY_KEYS):
                 if not dispatcher.has_one_shard:
@@ -359,7 +359,7 @@ class _TransactionPlan:
         finishes: list[Finish] = []
         for queued in self.queue:
             command, argv = queued.command, queued.argv
-            if _is_client(command):
+            if _runs_in_router(command):
                 finishes.append(partial(self._call_here, command, argv))
             elif command.name == b"unwatch":
                 finishes.append(reply_with(OK.wire))
@@ -409,6 +409,11 @@ def _is_shareable(command: Command) -> bool:
 def _is_client(command: Command) -> bool:
     """Return whether a command is about the client's connection to the router."""
     return command.name.startswith(b"client|")
+
+
+def _runs_in_router(command: Command) -> bool:
+    """Return whether the router answers a queued command itself."""
+    return _is_client(command) or command.name in CLUSTER_COMMANDS
 
 
 def _reset_watch_state(client: Client) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.cluster.router.call import Call
 from sentrio.cluster.router.client import Client, Handlers
 from sentrio.node.config.router import concerns_routing
@@ -31,10 +32,6 @@ UNSHAREABLE: Final = frozenset(
 )
 NO_SWAP: Final = Error(refusals.NO_SWAPDB)
 NOT_CONFIGURABLE: Final = Error(refusals.ROUTER_NOT_CONFIGURABLE)
-NO_CLUSTER: Final = Error(
-    b"ERR This instance has cluster support disabled, because it is a router. Send this command "
-    b"to a node's own port."
-)
 
 
 def make_refusing_handlers() -> Handlers:
@@ -43,6 +40,8 @@ def make_refusing_handlers() -> Handlers:
 
 
 def _refuse_call(client: Client, call: Call) -> Reply:
+    if call.command.name in CLUSTER_COMMANDS:
+        return Error(CLUSTER_DISABLED)
     error = find_refusal(call.command, call.argv)
     return error or Error(refusals.CONCERNS_ONE_NODE % call.command.name)
 
@@ -51,8 +50,6 @@ def find_refusal(command: Command, argv: list[bytes]) -> Error | None:
     """Return the error for a request that must never reach a node, or None if it may."""
     if command.name == b"swapdb":
         return NO_SWAP
-    if command.name in CLUSTER_COMMANDS:
-        return NO_CLUSTER
     if command.name == b"config|set":
         if any(concerns_routing(name.decode("latin-1")) for name in argv[2::2]):
             return NOT_CONFIGURABLE
@@ -61,7 +58,7 @@ def find_refusal(command: Command, argv: list[bytes]) -> Error | None:
 
 def refuse(ctx: Session, argv: list[bytes]) -> Reply:
     """Refuse a cluster command, as a server without cluster mode does."""
-    return NO_CLUSTER
+    return Error(CLUSTER_DISABLED)
 
 
 # The router also looks up the requests that it sends to nodes in its command table. CLUSTER needs

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.engine.proxies import serves_router
 from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET
 from sentrio.node.config import LoadingError, SetError
 from sentrio.node.config.directives import ENCODINGS, MEMORY, MONITORING
@@ -64,7 +65,7 @@ class Configuration(Component):
         self._server = server
         # Cached replies of CONFIG GET by protocol, kind of user and patterns. They are valid only
         # for the configuration in `_cached_snapshot`.
-        self._replies: dict[tuple[int, bool, tuple[bytes, ...]], Encoded] = {}
+        self._replies: dict[tuple[int, bool, bool, tuple[bytes, ...]], Encoded] = {}
         self._cached_snapshot: object = None
 
     def groups(self) -> Sequence[Group]:
@@ -88,12 +89,15 @@ class Configuration(Component):
             self._cached_snapshot = config.snapshot
             self._replies = {}
         is_application = ctx.is_application
-        cache_key = (ctx.protocol, is_application, tuple(argv[2:]))
+        is_routed = serves_router(ctx)
+        cache_key = (ctx.protocol, is_application, is_routed, tuple(argv[2:]))
         reply = self._replies.get(cache_key)
         if reply is None:
             found = config.get(argv[2:], _compile)
             if is_application:
                 found = {name: value for name, value in found.items() if not self._is_secret(name)}
+            if is_routed:  # a router presents the cluster as a single server
+                found |= {name: b"no" for name in found if name.lower() == b"cluster-enabled"}
             items = [part for pair in found.items() for part in pair]
             reply = Encoded(encode(Map(items), ctx.protocol))
             if sum(map(len, argv)) + len(reply.wire) <= MAX_CACHED_REPLY_BYTES:

@@ -139,6 +139,10 @@ class Information(Component):
             self.stats.counts_listed_keys = False
             until_ns = engine.ended_ns + INFO_CACHE_NS
             self._cached = CachedInfo(argv, text, executed + 1, state, until_ns)
+        if is_routed and ctx.caller is not None:
+            # The router never sees the reply to a script's call, so it cannot hide the cluster.
+            text = text.replace(b"\nredis_mode:cluster", b"\nredis_mode:standalone")
+            text = text.replace(b"\ncluster_enabled:1", b"\ncluster_enabled:0")
         # Redis's sentinel replies with a plain bulk string.
         return Verbatim(text) if self.offered is None else text
 
