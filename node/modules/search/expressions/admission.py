@@ -13,8 +13,8 @@ from sentrio.node.modules.search.expressions.tree import (
     Application,
     Expression,
     LiteralValue,
-    Property,
     Term,
+    split_chain,
 )
 from sentrio.node.modules.search.expressions.values import Properties, Value
 
@@ -35,12 +35,11 @@ def admits(expression: Expression, fields: Properties) -> bool:
 
 
 def _evaluate(term: Term, fields: Properties) -> Value | _Absent:
-    if isinstance(term, LiteralValue):
-        return term.value
-    if isinstance(term, Property):
-        return fields.get(term.name, _Absent())
-    # A chain of operators nests in its first operands. Recursing here costs one frame for each.
-    return _apply(term, _evaluate(term.operands[0], fields), fields)
+    first, chain = split_chain(term)
+    value = first.value if isinstance(first, LiteralValue) else fields.get(first.name, _Absent())
+    for application in chain:
+        value = _apply(application, value, fields)
+    return value
 
 
 def _apply(term: Application, first: Value | _Absent, fields: Properties) -> Value | _Absent:

@@ -35,6 +35,7 @@ from sentrio.node.modules.search.expressions.tree import (
     LiteralValue,
     Property,
     Term,
+    split_chain,
 )
 from sentrio.node.modules.search.expressions.values import Value
 
@@ -70,21 +71,19 @@ class _Evaluator:
         self._budget = budget
 
     def evaluate(self, term: Term, rows: Positions) -> ValueArray:
-        if isinstance(term, LiteralValue):
-            return repeat_value(term.value, len(rows))
-        if isinstance(term, Property):
-            array = self._read(term, rows)
-            if array.missing.any():
+        first, chain = split_chain(term)
+        if isinstance(first, LiteralValue):
+            array = repeat_value(first.value, len(rows))
+        else:
+            array = self._read(first, rows)
+            if not (chain and chain[0].name == b"exists") and array.missing.any():
                 raise ReplyError(
                     b"Could not find the value for a parameter name, consider using EXISTS if "
-                    b"applicable for %b" % term.name
+                    b"applicable for %b" % first.name
                 )
-            return array
-        operand = term.operands[0]
-        if term.name == b"exists" and isinstance(operand, Property):
-            return self._apply(term, self._read(operand, rows), rows)
-        # A chain of operators nests in its first operands. Recursing here costs one frame for each.
-        return self._apply(term, self.evaluate(operand, rows), rows)
+        for application in chain:
+            array = self._apply(application, array, rows)
+        return array
 
     def _read(self, term: Property, rows: Positions) -> ValueArray:
         array = self._columns[term.name]

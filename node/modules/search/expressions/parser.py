@@ -17,9 +17,8 @@ from sentrio.node.modules.search.expressions.tree import (
 )
 from sentrio.node.modules.search.expressions.values import Value
 
-# Limits that bound the recursion depth of parsing and evaluation.
-MAX_DEPTH: Final = 64
-MAX_TOKENS: Final = 1024
+MAX_DEPTH: Final = 64  # bounds the recursion of parsing and evaluation
+MAX_TOKENS: Final = 8192
 MAX_TEXT_BYTES: Final = 64 * 1024
 
 _TOKEN: Final = re.compile(
@@ -87,7 +86,9 @@ class _ExpressionParser:
     def _take_expression(self, min_power: int, depth: int) -> Term:
         if depth > MAX_DEPTH:
             raise ReplyError(f"The expression is nested more than {MAX_DEPTH} levels deep")
-        left = self._take_operand(depth + 1)
+        return self._extend(self._take_operand(depth + 1), min_power, depth)
+
+    def _extend(self, left: Term, min_power: int, depth: int) -> Term:
         while min_power < (power := _POWERS.get(symbol := self._token, 0)) < _POWERS[b"!"]:
             self._advance()
             is_right_associative = symbol == b"^"
@@ -96,10 +97,8 @@ class _ExpressionParser:
         return left
 
     def _take_operand(self, depth: int) -> Term:
-        if self._accept(b"("):
-            inner = self._take_expression(0, depth)
-            self._expect(b")")
-            return inner
+        if self._token == b"(":
+            return self._take_parentheses(depth)
         if self._accept(b"!"):
             return Application(b"!", [self._take_expression(_POWERS[b"!"], depth)])
         if self._kind == "property":
@@ -111,6 +110,17 @@ class _ExpressionParser:
         value = self._read_constant()
         self._advance()
         return LiteralValue(value)
+
+    def _take_parentheses(self, depth: int) -> Term:
+        """Parse ``(((a + b) + c) + d)`` in a loop. Query builders nest once for each operand."""
+        count = 0
+        while self._accept(b"("):
+            count += 1
+        term = self._take_operand(depth)
+        for _ in range(count):
+            term = self._extend(term, 0, depth)
+            self._expect(b")")
+        return term
 
     def _read_constant(self) -> Value:
         token = self._token

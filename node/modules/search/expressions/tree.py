@@ -35,3 +35,15 @@ class Expression(NamedTuple):
     root: Term
     properties: tuple[bytes, ...]
     size: int
+
+
+def split_chain(term: Term) -> tuple[LiteralValue | Property, list[Application]]:
+    """Return a term's leftmost operand, and the operations on it, innermost first.
+
+    A chain such as ``a || b || c`` nests in its first operands, too deeply for recursion.
+    """
+    chain = []
+    while isinstance(term, Application):
+        chain.append(term)
+        term = term.operands[0]
+    return term, chain[::-1]

@@ -39,7 +39,8 @@ from sentrio.node.modules.search.query.options import QueryOptions
 from sentrio.node.modules.search.schema import Field, Schema
 from sentrio.node.modules.search.words import fold_case, split_words
 
-MAX_DEPTH: Final = 100
+MAX_DEPTH: Final = 100  # bounds the parser's recursion
+MAX_HEIGHT: Final = 2 * MAX_DEPTH  # bounds the recursion of whatever walks the tree
 MAX_EDITS: Final = 3
 
 _OPERANDS: Final = [
@@ -67,6 +68,18 @@ _RIGHT_POWERS: Final = {
     1: {"~": 1, "-": 3, "field": 4, "and": 4, "|": 5},
     2: {"~": 2, "-": 2, "field": 2, "and": 2, "|": 1},
 }
+
+
+def _check_height(node: Node, depth: int) -> None:
+    if depth > MAX_HEIGHT:
+        raise ReplyError(
+            f"The query has more than {MAX_HEIGHT} levels of different operators. Simplify it"
+        )
+    if isinstance(node, Combination):
+        for child in node.children:
+            _check_height(child, depth + 1)
+    elif isinstance(node, (Not, Optional)):
+        _check_height(node.child, depth + 1)
 
 
 class QueryParser:
@@ -99,6 +112,7 @@ class QueryParser:
         if tokens.kind != "end":
             raise tokens.fail()
         root = root or Nothing()
+        _check_height(root, 0)
         if self._options.filters:
             filters = [
                 conditions.parse_filter(self._schema, each) for each in self._options.filters
@@ -176,9 +190,8 @@ class QueryParser:
         kind = tokens.kind
         if kind == "field":
             node = self._take_field_condition()
-        elif tokens.accept("("):
-            node = self._take_expression(0)
-            tokens.take(")")
+        elif kind == "(":
+            node = self._take_parentheses()
         elif kind in ("-", "~"):
             tokens.take(kind)
             child = self._take_expression(self._right_powers[kind])
@@ -190,6 +203,18 @@ class QueryParser:
         else:
             node = self._take_text()
         if tokens.kind == "=>":
+            take_attributes(tokens, node)
+        return node
+
+    def _take_parentheses(self) -> Node | None:
+        """Parse ``(((a | b) | c) | d)`` in a loop. Query builders nest once for each operand."""
+        tokens, count = self._tokens, 0
+        while tokens.accept("("):
+            count += 1
+        node = self._take_operand()
+        for _ in range(count):
+            node = self._extend(node, 0)
+            tokens.take(")")
             take_attributes(tokens, node)
         return node
 

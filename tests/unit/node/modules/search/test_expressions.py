@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from functools import reduce
 from contextlib import suppress
 from datetime import UTC, datetime
 from math import inf
@@ -60,8 +61,8 @@ ERRORS = {
     "@s + 1": "Could not convert",
     "format('%s')": "Not enough arguments",
     "matched_terms()": "MATCHED_TERMS is not supported",
-    "(" * 100: "nested",
-    "1+" * 600: "tokens",
+    "1+(" * 100: "nested",
+    "1+" * 5000: "tokens",
     f"contains('{'a' * 2000}', '{'a' * 1000}')": "Too many occurrences",
 }
 
@@ -88,6 +89,13 @@ def test_values(text: str) -> None:
 def test_errors(text: str) -> None:
     with pytest.raises(ReplyError, match=ERRORS[text]):
         evaluate(text)
+
+
+@pytest.mark.parametrize("template", ["{} || {}", "({} || {})", "({} + ({}))"])
+def test_a_long_chain_is_not_too_deep(template: str) -> None:
+    text = reduce(template.format, [f"@n == {number}" for number in range(1000)])
+    assert evaluate_rows(text, [{b"n": 999.0}, {b"n": -1.0}]) == [1, 0]
+    assert admits(compile_expression(text.encode(), {}), {b"n": 999.0})
 
 
 def make_expression(rng: random.Random, depth: int) -> str:

@@ -211,7 +211,8 @@ def test_explain(server: LocalServer) -> None:
         ("*", "SORTBY none", "not loaded nor in schema"),
         ("*", "EXPLAINSCORE", "EXPLAINSCORE is not supported"),
         ("*", "DIALECT 5", ">=1 and <= 4"),
-        pytest.param("(" * 5000, "", "stack overflow", id="deep"),
+        pytest.param("(x | " * 5000, "", "stack overflow", id="deep"),
+        pytest.param("(" * 5000 + "x" + " y | z)" * 5000, "", "levels", id="high"),
         pytest.param("a|" * 20_000, "", "too long", id="long"),
     ],
 )
@@ -219,6 +220,23 @@ def test_errors(server: LocalServer, query: str, options: str, error: str) -> No
     reply = search(server, query, options)
     assert isinstance(reply, Error)
     assert error in repr(reply)
+
+
+@pytest.mark.parametrize("dialect", [1, 2])
+@pytest.mark.parametrize(
+    ("before", "after", "count"),
+    [
+        ("(", " | none)", 2000),
+        ("((", ") (red))", 2000),
+        ("(", " red | none)", 100),
+        ("(none | ", ")", 99),
+    ],
+)
+def test_long_chains(
+    server: LocalServer, before: str, after: str, count: int, dialect: int
+) -> None:
+    query = before * count + "red" + after * count
+    assert sorted(find(server, query, f"DIALECT {dialect}")) == sorted(find(server, "red"))
 
 
 def mutate(random: Random, text: str) -> bytes:
