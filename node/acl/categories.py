@@ -30,6 +30,8 @@ CATEGORIES: Final = (
     "transaction",
     "scripting",
 )
+# The categories of Redis 8's types that Sentrio lacks. Rules copied from Redis may name them.
+EMPTY_CATEGORIES: Final = ("array", "tdigest", "topk")
 
 
 def sort_categories(names: frozenset[str]) -> list[str]:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.acl.categories import CATEGORIES, sort_categories
+from sentrio.node.acl.categories import CATEGORIES, EMPTY_CATEGORIES, sort_categories
 from sentrio.node.protocol import pattern as glob
 
 if TYPE_CHECKING:
@@ -482,7 +482,7 @@ def _has_space(text: bytes) -> bool:
 
 def list_categories(commands: Mapping[bytes, Command]) -> list[str]:
     """Return all categories of a server that has these commands."""
-    names: set[str] = set(CATEGORIES)
+    names: set[str] = {*CATEGORIES, *EMPTY_CATEGORIES}
     for command in commands.values():
         names.update(command.spec.categories)
         if command.subcommands is not None:

@@ -461,8 +461,8 @@ MONITORING: Final[list[Directive]] = [
     KeyspaceEvents(
         "notify-keyspace-events",
         "",
-        "Keyspace events to publish: K and E choose the channels, the other letters the kinds of "
-        "events.",
+        "Keyspace events to publish: K and E choose the channels for keys, S, T, I and V those "
+        "for hash fields, and the other letters the kinds of events.",
     ),
 ]
 

@@ -169,8 +169,9 @@ LINKS: Final[list[Directive]] = [
     Enum(
         "repl-diskless-load",
         "disabled",
-        ("disabled", "on-empty-db", "swapdb"),
-        "When a replica loads a full resync directly, without a file.",
+        ("disabled", "on-empty-db", "swapdb", "flushdb"),
+        "When a replica loads a full resync directly, without a file. `flushdb` acts as "
+        "`disabled`, so that a failed transfer does not cost the replica its data.",
         deny_loading=True,
     ),
     Bool(

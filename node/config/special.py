@@ -183,14 +183,14 @@ class KeyspaceEvents(Directive):
 
     kind = "event classes"
 
-    ALL: Final = "g$lshzxetd"
-    ALONE: Final = "KEmn"
+    ALL: Final = "g$lshzxetda"
+    ALONE: Final = "nocKEmSTIV"
 
     def parse(self, words: Sequence[str], current: Value) -> Value:
         """Return the class letters in Redis's order, abbreviated to `A` where possible."""
         given = set(words[0])
         if given - set(self.ALL + self.ALONE + "A"):
-            raise ConfigError("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
+            raise ConfigError("Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.")
         every = "A" in given or given >= set(self.ALL)
         classes = "A" if every else "".join(letter for letter in self.ALL if letter in given)
         return classes + "".join(letter for letter in self.ALONE if letter in given)

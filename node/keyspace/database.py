@@ -27,10 +27,11 @@ from sentrio.node.keyspace.watches import Watch, WatchedKeys, report_to_watches
 from sentrio.node.structures.collection import Collection, Packable, Value
 
 if TYPE_CHECKING:
+    from sentrio.node.keyspace.data_type import DataType
     from sentrio.node.keyspace.keyspace import Keyspace
     from sentrio.node.native.key_table import KeyTable, Row
 
-# Classes of keyspace events, with Redis's bits. The comment after each class is its letter in
+# Classes of keyspace events. The comment after each class is its letter in
 # `notify-keyspace-events`.
 EVENT_KEYSPACE: Final = 1 << 0  # K
 EVENT_KEYEVENT: Final = 1 << 1  # E
@@ -46,6 +47,16 @@ EVENT_STREAM: Final = 1 << 10  # t
 EVENT_KEY_MISS: Final = 1 << 11  # m
 EVENT_MODULE: Final = 1 << 13  # d
 EVENT_NEW: Final = 1 << 14  # n
+EVENT_OVERWRITTEN: Final = 1 << 15  # o
+EVENT_TYPE_CHANGED: Final = 1 << 16  # c
+EVENT_SUBKEYSPACE: Final = 1 << 17  # S
+EVENT_SUBKEYEVENT: Final = 1 << 18  # T
+EVENT_SUBKEYSPACE_ITEM: Final = 1 << 19  # I
+EVENT_SUBKEYSPACE_EVENT: Final = 1 << 20  # V
+# The channels that name the changed subkeys, which are the fields of a hash.
+SUBKEY_CHANNELS: Final = (
+    EVENT_SUBKEYSPACE | EVENT_SUBKEYEVENT | EVENT_SUBKEYSPACE_ITEM | EVENT_SUBKEYSPACE_EVENT
+)
 
 KEYS_PER_BATCH: Final = 64
 """The number of keys that an iteration takes from the table at once."""
@@ -282,8 +293,8 @@ class Database:
     ) -> None:
         """Record that expired elements were deleted from ``value``, as :meth:`expire` does.
 
-        ``request`` is the command that is logged for the deletion. The key is deleted if no element
-        is left.
+        ``request`` is the command that is logged for the deletion: its name, the key and the
+        elements. The key is deleted if no element is left.
         """
         self.account(value)
         self.reindex(key, value)
@@ -291,7 +302,8 @@ class Database:
         self.keyspace.report_deletion(self, request)
         if self.has_observers:
             self._report_change(key)
-        self.notify(event_class, event, key)
+        if self.keyspace.notify_flags & event_class:
+            self.keyspace.emit(self, key, event_class, event, request[2:])
         self.delete_if_empty(key, value)
 
     def evict(self, key: bytes) -> None:
@@ -372,6 +384,29 @@ class Database:
         if old is not None or type(value) is not bytes:
             self._account_replacement(key, cast("Value | None", old), value)
 
+    def overwrite(self, key: bytes, value: Value, keep_ttl: bool = False) -> None:
+        """Like :meth:`put`, for a command that ignores the old value. Emits the events for that."""
+        if self.keyspace.notify_flags & (EVENT_OVERWRITTEN | EVENT_TYPE_CHANGED):
+            old_type = self.find_old_type(key)
+            self.put(key, value, keep_ttl)
+            self.notify_overwritten(key, old_type, value)
+        else:
+            self.put(key, value, keep_ttl)
+
+    def find_old_type(self, key: bytes) -> DataType | None:
+        """Return a key's type for :meth:`notify_overwritten`, or None if no event is due."""
+        if not self.keyspace.notify_flags & (EVENT_OVERWRITTEN | EVENT_TYPE_CHANGED):
+            return None
+        value = self.peek(key)
+        return None if value is None else self.keyspace.types.of(value)
+
+    def notify_overwritten(self, key: bytes, old_type: DataType | None, value: Value) -> None:
+        """Emit ``overwritten`` and ``type_changed`` for a key that now has ``value``, if due."""
+        if old_type is not None:
+            self.notify(EVENT_OVERWRITTEN, b"overwritten", key)
+            if self.keyspace.types.of(value) is not old_type:
+                self.notify(EVENT_TYPE_CHANGED, b"type_changed", key)
+
     def create(
         self, kind: type[Packable], words: list[bytes], max_count: int, max_size: int
     ) -> int:
@@ -400,7 +435,7 @@ class Database:
         """
         self.table.prefetch_keys(words)
         for at in range(1, len(words), 2):
-            self.put(words[at], words[at + 1])
+            self.overwrite(words[at], words[at + 1])
             self.changed(words[at], None, event_class, event)
 
     def _account_replacement(self, key: bytes, old: Value | None, value: Value) -> None:
@@ -494,12 +529,13 @@ class Database:
         return value
 
     def changed(
-        self, key: bytes, value: Collection | None, event_class: int, event: bytes, dirty: int = 1
+        self, key: bytes, value: Collection | None, event_class: int, event: bytes, dirty: int = 1, subkeys: list[bytes] | None = None
     ) -> None:
         """Record that a command changed ``key``. Every command calls this for each change.
 
         ``value`` is the collection if one was changed in place, so that its memory is accounted.
-        ``dirty`` is the number of changes that Redis would count.
+        ``dirty`` is the number of changes that Redis would count. ``subkeys`` are the changed
+        fields, which are needed only with SUBKEY_CHANNELS.
         """
         keyspace = self.keyspace
         keyspace.dirty += dirty
@@ -510,7 +546,7 @@ class Database:
         if self.has_observers:
             self._report_change(key)
         if keyspace.notify_flags & event_class:
-            keyspace.emit(self, key, event_class, event)
+            keyspace.emit(self, key, event_class, event, subkeys)
 
     def signal_ready(self, key: bytes) -> None:
         """Mark ``key`` as ready, so that the engine serves the clients blocked on it."""

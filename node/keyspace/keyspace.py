@@ -7,6 +7,8 @@ import random
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from sentrio.node.keyspace.observer import KeyspaceEvent
+from sentrio.node.keyspace.database import SUBKEY_CHANNELS
 from sentrio.node.keyspace.data_type import TypeRegistry
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import (
@@ -288,19 +290,25 @@ class Keyspace:
         for db in self.databases:
             db.update_observers()
 
-    def emit(self, db: Database, key: bytes, event_class: int, event: bytes) -> None:
+    def emit(self, db: Database, key: bytes, event_class: int, event: bytes, subkeys: list[bytes] | None = None) -> None:
         """Send a keyspace event to each :class:`KeyspaceObserver`.
 
         Callers check `notify_flags` first, for speed.
         """
         if key.startswith(STAGED_PREFIX):
             return
+        if subkeys is None or not self.notify_flags & SUBKEY_CHANNELS:
+            subkeys = []
+        self.deliver(KeyspaceEvent(db, key, event_class, event, subkeys))
+
+    def deliver(self, event: KeyspaceEvent) -> None:
+        """Pass an event to the observers of its class, or hold it back under an undo log."""
         if self.undo_log is not None:
-            self.undo_log.hold_event(db, key, event_class, event)
+            self.undo_log.hold_event(event)
             return
         for observer in self.observers:
-            if observer.event_classes & event_class:
-                observer.event_emitted(db, key, event)
+            if observer.event_classes & event.event_class:
+                observer.event_emitted(event)
 
     def report_deletion(self, db: Database, request: list[bytes]) -> None:
         """Tell each :class:`KeyspaceObserver` about an automatic deletion.

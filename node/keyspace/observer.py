@@ -11,6 +11,21 @@ if TYPE_CHECKING:
     from sentrio.node.keyspace.database import Database
 
 
+class KeyspaceEvent:
+    """An event of one class (EVENT_...). ``subkeys`` is empty unless an observer asks for them."""
+
+    __slots__ = ("db", "key", "event_class", "name", "subkeys")
+
+    def __init__(
+        self, db: Database, key: bytes, event_class: int, name: bytes, subkeys: list[bytes]
+    ) -> None:
+        self.db = db
+        self.key = key
+        self.event_class = event_class
+        self.name = name
+        self.subkeys = subkeys
+
+
 @mypyc_attr(allow_interpreted_subclasses=True)
 class KeyspaceObserver:
     """Receives changes once registered with `Keyspace.observe`. Override the methods you need.
@@ -44,7 +59,7 @@ class KeyspaceObserver:
         Under an undo log, this is called at once, and again if the change is rolled back.
         """
 
-    def event_emitted(self, db: Database, key: bytes, event: bytes) -> None:
+    def event_emitted(self, event: KeyspaceEvent) -> None:
         """Called for a keyspace event, such as ``hset`` or ``expired``."""
 
     def deleted_automatically(self, db: Database, request: list[bytes]) -> None:

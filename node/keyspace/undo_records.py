@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from sentrio.node.keyspace.observer import KeyspaceEvent
 from sentrio.node.keyspace.kept_keys import KeptKeys
 from sentrio.node.structures.journal import RECORD_BYTES
 
@@ -43,18 +44,6 @@ class ReplacementRecord:
         raise NotImplementedError
 
 
-class HeldEvent:
-    """The arguments of a postponed ``Keyspace.emit``."""
-
-    __slots__ = ("db", "key", "event_class", "event")
-
-    def __init__(self, db: Database, key: bytes, event_class: int, event: bytes) -> None:
-        self.db = db
-        self.key = key
-        self.event_class = event_class
-        self.event = event
-
-
 class UndoLog:
     """The changes of one transaction, until it commits or rolls back.
 
@@ -83,7 +72,7 @@ class UndoLog:
         self._keyspace = keyspace
         # Each flush or swap so far, with the keys that had changed before it.
         self._earlier: list[tuple[KeptKeys, ReplacementRecord]] = []
-        self._events: list[HeldEvent] = []
+        self._events: list[KeyspaceEvent] = []
         self._on_commit: list[Callable[[], None]] = []
         self._on_roll_back: list[Callable[[], None]] = []
 
@@ -94,11 +83,11 @@ class UndoLog:
         self._earlier.append((self.kept, replacement))
         self.kept = KeptKeys()
 
-    def hold_event(self, db: Database, key: bytes, event_class: int, event: bytes) -> None:
+    def hold_event(self, event: KeyspaceEvent) -> None:
         """Hold back a keyspace event until the commit."""
-        self._events.append(HeldEvent(db, key, event_class, event))
+        self._events.append(event)
 
-    def take_events(self) -> list[HeldEvent]:
+    def take_events(self) -> list[KeyspaceEvent]:
         """Remove and return the keyspace events held back, for a caller that emits them itself."""
         events, self._events = self._events, []
         return events
@@ -153,7 +142,7 @@ class UndoLog:
         events, functions = self._events, self._on_commit
         self._clear()
         for held in events:
-            keyspace.emit(held.db, held.key, held.event_class, held.event)
+            keyspace.deliver(held)
         for function in functions:
             function()
         keyspace.undo_log = other

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from sentrio.node.keyspace.observer import KeyspaceEvent
 from sentrio.node.keyspace.database import EVENT_KEY_MISS, EVENT_MODULE, Database
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.keyspace.observer import KeyspaceObserver
@@ -67,9 +68,9 @@ class ObserverAdapter(KeyspaceObserver):
         """Call :meth:`Observer.key_changed` with the database's number."""
         self._notify(self._observer.key_changed, db.index, key)
 
-    def event_emitted(self, db: Database, key: bytes, event: bytes) -> None:
+    def event_emitted(self, event: KeyspaceEvent) -> None:
         """Call :meth:`Observer.key_event` with the database's number."""
-        self._notify(self._observer.key_event, db.index, key, event)
+        self._notify(self._observer.key_event, event.db.index, event.key, event.name)
 
     def flushed(self, databases: list[Database]) -> None:
         """Call :meth:`Observer.database_replaced` for each flushed database."""

@@ -144,6 +144,7 @@ def restore(ctx: Session, argv: list[bytes]) -> Reply:
     except RdbError as error:
         ctx.engine.log.warning(f"RESTORE refused: {error}")
         raise ReplyError(BAD_DATA) from None
+    old_type = db.find_old_type(name)
     existed = options.replace and db.delete(name)
     if deadline:
         if not options.absolute:
@@ -165,6 +166,7 @@ def restore(ctx: Session, argv: list[bytes]) -> Reply:
     elif extra:
         ctx.propagate([*argv[:2], b"%d" % deadline, *argv[3:], *extra])
     db.changed(name, None, EVENT_GENERIC, b"restore")
+    db.notify_overwritten(name, old_type, value)
     ctx.engine.report_placement(ctx, argv, db, name, value)
     # Apply IDLETIME or FREQ last, because `changed` resets the key's clock under the LRM (least
     # recently modified) eviction policies.

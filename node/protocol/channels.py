@@ -5,14 +5,19 @@ from __future__ import annotations
 
 from typing import Final
 
-EVENT_CHANNELS: Final = (b"__keyspace@", b"__keyevent@")  # prefixes of channel names
-EVENT_PATTERNS: Final = b"__key"  # the prefix of patterns that subscribe to keyspace events
+# The prefixes of the channels' names, and of the patterns that subscribe to keyspace events.
+EVENT_CHANNELS: Final[tuple[bytes, ...]] = (
+    *(b"__keyspace@", b"__keyevent@", b"__subkeyspace@", b"__subkeyevent@"),
+    *(b"__subkeyspaceitem@", b"__subkeyspaceevent@"),
+)
+EVENT_PATTERNS: Final[tuple[bytes, ...]] = (b"__key", b"__subkey")
 
 
 def matches_events_and_more(pattern: bytes) -> bool:
     """Return whether a pattern probably matches both keyspace events and other channels."""
     words = (b"keyspace", b"keyevent", b"__")
-    return pattern == b"*" or (pattern.startswith(b"*") and any(w in pattern for w in words))
+    is_open = pattern.startswith((b"*", b"__*", b"__sub*"))
+    return pattern == b"*" or (is_open and any(word in pattern for word in words))
 
 
 def is_for_events(name: bytes, is_pattern: bool) -> bool:

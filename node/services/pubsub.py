@@ -11,6 +11,8 @@ import hashlib
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.keyspace.observer import KeyspaceEvent
+from sentrio.node.keyspace.database import EVENT_OVERWRITTEN, EVENT_TYPE_CHANGED, EVENT_SUBKEYSPACE, EVENT_SUBKEYEVENT, EVENT_SUBKEYSPACE_ITEM, EVENT_SUBKEYSPACE_EVENT, SUBKEY_CHANNELS
 from sentrio.node.engine.arguments import subcommand_error
 from sentrio.node.engine.command import Group, KeySpec
 from sentrio.node.engine.component import Component
@@ -80,6 +82,13 @@ CLASSES: Final = {
     "d": EVENT_MODULE,
     "m": EVENT_KEY_MISS,
     "n": EVENT_NEW,
+    "o": EVENT_OVERWRITTEN,
+    "c": EVENT_TYPE_CHANGED,
+    "a": 0,  # Sentrio has no arrays
+    "S": EVENT_SUBKEYSPACE,
+    "T": EVENT_SUBKEYEVENT,
+    "I": EVENT_SUBKEYSPACE_ITEM,
+    "V": EVENT_SUBKEYSPACE_EVENT,
     "K": EVENT_KEYSPACE,
     "E": EVENT_KEYEVENT,
 }
@@ -89,11 +98,11 @@ Subscribers = dict[Session, None]
 
 
 def parse_event_classes(letters: str) -> int:
-    """Parse ``notify-keyspace-events`` into flags. Return 0 if neither K nor E is present."""
+    """Parse ``notify-keyspace-events`` into flags. Return 0 if they select no channel."""
     flags = 0
     for letter in letters.replace("A", ALL_CLASSES):
         flags |= CLASSES[letter]
-    return flags if flags & (EVENT_KEYSPACE | EVENT_KEYEVENT) else 0
+    return flags if flags & (EVENT_KEYSPACE | EVENT_KEYEVENT | SUBKEY_CHANNELS) else 0
 
 
 class ChannelPattern:
@@ -114,16 +123,33 @@ class EventPublisher(KeyspaceObserver):
         super().__init__(event_classes=event_classes)
         self._pubsub = pubsub
 
-    def event_emitted(self, db: Database, key: bytes, event: bytes) -> None:
+    def event_emitted(self, event: KeyspaceEvent) -> None:
         pubsub = self._pubsub
         if not pubsub.channels and not pubsub.patterns:
             return
+        db, key = event.db, event.key
         if db.is_hidden(key):
             return  # the key's slot is still being imported, so the source shard reports changes
         if self.event_classes & EVENT_KEYSPACE:
-            pubsub.publish(b"__keyspace@%d__:%b" % (db.index, key), event)
+            pubsub.publish(b"__keyspace@%d__:%b" % (db.index, key), event.name)
         if self.event_classes & EVENT_KEYEVENT:
-            pubsub.publish(b"__keyevent@%d__:%b" % (db.index, event), key)
+            pubsub.publish(b"__keyevent@%d__:%b" % (db.index, event.name), key)
+        if event.subkeys:
+            self._publish_subkeys(db.index, key, event.name, event.subkeys)
+
+    def _publish_subkeys(self, db: int, key: bytes, name: bytes, subkeys: list[bytes]) -> None:
+        publish = self._pubsub.publish
+        listing = b",".join([b"%d:%b" % (len(subkey), subkey) for subkey in subkeys])
+        if self.event_classes & EVENT_SUBKEYSPACE:
+            publish(b"__subkeyspace@%d__:%b" % (db, key), b"%b|%b" % (name, listing))
+        if self.event_classes & EVENT_SUBKEYEVENT:
+            publish(b"__subkeyevent@%d__:%b" % (db, name), b"%d:%b|%b" % (len(key), key, listing))
+        # A newline in the key would make the channel's name ambiguous.
+        if self.event_classes & EVENT_SUBKEYSPACE_ITEM and b"\n" not in key:
+            for subkey in subkeys:
+                publish(b"__subkeyspaceitem@%d__:%b\n%b" % (db, key, subkey), name)
+        if self.event_classes & EVENT_SUBKEYSPACE_EVENT:
+            publish(b"__subkeyspaceevent@%d__:%b|%b" % (db, name, key), listing)
 
 
 class PubSub(Component):

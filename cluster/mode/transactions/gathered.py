@@ -12,6 +12,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from sentrio.node.keyspace.observer import KeyspaceEvent
+from sentrio.cluster.mode.transactions.events import decode_events, encode_event
+from sentrio.node.keyspace.database import EVENT_OVERWRITTEN, EVENT_TYPE_CHANGED
 from sentrio.cluster.machine.transactions.messages import (
     EXISTING,
     MOVING_COMMANDS,
@@ -19,7 +22,7 @@ from sentrio.cluster.machine.transactions.messages import (
     is_overwritten,
 )
 from sentrio.cluster.machine.transactions.participant import TransactionPart
-from sentrio.cluster.mode.transactions.in_place import EFFECT, EVENT, PUBLICATION, add_change
+from sentrio.cluster.mode.transactions.in_place import EFFECT, PUBLICATION, add_change, add_event
 from sentrio.cluster.mode.transactions.module_values import check_readable, check_storable
 from sentrio.cluster.mode.transactions.scratch import ScratchEngine
 from sentrio.cluster.mode.transactions.transfers import MAX_COPIED_ELEMENTS, Transfers
@@ -117,6 +120,7 @@ class GatheredCommands:
             if scratch.missing:
                 return [None, *scratch.missing]
             exports: dict[bytes, list[bytes]] = {}
+            results: dict[bytes, bytes] = {}  # the new values that stay in this shard
             room = self._transfers.chunk_bytes
             for index, key in scratch.changed if command.flags & WRITE else ():
                 db = scratch.keyspace.databases[index]
@@ -135,12 +139,13 @@ class GatheredCommands:
                 if is_large or key in self.given:
                     exports[key] = [key, b"%d" % index, fetched]
                 else:
+                    results[key] = fetched
                     add_change(part, EFFECT, index, 2, _make_effect(session, key, fetched))
-            for index, key, event in scratch.events:
-                if key in exports:
-                    exports[key].append(event)
-                elif key not in self.given and command.flags & WRITE:
-                    add_change(part, EVENT, index, 2, [key, event])
+            for event in scratch.events:
+                if event.key in exports:
+                    exports[event.key] += encode_event(event)
+                elif event.key not in self.given and command.flags & WRITE:
+                    self._add_event(part, event, results.get(event.key, b""))
             for message in scratch.messages:
                 add_change(part, PUBLICATION, 0, 2, message)
             return [encode(reply, session.protocol), *exports.values()]
@@ -174,8 +179,23 @@ class GatheredCommands:
             add_change(part, EFFECT, db, 2, [b"RENAME", name, key])
         else:
             add_change(part, EFFECT, db, 2, _make_effect(session, key, fetched))
-        for event in events:
-            add_change(part, EVENT, db, 2, [key, event])
+        for event in decode_events(self._engine.keyspace.databases[db], key, events):
+            self._add_event(part, event, fetched)
+
+    def _add_event(self, part: TransactionPart, event: KeyspaceEvent, fetched: bytes) -> None:
+        """Add an event of a key that will get the value ``fetched``, and `type_changed` if due."""
+        add_event(part, event)
+        keyspace = self._engine.keyspace
+        is_wanted = keyspace.notify_flags & EVENT_TYPE_CHANGED
+        if not (is_wanted and fetched and event.event_class == EVENT_OVERWRITTEN):
+            return
+        db = keyspace.databases[event.db.index]
+        if fetched.startswith(RECEIVED):
+            value = db.stored(_split_received(fetched)[1])
+        else:
+            value = load(keyspace.types.codecs, fetched.partition(b":")[2], keyspace.limits)
+        if value is not None and db.find_old_type(event.key) not in (None, keyspace.types.of(value)):
+            add_event(part, KeyspaceEvent(db, event.key, EVENT_TYPE_CHANGED, b"type_changed", []))
 
     def _run(
         self,

@@ -16,6 +16,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from sentrio.node.keyspace.observer import KeyspaceEvent
+from sentrio.cluster.mode.transactions.events import encode_event
 from sentrio.cluster.machine.transactions.participant import TransactionPart
 from sentrio.cluster.mode.transactions.scratch import make_session
 from sentrio.node.engine.command import Command
@@ -45,6 +47,11 @@ def add_change(
     for word in words:
         part.size += len(word) + WORD_BYTES
     part.changes.append([kind, b"%d" % db, b"3" if protocol == 3 else b"2", *words])
+
+
+def add_event(part: TransactionPart, event: KeyspaceEvent) -> None:
+    """Append a keyspace event to this shard's part of a transaction."""
+    add_change(part, EVENT, event.db.index, 2, [event.key, *encode_event(event)])
 
 
 class _Applied:
@@ -118,7 +125,7 @@ class InPlaceWrites:
             if db != MESSAGE:
                 add_change(part, EFFECT, db & ~(REPLICAS_ONLY | FILE_ONLY), 2, effect)
         for held in applied.undo.take_events():
-            add_change(part, EVENT, held.db.index, 2, [held.key, held.event])
+            add_event(part, held)
         if engine.tentative.messages:
             for _, message in engine.tentative.messages:
                 add_change(part, PUBLICATION, 0, 2, message)

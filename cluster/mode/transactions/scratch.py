@@ -6,6 +6,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from sentrio.node.keyspace.observer import KeyspaceEvent
+from sentrio.node.keyspace.database import EVENT_OVERWRITTEN, EVENT_TYPE_CHANGED
 from sentrio.cluster.machine.transactions.messages import StepRefused
 from sentrio.node.engine.command import MODULE, Command, Group
 from sentrio.node.engine.engine import Engine
@@ -47,11 +49,10 @@ class ScratchEngine(KeyspaceObserver):
     """A private engine that runs commands on copies of keys, without the limits of cluster mode.
 
     It has as many databases as the ``real`` engine, and the commands of ``groups``. After
-    :meth:`run`, two attributes describe what the command did. Each of their entries begins with a
-    database's number:
+    :meth:`run`, two attributes describe what the command did:
 
-    - ``events``: the command's keyspace events, as key and event, if the real engine emits any.
-    - ``changed``: the keys that the command changed.
+    - ``events``: the command's keyspace events, if the real engine emits any.
+    - ``changed``: the keys that the command changed, as a database's number and a key.
 
     The PUBLISH requests of a module's command are collected in ``messages``. If such a command
     declares no keys, it may use only the keys in ``available``. Any other keys that it tried to use
@@ -63,7 +64,7 @@ class ScratchEngine(KeyspaceObserver):
         self.available: set[bytes] | None = None
         self.missing: list[bytes] = []
         self.messages: list[list[bytes]] = []
-        self.events: list[tuple[int, bytes, bytes]] = []
+        self.events: list[KeyspaceEvent] = []
         self.changed: dict[tuple[int, bytes], None] = {}
         self.keyspace = keyspace = real.keyspace.sibling(is_indexed=False)
         keyspace.trash = real.keyspace.trash
@@ -107,7 +108,11 @@ class ScratchEngine(KeyspaceObserver):
         keyspace, real = self.keyspace, self._original.keyspace
         keyspace.now = real.now
         keyspace.lfu, keyspace.lru = real.lfu, not real.lfu
-        keyspace.notify_flags = real.notify_flags
+        # A key that is only overwritten has a placeholder here, without its type. So its own shard
+        # derives `type_changed` from `overwritten`.
+        keyspace.notify_flags = real.notify_flags & ~EVENT_TYPE_CHANGED
+        if real.notify_flags & EVENT_TYPE_CHANGED:
+            keyspace.notify_flags |= EVENT_OVERWRITTEN
 
     def has(self, command: Command) -> bool:
         """Return whether ``command`` is one of the built-in data commands that this engine runs."""
@@ -200,5 +205,5 @@ class ScratchEngine(KeyspaceObserver):
     def key_changed(self, db: Database, key: bytes) -> None:
         self.changed[db.index, key] = None
 
-    def event_emitted(self, db: Database, key: bytes, event: bytes) -> None:
-        self.events.append((db.index, key, event))
+    def event_emitted(self, event: KeyspaceEvent) -> None:
+        self.events.append(event)

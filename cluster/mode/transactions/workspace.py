@@ -15,6 +15,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from sentrio.cluster.mode.transactions.events import decode_events
+from sentrio.node.keyspace.database import EVENT_TYPE_CHANGED
 from sentrio.cluster.machine.transactions.messages import (
     ADMIT,
     ADOPT,
@@ -445,6 +447,8 @@ class Workspace:
         value = self.gathered.given.get(key, b"")
         needs_memory = len(value) > 0 and not value.startswith(RECEIVED)
         self._admit(part, [b"RESTORE", key, b"0", b""] if needs_memory else [b"DEL", key])
+        if db.keyspace.notify_flags & EVENT_TYPE_CHANGED:
+            self.in_place.catch_up(part)  # the event depends on the key's current type
         self.gathered.adopt(part, self._session, key, db.index, words[2:])
         return OK
 
@@ -490,7 +494,8 @@ class Workspace:
             self.in_place.store_metadata(change)
             return
         if kind == EVENT:
-            keyspace.emit(db, argv[0], keyspace.notify_flags, argv[1])
+            for event in decode_events(db, argv[0], argv[1:]):
+                keyspace.deliver(event)
             return
         command = engine.table.find_logged(argv)
         assert type(command) is Command, argv[0]

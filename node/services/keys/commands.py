@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from sentrio.node.structures.collection import Value
 from sentrio.node.engine.arguments import (
     INT_MAX,
     INT_MIN,
@@ -162,7 +163,7 @@ def unlink(ctx: Session, argv: list[bytes]) -> Reply:
 # Renaming, moving, copying.
 
 
-def _move_value(source: Database, name: bytes, target: Database, new: bytes) -> object:
+def _move_value(source: Database, name: bytes, target: Database, new: bytes) -> Value:
     """Move a value with its expiry time and its LRU or LFU clock to ``new``, and return it."""
     clock = source.clock(name)
     deadline = source.deadline(name)
@@ -182,10 +183,12 @@ def _rename(ctx: Session, argv: list[bytes]) -> None:
     db = ctx.db
     if isinstance(db.stored(name), ModuleValue):
         ctx.engine.links.prepare_rename(ctx, argv)
+    old_type = db.find_old_type(new)
     db.delete(new)
     value = _move_value(db, name, db, new)
     db.changed(name, None, EVENT_GENERIC, b"rename_from")
     db.changed(new, None, EVENT_GENERIC, b"rename_to", 0)
+    db.notify_overwritten(new, old_type, value)
     ctx.engine.report_placement(ctx, argv, db, new, value)
 
 
@@ -282,6 +285,7 @@ def copy(ctx: Session, argv: list[bytes]) -> Reply:
     value = db.find(name)
     if value is None:
         return 0
+    old_type = target.find_old_type(new)
     if target.find_for_write(new) is not None:
         if not replace:
             return 0
@@ -291,6 +295,7 @@ def copy(ctx: Session, argv: list[bytes]) -> Reply:
     if deadline is not None:
         target.set_deadline(new, deadline)
     target.changed(new, None, EVENT_GENERIC, b"copy_to")
+    target.notify_overwritten(new, old_type, value)
     ctx.engine.report_placement(ctx, argv, target, new, value)
     return 1
 

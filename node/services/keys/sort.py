@@ -311,7 +311,7 @@ def _sort(ctx: Session, argv: list[bytes], *, stores: bool) -> Reply:
     if found:
         result = List(ctx.engine.keyspace.limits)
         result.extend_right(found)
-        db.put(target, result)
+        db.overwrite(target, result)
         db.changed(target, None, EVENT_LIST, b"sortstore", len(found))
     elif db.delete(target):
         db.changed(target, None, EVENT_GENERIC, b"del")

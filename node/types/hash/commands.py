@@ -28,7 +28,7 @@ from sentrio.node.engine.offloading import (
 )
 from sentrio.node.engine.options import parse_random_pairs, scan_cursor, scan_options, scan_reply
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import EVENT_HASH, EXPIRED_KEYS_VISIBLE, Database
+from sentrio.node.keyspace.database import EVENT_HASH, EXPIRED_KEYS_VISIBLE, SUBKEY_CHANNELS, Database
 from sentrio.node.protocol.long_double import INFINITE, add_long_double, parse_long_double
 from sentrio.node.protocol.number import (
     fits_integer,
@@ -108,13 +108,14 @@ def hset(ctx: Session, argv: list[bytes]) -> Reply:
     db = ctx.db
     name = argv[1]
     value = db.find_for_write(name)
+    fields = argv[2::2] if db.keyspace.notify_flags & SUBKEY_CHANNELS else None
     if type(value) is Hash:
         if count == 4:
             created = 1 if value.set(argv[2], argv[3]) else 0
-            db.changed(name, value, EVENT_HASH, b"hset")
+            db.changed(name, value, EVENT_HASH, b"hset", 1, fields)
         else:
             created = _set_fields(value, argv)
-            db.changed(name, value, EVENT_HASH, b"hset", (count - 2) // 2)
+            db.changed(name, value, EVENT_HASH, b"hset", (count - 2) // 2, fields)
         if value.deadlines is not None:
             db.reindex(name, value)
         return created
@@ -132,7 +133,7 @@ def hset(ctx: Session, argv: list[bytes]) -> Reply:
         value = Hash(limits)
         created = _set_fields(value, argv)
         db.put(name, value)
-    db.changed(name, None, EVENT_HASH, b"hset", (count - 2) // 2)
+    db.changed(name, None, EVENT_HASH, b"hset", (count - 2) // 2, fields)
     return created
 
 
@@ -176,7 +177,7 @@ def _set_field(
         db.put(name, new_hash)
     else:
         value.set(field, text, keep_deadline=True)
-    db.changed(name, value, EVENT_HASH, event)
+    db.changed(name, value, EVENT_HASH, event, 1, [field])
 
 
 def _find_for_field_write(db: Database, name: bytes, field: bytes) -> Hash | None:
@@ -234,7 +235,7 @@ def hincrby(ctx: Session, argv: list[bytes]) -> Reply:
         if not fits_integer(number):
             raise ReplyError(b"ERR increment or decrement would overflow")
     value.set(field, b"%d" % number, keep_deadline=True)
-    db.changed(argv[1], value, EVENT_HASH, b"hincrby")
+    db.changed(argv[1], value, EVENT_HASH, b"hincrby", 1, [field])
     return number
 
 
@@ -295,16 +296,13 @@ def hdel(ctx: Session, argv: list[bytes]) -> Reply:
     value = find_typed_for_write(db, name, Hash)
     if value is None:
         return 0
-    deleted = 0
-    for at in range(2, len(argv)):
-        if value.delete(argv[at]):
-            deleted += 1
+    deleted = [argv[at] for at in range(2, len(argv)) if value.delete(argv[at])]
     if deleted:
-        db.changed(name, value, EVENT_HASH, b"hdel", deleted)
+        db.changed(name, value, EVENT_HASH, b"hdel", len(deleted), deleted)
         if value.deadlines is not None:
             db.reindex(name, value)
         db.delete_if_empty(name, value)
-    return deleted
+    return len(deleted)
 
 
 # Reading.

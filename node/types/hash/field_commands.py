@@ -198,18 +198,18 @@ def _parse_deadline(ctx: Session, text: bytes, unit: int) -> int:
     return deadline
 
 
-def _record_change(db: Database, name: bytes, value: Hash, event: bytes, count: int) -> None:
-    """Record that ``count`` fields of the hash were changed."""
-    db.changed(name, value, EVENT_HASH, event, count)
+def _record_change(db: Database, name: bytes, value: Hash, event: bytes, fields: list[bytes], count: int) -> None:
+    """Record that ``fields`` of the hash were changed, which counts as ``count`` changes."""
+    db.changed(name, value, EVENT_HASH, event, count, fields)
     db.reindex(name, value)
 
 
 def _delete(ctx: Session, name: bytes, value: Hash, fields: list[bytes], count: int) -> None:
     """Delete fields because their new deadline is in the past. Record ``count`` changes."""
     for field in fields:
-        value.delete(field)
-        ctx.propagate([b"HDEL", name, field])
-    _record_change(ctx.db, name, value, b"hdel", count)
+        if value.delete(field):
+            ctx.propagate([b"HDEL", name, field])
+    _record_change(ctx.db, name, value, b"hdel", fields, count)
     ctx.db.delete_if_empty(name, value)
 
 
@@ -267,7 +267,7 @@ def _expire(ctx: Session, argv: list[bytes], unit: int) -> Reply:
     if affected and is_past:
         _delete(ctx, name, value, affected, len(affected))
     elif affected:
-        _record_change(db, name, value, b"hexpire", len(affected))
+        _record_change(db, name, value, b"hexpire", affected, len(affected))
         _propagate_deadline(ctx, name, deadline, [condition.upper()] if condition else [], affected)
     return replies
 
@@ -361,9 +361,9 @@ def hpersist(ctx: Session, argv: list[bytes]) -> Reply:
             replies.append(MISSING)
         else:
             replies.append(CHANGED if value.remove_deadline(field) else NO_TTL)
-    count = replies.count(CHANGED)
-    if count:
-        _record_change(db, argv[1], value, b"hpersist", count)
+    changed = [field for at, field in enumerate(fields) if replies[at] == CHANGED]
+    if changed:
+        _record_change(db, argv[1], value, b"hpersist", changed, len(changed))
         if len(current) < len(fields):
             # Propagate without the expired fields. A replica or an AOF replay would otherwise
             # remove their TTLs, and so revive them.
@@ -482,9 +482,9 @@ def hgetex(ctx: Session, argv: list[bytes]) -> Reply:
         replies = list(map(value.fields.get, fields))
         present = [field for field in dict.fromkeys(fields) if field in value.fields]
     if options.has_ttl_keyword:
-        count = sum([value.remove_deadline(field) for field in present])
-        if count:
-            _record_change(db, name, value, b"hpersist", count)
+        changed = [field for field in present if value.remove_deadline(field)]
+        if changed:
+            _record_change(db, name, value, b"hpersist", changed, len(changed))
             ctx.propagate([b"HPERSIST", name, b"FIELDS", b"%d" % len(present), *present])
     elif not present or deadline is None:
         return replies
@@ -498,7 +498,8 @@ def hgetex(ctx: Session, argv: list[bytes]) -> Reply:
     else:
         for field in present:
             value.set_deadline(field, deadline)
-        _record_change(db, name, value, b"hexpire", len(present))
+        changed = [field for at, field in enumerate(fields) if replies[at] is not None]
+        _record_change(db, name, value, b"hexpire", changed, len(present))
         _propagate_deadline(ctx, name, deadline, [], present)
     return replies
 
@@ -547,7 +548,7 @@ def hsetex(ctx: Session, argv: list[bytes]) -> Reply:
         value.set(words[at], words[at + 1], keep_deadline=keep)
     if is_new:
         db.put(name, value)
-    db.changed(name, value, EVENT_HASH, b"hset", len(fields))
+    db.changed(name, value, EVENT_HASH, b"hset", len(fields), fields)
     count = b"%d" % len(fields)
     if deadline is None:
         db.reindex(name, value)
@@ -556,11 +557,11 @@ def hsetex(ctx: Session, argv: list[bytes]) -> Reply:
         ctx.propagate([b"HSETEX", name, *ttl_option, b"FIELDS", count, *words])
         return 1
     if deadline <= ctx.now and db.keyspace.expiring:
-        _delete(ctx, name, value, list(dict.fromkeys(fields)), 0)
+        _delete(ctx, name, value, fields, 0)
         return 1
     for field in fields:
         value.set_deadline(field, deadline)
-    _record_change(db, name, value, b"hexpire", 0)
+    _record_change(db, name, value, b"hexpire", fields, 0)
     if ctx.engine.command_log.readers:
         ctx.propagate([b"HSETEX", name, b"PXAT", b"%d" % deadline, b"FIELDS", count, *words])
     return 1
@@ -588,9 +589,9 @@ def hgetdel(ctx: Session, argv: list[bytes]) -> Reply:
     for field in fields:
         replies.append(value.fields.get(field))
         value.delete(field)
-    count = len(replies) - replies.count(None)
-    if count:
-        _record_change(db, name, value, b"hdel", count)
+    deleted = [field for at, field in enumerate(fields) if replies[at] is not None]
+    if deleted:
+        _record_change(db, name, value, b"hdel", deleted, len(deleted))
         db.delete_if_empty(name, value)
         ctx.propagate([b"HDEL", name, *fields])
     return replies

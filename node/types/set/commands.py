@@ -401,7 +401,7 @@ def _store(ctx: Session, name: bytes, members: Members | None, form: int, event:
     result = Set.from_elements(db.keyspace.limits, members, form)
     if event == b"sinterstore":
         result.try_convert_to_intset()
-    db.put(name, result)
+    db.overwrite(name, result)
     db.changed(name, None, EVENT_SET, event)
     return len(members)
 

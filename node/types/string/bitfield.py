@@ -84,7 +84,7 @@ def bitop(ctx: Session, argv: list[bytes]) -> Reply:
     length = max(map(len, sources))
     name = argv[2]
     if length:
-        db.put(name, combine_bits(operation, sources, length))
+        db.overwrite(name, combine_bits(operation, sources, length))
         db.changed(name, None, EVENT_STRING, b"set")
     elif db.delete(name):
         db.changed(name, None, EVENT_GENERIC, b"del")

@@ -130,7 +130,7 @@ def set_command(ctx: Session, argv: list[bytes]) -> Reply:
     if len(argv) == 3:
         name = argv[1]
         db = ctx.db
-        db.put(name, argv[2])
+        db.overwrite(name, argv[2])
         db.changed(name, None, EVENT_STRING, b"set")
         return OK
     flags, time, operand = _parse_options(argv, 3, _SET_OPTIONS)
@@ -198,7 +198,7 @@ def _set(
         return refused
     if operand is not None and not satisfies(find_string_for_write(db, name), flags, operand):
         return refused
-    db.put(name, value, flags & KEEPTTL != 0 or deadline is not None)
+    db.overwrite(name, value, flags & KEEPTTL != 0 or deadline is not None)
     db.changed(name, None, EVENT_STRING, b"set")
     if deadline is not None:
         db.set_deadline(name, deadline)
@@ -286,7 +286,7 @@ def getset(ctx: Session, argv: list[bytes]) -> Reply:
     name = argv[1]
     db = ctx.db
     old = find_string(db, name)
-    db.put(name, argv[2])
+    db.overwrite(name, argv[2])
     db.changed(name, None, EVENT_STRING, b"set")
     ctx.propagate([b"SET", name, argv[2]])
     return old
@@ -472,7 +472,7 @@ def msetex(ctx: Session, argv: list[bytes]) -> Reply:
     option = [b"KEEPTTL"] if deadline is None else [b"PXAT", b"%d" % deadline]
     for at in range(2, end, 2):
         name = argv[at]
-        db.put(name, argv[at + 1], True)
+        db.overwrite(name, argv[at + 1], True)
         db.changed(name, None, EVENT_STRING, b"set")
         if deadline is not None:
             db.set_deadline(name, deadline)

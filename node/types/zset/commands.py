@@ -807,7 +807,7 @@ def store_scores(ctx: Session, name: bytes, scores: dict[bytes, float], event: b
 def _store(ctx: Session, name: bytes, value: SortedSet, event: bytes) -> int:
     db = ctx.db
     if len(value):
-        db.put(name, value)
+        db.overwrite(name, value)
         db.changed(name, None, EVENT_ZSET, event)
     elif db.delete(name):
         db.changed(name, None, EVENT_GENERIC, b"del")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from sentrio.node.keyspace.observer import KeyspaceEvent
 from sentrio.node.composition import DATA_TYPES
 from sentrio.node.keyspace.data_type import TypeRegistry
 from sentrio.node.keyspace.database import Database
@@ -42,8 +43,8 @@ class _EventObserver(KeyspaceObserver):
         super().__init__(event_classes=event_classes)
         self._report = report
 
-    def event_emitted(self, db: Database, key: bytes, event: bytes) -> None:
-        self._report(event, key)
+    def event_emitted(self, event: KeyspaceEvent) -> None:
+        self._report(event.name, event.key)
 
 
 def observe_events(

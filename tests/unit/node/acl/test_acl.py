@@ -614,7 +614,8 @@ def test_without_an_acl_file(admin: LocalClient) -> None:
 def test_informational_subcommands(admin: LocalClient) -> None:
     categories = admin("ACL", "CAT")
     assert isinstance(categories, list)
-    assert (len(categories), categories[0]) == (27, b"keyspace")
+    assert (len(categories), categories[0]) == (30, b"keyspace")
+    assert admin("ACL", "CAT", "array") == []
     assert admin("ACL", "CAT", "TRANSACTION") == [
         b"multi",
         b"discard",

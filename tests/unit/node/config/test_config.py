@@ -151,8 +151,8 @@ def test_output_buffer_limits_are_set_by_class(config: Config) -> None:
 def test_event_classes_are_ordered(config: Config) -> None:
     config.set([("notify-keyspace-events", "lgKEm")])
     assert config.text("notify-keyspace-events") == "glKEm"
-    config.set([("notify-keyspace-events", "g$lshzxetdnE")])
-    assert config.text("notify-keyspace-events") == "AEn"
+    config.set([("notify-keyspace-events", "g$lshzxetdanE")])
+    assert config.text("notify-keyspace-events") == "AnE"
 
 
 def test_dir_takes_effect_while_the_file_is_read(config: Config, tmp_path: Path) -> None:

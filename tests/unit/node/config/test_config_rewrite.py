@@ -122,7 +122,7 @@ def test_rewriting_twice_changes_nothing(config: Config) -> None:
             ),
             "maxmemory": st.integers(0, 2**64 - 1).map(str),
             "maxmemory-clients": st.integers(0, 100).map("{}%".format),
-            "notify-keyspace-events": st.text("Ag$lshzxeKEtmdn"),
+            "notify-keyspace-events": st.text("Ag$lshzxeKEtmdnocaSTIV"),
             "hz": st.integers(0, 1000).map(str),
             "bind": st.lists(st.sampled_from(["127.0.0.1", "-::1", "*"]), max_size=3).map(" ".join),
             "save": st.lists(st.integers(1, 99), max_size=6)

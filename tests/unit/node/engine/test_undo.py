@@ -10,6 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from sentrio.node.keyspace.observer import KeyspaceEvent
 from sentrio.modules import Context, Key, Module
 from sentrio.node.engine.command import MAY_REPLICATE, NO_MULTI, NOSCRIPT, WRITE, Command
 from sentrio.node.engine.undo import keep_written_keys
@@ -54,8 +55,8 @@ class Recorder(KeyspaceObserver):
         self.events: list[tuple[int, bytes, bytes]] = []
         self.changed: set[tuple[int, bytes]] = set()
 
-    def event_emitted(self, db: Database, key: bytes, event: bytes) -> None:
-        self.events.append((db.index, key, event))
+    def event_emitted(self, event: KeyspaceEvent) -> None:
+        self.events.append((event.db.index, event.key, event.name))
 
     def key_changed(self, db: Database, key: bytes) -> None:
         self.changed.add((db.index, key))
