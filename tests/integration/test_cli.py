@@ -6,9 +6,11 @@ import os
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
+from sentrio.cluster.operator.cli.entry import FILE_PARAMETERS
 from sentrio.testing import SENTRIO, Cluster, scale_timeout
 from tests.support.machines.terminals import on_terminal
 from tests.support.operator.consoles import running_up
@@ -42,6 +44,14 @@ def test_arguments_run_as_one_command_in_the_urls_database(cluster: Cluster) -> 
     url = make_url(cluster).replace("/0?", "/3?")
     assert run("-u", url, "RPUSH", "a", "x y", "--raw") == (0, b"2\n", b"")
     assert run("-u", make_url(cluster), "-n", "3", "LRANGE", "a", "0", "-1")[1] == b"x y\n--raw\n"
+
+
+def test_the_connection_options_of_redis_cli_work(cluster: Cluster) -> None:
+    options = f"-c -e -h 127.0.0.1 -p {cluster[0].port} --pass secret --no-auth-warning"
+    files = dict(parse_qsl(urlsplit(make_url(cluster)).query))
+    tls = [f"--{FILE_PARAMETERS[name]}={files[name]}" for name in FILE_PARAMETERS if name in files]
+    assert run(*options.split(), "--tls", *tls, "SET", "{a}c", "1") == (0, b"OK\n", b"")
+    assert run("-h", "elsewhere", "-u", make_url(cluster), "PING")[0] == 2
 
 
 def test_piped_lines_keep_their_login_across_redirects(cluster: Cluster) -> None:

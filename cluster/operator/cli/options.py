@@ -123,6 +123,7 @@ def auth_options(function: F) -> F:
         click.option(
             "-a",
             "--password",
+            "--pass",
             default="",
             envvar=["SENTRIO_AUTH", "REDISCLI_AUTH"],
             help="The nodes' password. It is safer to set SENTRIO_AUTH or REDISCLI_AUTH.",

@@ -58,16 +58,27 @@ from sentrio.node.client.url import ServerUrl
     type=ADDRESS,
     help="The server: host:port, a port alone on this machine, or a redis:// or rediss:// URL.",
 )
+@click.option("-h", "--host", metavar="HOST", help="The server's host, if -p names only a port.")
 @click.option("-n", "--database", type=click.IntRange(min=0), help="The database to select.")
 @click.option(
     "--raw/--no-raw",
     default=None,
     help="Print values unchanged, one on each line. That is the default without a terminal.",
 )
+@click.option(
+    "-c",
+    "-e",
+    "-2",
+    "--no-auth-warning",
+    is_flag=True,
+    expose_value=False,
+    help="Options of redis-cli whose behaviour is always on.",
+)
 @connection_options
 def cli(
     words: Sequence[str],
     server: Address | None,
+    host: str | None,
     database: int | None,
     raw: bool | None,
     **options: Any,
@@ -77,7 +88,12 @@ def cli(
     Without COMMAND, it opens a prompt with completion and help, or runs each line of its input. The
     server defaults to SENTRIO_URL, or else to the router of `sentrio up`, or else to port 6379.
     Redirects are followed. Only the prompt asks before a destructive command, such as FLUSHALL.
+    For modes such as --scan, --pipe and --bigkeys, use redis-cli.
     """
+    if host:
+        if server is not None and server.host:
+            raise click.UsageError("-h and -u both name a host. Leave out one of them.")
+        server = Address(host, ROUTER_PORT if server is None else server.port)
     entries = choose_entries(server, options, Address(LOOPBACK, ROUTER_PORT), prefers_router=True)
     network = take_network(options)
     if options["askpass"]:
