@@ -6,6 +6,7 @@ nothing but the standard library and the installed package.
 
 from __future__ import annotations
 
+import argparse
 import re
 import signal
 import socket
@@ -115,6 +116,7 @@ CHECKS: Final[tuple[Callable[[], str], ...]] = (
 )
 
 if __name__ == "__main__":
+    argparse.ArgumentParser(description=__doc__).parse_args()
     signal.signal(signal.SIGALRM, give_up)
     signal.alarm(LIMIT)
     for check in CHECKS:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import sys
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from docgen.pages import (
     python_api,
 )
 
+argparse.ArgumentParser(description=__doc__).parse_args()
 pages = (command_line, commands, compatibility, configuration, metrics, python_api)
 files = {page.NAME: page.write() for page in pages}
 for name, text in (files | performance.write_files(Run.load(PUBLISHED_RUN))).items():

@@ -295,6 +295,28 @@ def test_scripts() -> None:
         subprocess.run([shell, "-n", ROOT / path], check=True)
 
 
+@pytest.mark.parametrize(
+    ("line", "code"),
+    [
+        ("deploy/chaos/kill-masters --rate 5 --help", 0),
+        ("deploy/chaos/check-cluster -h", 0),
+        ("deploy/container/sentrio-container --help", 0),
+        ("deploy/container/sentrio-container sentinel --help", 0),
+        ("deploy/container/sentrio-container drain --help", 0),
+        ("deploy/container/sentrio-container drain --dry-run", 2),
+        ("deploy/release/build sdist --help", 0),
+        ("deploy/release/build sdist --dry-run", 2),
+    ],
+)
+def test_help_and_unknown_options_start_nothing(line: str, code: int, tmp_path: Path) -> None:
+    # A script that did start its work would find none of the programs that it needs.
+    for name in ("bash", "sed"):
+        (tmp_path / name).symlink_to(str(shutil.which(name)))
+    variables = {"PATH": str(tmp_path), "DATA": str(tmp_path)}
+    done = subprocess.run(line.split(), cwd=ROOT, env=variables, capture_output=True, check=False)
+    assert (done.returncode, bool(done.stdout), bool(done.stderr)) == (code, not code, bool(code))
+
+
 def test_a_release_is_published_only_if_all_checks_pass() -> None:
     workflow = yaml.safe_load((ROOT / ".github" / "workflows" / "release.yml").read_text())
     publish = workflow["jobs"].pop("publish")
