@@ -529,7 +529,13 @@ class Database:
         return value
 
     def changed(
-        self, key: bytes, value: Collection | None, event_class: int, event: bytes, dirty: int = 1, subkeys: list[bytes] | None = None
+        self,
+        key: bytes,
+        value: Collection | None,
+        event_class: int,
+        event: bytes,
+        dirty: int = 1,
+        subkeys: list[bytes] | None = None,
     ) -> None:
         """Record that a command changed ``key``. Every command calls this for each change.
 

@@ -7,10 +7,8 @@ import random
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from sentrio.node.keyspace.observer import KeyspaceEvent
-from sentrio.node.keyspace.database import SUBKEY_CHANNELS
 from sentrio.node.keyspace.data_type import TypeRegistry
-from sentrio.node.keyspace.database import Database
+from sentrio.node.keyspace.database import SUBKEY_CHANNELS, Database
 from sentrio.node.keyspace.key_table import (
     CLOCK_MASK,
     DEADLINE_MEMORY,
@@ -20,7 +18,7 @@ from sentrio.node.keyspace.key_table import (
     sum_memory,
 )
 from sentrio.node.keyspace.logged_state import LoggedState
-from sentrio.node.keyspace.observer import KeyspaceObserver
+from sentrio.node.keyspace.observer import KeyspaceEvent, KeyspaceObserver
 from sentrio.node.keyspace.replacement import DatabaseContents, Swap, clear, exchange
 from sentrio.node.keyspace.trash import Trash
 from sentrio.node.keyspace.undo_records import UndoLog
@@ -290,7 +288,14 @@ class Keyspace:
         for db in self.databases:
             db.update_observers()
 
-    def emit(self, db: Database, key: bytes, event_class: int, event: bytes, subkeys: list[bytes] | None = None) -> None:
+    def emit(
+        self,
+        db: Database,
+        key: bytes,
+        event_class: int,
+        event: bytes,
+        subkeys: list[bytes] | None = None,
+    ) -> None:
         """Send a keyspace event to each :class:`KeyspaceObserver`.
 
         Callers check `notify_flags` first, for speed.

@@ -13,12 +13,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from sentrio.node.keyspace.observer import KeyspaceEvent
 from sentrio.node.keyspace.kept_keys import KeptKeys
+from sentrio.node.keyspace.observer import KeyspaceEvent
 from sentrio.node.structures.journal import RECORD_BYTES
 
 if TYPE_CHECKING:
-    from sentrio.node.keyspace.database import Database
     from sentrio.node.keyspace.keyspace import Keyspace
 
 

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from sentrio.node.keyspace.observer import KeyspaceEvent
 from sentrio.node.keyspace.database import EVENT_KEY_MISS, EVENT_MODULE, Database
 from sentrio.node.keyspace.keyspace import Keyspace
-from sentrio.node.keyspace.observer import KeyspaceObserver
+from sentrio.node.keyspace.observer import KeyspaceEvent, KeyspaceObserver
 
 
 class Observer:

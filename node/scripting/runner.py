@@ -24,7 +24,13 @@ from sentrio.node.engine.command import (
 from sentrio.node.engine.command_log import FILE_ONLY, REPLICAS_ONLY
 from sentrio.node.engine.guards import STAGE_REPLICA, STAGE_ROUTE, STAGE_SYNC
 from sentrio.node.engine.meter import MAX_HEADER_BYTES, OVERSIZED, estimate_size
-from sentrio.node.engine.proxies import CLUSTER_DISABLED, DISTRIBUTED, EXECUTED, adapt_cluster_error, serves_router
+from sentrio.node.engine.proxies import (
+    CLUSTER_DISABLED,
+    DISTRIBUTED,
+    EXECUTED,
+    adapt_cluster_error,
+    serves_router,
+)
 from sentrio.node.engine.session import GATE_READS, GATE_RESTRICTED, GATE_SUBSCRIBED, Session
 from sentrio.node.lua.conversion import (
     Failure,

@@ -11,8 +11,6 @@ import hashlib
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.keyspace.observer import KeyspaceEvent
-from sentrio.node.keyspace.database import EVENT_OVERWRITTEN, EVENT_TYPE_CHANGED, EVENT_SUBKEYSPACE, EVENT_SUBKEYEVENT, EVENT_SUBKEYSPACE_ITEM, EVENT_SUBKEYSPACE_EVENT, SUBKEY_CHANNELS
 from sentrio.node.engine.arguments import subcommand_error
 from sentrio.node.engine.command import Group, KeySpec
 from sentrio.node.engine.component import Component
@@ -30,13 +28,19 @@ from sentrio.node.keyspace.database import (
     EVENT_LIST,
     EVENT_MODULE,
     EVENT_NEW,
+    EVENT_OVERWRITTEN,
     EVENT_SET,
     EVENT_STREAM,
     EVENT_STRING,
+    EVENT_SUBKEYEVENT,
+    EVENT_SUBKEYSPACE,
+    EVENT_SUBKEYSPACE_EVENT,
+    EVENT_SUBKEYSPACE_ITEM,
+    EVENT_TYPE_CHANGED,
     EVENT_ZSET,
-    Database,
+    SUBKEY_CHANNELS,
 )
-from sentrio.node.keyspace.observer import KeyspaceObserver
+from sentrio.node.keyspace.observer import KeyspaceEvent, KeyspaceObserver
 from sentrio.node.protocol import pattern as glob
 from sentrio.node.protocol.resp import NO_REPLY, Encoded, Reply, Status, encode
 

@@ -60,7 +60,7 @@ def hear(server: ServerProcess, classes: str, setup: list[str], script: str) -> 
         dumped = client("DUMP", "d")
         assert isinstance(dumped, bytes)
         for line in script.strip().replace("\n", " | ").split(" | "):
-            client.pipeline([each.split() for each in setup])
+            client.pipeline([each.encode().split() for each in setup])
             client(*[dumped if word == "DUMPED" else word for word in line.split()])
             client("SET", "{a}end", 1)
             heard[line] = events = list[Reply]()

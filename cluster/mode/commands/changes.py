@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.cluster.machine.slot_moves import RESTARTED
 from sentrio.cluster.machine.state import ClusterNode, slot_bits
 from sentrio.cluster.mode.commands.family import ClusterFamily, expand_ranges, parse_slot
@@ -19,6 +18,7 @@ from sentrio.cluster.mode.slot_contents import BATCH_KEYS
 from sentrio.node.engine.arguments import SYNTAX_ERROR, arity_error, integer, subcommand_error
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import parse_integer

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.cluster.machine.state import ClusterNode
 from sentrio.node.engine.component import Component
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, Reply, ReplyError
 from sentrio.node.protocol.slots import SLOTS

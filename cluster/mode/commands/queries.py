@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.cluster.machine import message
 from sentrio.cluster.mode.commands.family import ClusterFamily
 from sentrio.cluster.mode.commands.topology import TopologyEncoder
@@ -22,6 +21,7 @@ from sentrio.cluster.mode.endpoints import (
 from sentrio.cluster.mode.routing import Redirector
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.information import INFO_CACHE_NS
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import CachedReply, Map, Reply, ReplyError, Verbatim, encode
 from sentrio.node.protocol.slots import key_slot

@@ -11,13 +11,13 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.cluster.mode.commands.family import ClusterFamily, parse_slot
 from sentrio.cluster.mode.slot_keys import slot_index
 from sentrio.cluster.mode.slot_stats import SlotStats
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, subcommand_error
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Encoded, Reply, ReplyError
 from sentrio.node.protocol.slots import SLOTS

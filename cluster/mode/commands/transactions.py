@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.cluster.machine.transactions.messages import (
     TransactionRequest,
 )
 from sentrio.cluster.mode.commands.family import ClusterFamily, parse_slot
 from sentrio.node.engine.arguments import arity_error
 from sentrio.node.engine.command import WRITE, Group
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Encoded, Reply, ReplyError
 

@@ -16,10 +16,10 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.cluster.mode.commands.family import ClusterFamily
 from sentrio.node.engine.arguments import integer
 from sentrio.node.engine.command import Group, key
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.protocol.resp import Reply, ReplyError, encode_request
 from sentrio.node.services.tracking.invalidations import PUSH
 

@@ -12,9 +12,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sentrio.node.keyspace.observer import KeyspaceEvent
-from sentrio.cluster.mode.transactions.events import decode_events, encode_event
-from sentrio.node.keyspace.database import EVENT_OVERWRITTEN, EVENT_TYPE_CHANGED
 from sentrio.cluster.machine.transactions.messages import (
     EXISTING,
     MOVING_COMMANDS,
@@ -22,6 +19,7 @@ from sentrio.cluster.machine.transactions.messages import (
     is_overwritten,
 )
 from sentrio.cluster.machine.transactions.participant import TransactionPart
+from sentrio.cluster.mode.transactions.events import decode_events, encode_event
 from sentrio.cluster.mode.transactions.in_place import EFFECT, PUBLICATION, add_change, add_event
 from sentrio.cluster.mode.transactions.module_values import check_readable, check_storable
 from sentrio.cluster.mode.transactions.scratch import ScratchEngine
@@ -30,8 +28,9 @@ from sentrio.node.engine.command import MODULE, WRITE, Command, Group
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.offloading import COPY_NS, offload
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import Database
+from sentrio.node.keyspace.database import EVENT_OVERWRITTEN, EVENT_TYPE_CHANGED, Database
 from sentrio.node.keyspace.key_table import object_memory
+from sentrio.node.keyspace.observer import KeyspaceEvent
 from sentrio.node.protocol.resp import Reply, encode
 from sentrio.node.rdb.module import MODULE_HEADER_BYTES
 from sentrio.node.rdb.payload import dump, load
@@ -194,7 +193,8 @@ class GatheredCommands:
             value = db.stored(_split_received(fetched)[1])
         else:
             value = load(keyspace.types.codecs, fetched.partition(b":")[2], keyspace.limits)
-        if value is not None and db.find_old_type(event.key) not in (None, keyspace.types.of(value)):
+        old_type = db.find_old_type(event.key)
+        if value is not None and old_type is not keyspace.types.of(value):
             add_event(part, KeyspaceEvent(db, event.key, EVENT_TYPE_CHANGED, b"type_changed", []))
 
     def _run(

@@ -16,9 +16,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from sentrio.node.keyspace.observer import KeyspaceEvent
-from sentrio.cluster.mode.transactions.events import encode_event
 from sentrio.cluster.machine.transactions.participant import TransactionPart
+from sentrio.cluster.mode.transactions.events import encode_event
 from sentrio.cluster.mode.transactions.scratch import make_session
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.command_log import FILE_ONLY, MESSAGE, REPLICAS_ONLY
@@ -26,6 +25,7 @@ from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
 from sentrio.node.engine.undo import keep_written_keys
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM, Database
+from sentrio.node.keyspace.observer import KeyspaceEvent
 from sentrio.node.keyspace.undo_records import UndoLog
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
 from sentrio.node.structures.collection import Collection

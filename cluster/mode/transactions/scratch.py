@@ -6,16 +6,19 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sentrio.node.keyspace.observer import KeyspaceEvent
-from sentrio.node.keyspace.database import EVENT_OVERWRITTEN, EVENT_TYPE_CHANGED
 from sentrio.cluster.machine.transactions.messages import StepRefused
 from sentrio.node.engine.command import MODULE, Command, Group
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.proxies import DISTRIBUTED, ROUTER_NAME
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM, Database
-from sentrio.node.keyspace.observer import KeyspaceObserver
+from sentrio.node.keyspace.database import (
+    APPLYING_MASTER_STREAM,
+    EVENT_OVERWRITTEN,
+    EVENT_TYPE_CHANGED,
+    Database,
+)
+from sentrio.node.keyspace.observer import KeyspaceEvent, KeyspaceObserver
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import (
     MAX_LOGGED_BULK_BYTES,

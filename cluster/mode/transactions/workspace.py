@@ -15,8 +15,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from sentrio.cluster.mode.transactions.events import decode_events
-from sentrio.node.keyspace.database import EVENT_TYPE_CHANGED
 from sentrio.cluster.machine.transactions.messages import (
     ADMIT,
     ADOPT,
@@ -46,6 +44,7 @@ from sentrio.cluster.machine.transactions.messages import (
     StepRefused,
 )
 from sentrio.cluster.machine.transactions.participant import TransactionPart
+from sentrio.cluster.mode.transactions.events import decode_events
 from sentrio.cluster.mode.transactions.gathered import GatheredCommands
 from sentrio.cluster.mode.transactions.in_place import (
     DEFERRED,
@@ -68,7 +67,7 @@ from sentrio.node.engine.links import LinkExchange
 from sentrio.node.engine.meter import OVERSIZED, is_oversized
 from sentrio.node.engine.proxies import CROWDED, TICKET, is_shared
 from sentrio.node.engine.session import GATE_RESTRICTED, Session
-from sentrio.node.keyspace.database import Database
+from sentrio.node.keyspace.database import EVENT_TYPE_CHANGED, Database
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError, encode, encode_error
 from sentrio.node.protocol.slots import key_slot

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import greenlet
 
-from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.cluster.router.planning.planner import FLUSHES, is_setting
 from sentrio.node.engine.command import (
     MAY_REPLICATE,
@@ -18,6 +17,7 @@ from sentrio.node.engine.command import (
     WRITE,
     Command,
 )
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.lua.conversion import CompileError, Value, make_error, make_value
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import Encoded, Error, ReplyError, Status, encode, encode_error

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.cluster.router.call import Call
 from sentrio.cluster.router.client import Client, Handlers
 from sentrio.node.config.router import concerns_routing
 from sentrio.node.engine.command import Command, Group
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import Error, Reply
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.proxies import serves_router
 from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET
 from sentrio.node.config import LoadingError, SetError
 from sentrio.node.config.directives import ENCODINGS, MEMORY, MONITORING
@@ -15,6 +14,7 @@ from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.proxies import serves_router
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol import pattern
 from sentrio.node.protocol.resp import OK, Encoded, Map, Reply, ReplyError, Status, encode

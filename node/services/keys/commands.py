@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from sentrio.node.structures.collection import Value
 from sentrio.node.engine.arguments import (
     INT_MAX,
     INT_MIN,

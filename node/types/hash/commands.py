@@ -28,7 +28,12 @@ from sentrio.node.engine.offloading import (
 )
 from sentrio.node.engine.options import parse_random_pairs, scan_cursor, scan_options, scan_reply
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import EVENT_HASH, EXPIRED_KEYS_VISIBLE, SUBKEY_CHANNELS, Database
+from sentrio.node.keyspace.database import (
+    EVENT_HASH,
+    EXPIRED_KEYS_VISIBLE,
+    SUBKEY_CHANNELS,
+    Database,
+)
 from sentrio.node.protocol.long_double import INFINITE, add_long_double, parse_long_double
 from sentrio.node.protocol.number import (
     fits_integer,

@@ -198,7 +198,9 @@ def _parse_deadline(ctx: Session, text: bytes, unit: int) -> int:
     return deadline
 
 
-def _record_change(db: Database, name: bytes, value: Hash, event: bytes, fields: list[bytes], count: int) -> None:
+def _record_change(
+    db: Database, name: bytes, value: Hash, event: bytes, fields: list[bytes], count: int
+) -> None:
     """Record that ``fields`` of the hash were changed, which counts as ``count`` changes."""
     db.changed(name, value, EVENT_HASH, event, count, fields)
     db.reindex(name, value)

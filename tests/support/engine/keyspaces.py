@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from sentrio.node.keyspace.observer import KeyspaceEvent
 from sentrio.node.composition import DATA_TYPES
 from sentrio.node.keyspace.data_type import TypeRegistry
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.keyspace import Keyspace
-from sentrio.node.keyspace.observer import KeyspaceObserver
+from sentrio.node.keyspace.observer import KeyspaceEvent, KeyspaceObserver
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.structures.collection import Value
 from sentrio.node.types.hash.expiry import ExpiringHashes

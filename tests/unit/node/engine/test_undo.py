@@ -10,13 +10,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from sentrio.node.keyspace.observer import KeyspaceEvent
 from sentrio.modules import Context, Key, Module
 from sentrio.node.engine.command import MAY_REPLICATE, NO_MULTI, NOSCRIPT, WRITE, Command
 from sentrio.node.engine.undo import keep_written_keys
 from sentrio.node.keyspace.database import EVENT_KEY_MISS, Database
 from sentrio.node.keyspace.defragmenter import Defragmenter
-from sentrio.node.keyspace.observer import KeyspaceObserver
+from sentrio.node.keyspace.observer import KeyspaceEvent, KeyspaceObserver
 from sentrio.node.keyspace.undo_records import UndoLog
 from sentrio.node.protocol.resp import encode
 from sentrio.node.structures.collection import Collection, Value

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import random
-from functools import reduce
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import reduce
 from math import inf
 from types import SimpleNamespace
 from typing import cast
