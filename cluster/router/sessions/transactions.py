@@ -46,6 +46,7 @@ from sentrio.node.engine.command import (
     WRITE,
     Command,
 )
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import (
@@ -359,8 +360,10 @@ class _TransactionPlan:
         finishes: list[Finish] = []
         for queued in self.queue:
             command, argv = queued.command, queued.argv
-            if _runs_in_router(command):
+            if _is_client(command):
                 finishes.append(partial(self._call_here, command, argv))
+            elif command.name in CLUSTER_COMMANDS:
+                finishes.append(reply_with(encode_error(CLUSTER_DISABLED)))
             elif command.name == b"unwatch":
                 finishes.append(reply_with(OK.wire))
             else:

@@ -473,10 +473,10 @@ def msetex(ctx: Session, argv: list[bytes]) -> Reply:
     for at in range(2, end, 2):
         name = argv[at]
         db.overwrite(name, argv[at + 1], True)
-        db.changed(name, None, EVENT_STRING, b"set")
         if deadline is not None:
             db.set_deadline(name, deadline)
-            db.notify(EVENT_GENERIC, b"expire", name)
+            db.notify(EVENT_GENERIC, b"expire", name)  # before `set`, unlike in Redis's SET
+        db.changed(name, None, EVENT_STRING, b"set")
         # Propagate SET, because older servers do not know MSETEX.
         ctx.propagate([b"SET", name, argv[at + 1], *option])
     return 1
