@@ -26,7 +26,7 @@ from tests.support.engine.inprocess import LocalServer, read_log
 from tests.support.engine.keyspaces import observe_events
 
 MILLISECONDS_APART = 10_000
-ALL_EVENTS = 0xFFFF & ~(1 << 11)  # all except misses, which the oracle does not send either
+ALL_EVENTS = 0x7FFF & ~(1 << 11)  # the classes that the oracle sends: Redis 7's, except misses
 DIRECTIVES = [
     *["--save", "", "--appendonly", "yes", "--appendfsync", "no"],
     *["--auto-aof-rewrite-percentage", "0"],

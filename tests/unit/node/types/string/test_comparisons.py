@@ -237,10 +237,10 @@ def test_events(server: LocalServer, client: LocalClient) -> None:
         for event, key in (
             (b"set", b"s"),
             (b"del", b"s"),
-            (b"set", b"a"),
             (b"expire", b"a"),
-            (b"set", b"b"),
+            (b"set", b"a"),
             (b"expire", b"b"),
+            (b"set", b"b"),
             (b"set", b"a"),
             (b"del", b"a"),
         )
