@@ -306,6 +306,37 @@ def test_a_new_password_keeps_the_users_in_the_catalog(tmp_path: Path) -> None:
             assert run.end() == 0
 
 
+def test_the_folder_remembers_its_options(tmp_path: Path) -> None:
+    folder = tmp_path / "cluster"
+    bare = ("up", "--wait", "--dir", str(folder))
+    size = (
+        "--shards",
+        "1",
+        "--replicas",
+        "0",
+        "--sentinels",
+        "1",
+        "--port",
+        str(free_port_range(1)),
+    )
+    protections = ("--tls", "--password", "hidden", "--archive", str(tmp_path / "archive"))
+
+    def run(*words: str) -> str:
+        done = sentrio(*bare, *words)
+        sentrio("down", "--dir", str(folder))
+        return done.stdout
+
+    assert "is ready" in run(*size, *protections, "--console", "no", "--router", "no")
+    assert "did not start" in run("--maxmemory", "much")
+    signs = ("--cacert", "--askpass", "Archiving to")
+    resumed = run()
+    assert all(sign in resumed for sign in (*signs, "1 sentinels")), resumed
+    assert "hidden" not in resumed
+    opened = run("--unset", "password", "--unset", "tls", "--unset", "archive")
+    assert "is ready" in opened
+    assert not any(sign in opened for sign in signs), opened
+
+
 @pytest.fixture
 def background(command: str, tmp_path: Path) -> Iterator[Callable[..., Any]]:
     """Return a function that runs `sentrio up --wait --json` with more options, and returns the

@@ -360,9 +360,10 @@ def _draft_plan(request: DeployRequest, old: DeploymentPlan | None) -> Deploymen
         raise Refused(
             f"The deployment in {request.folder} has TLS. Add --tls, or use --dir for another one."
         )
+    hosts = _resolve_hosts(request.hosts, request.memory)
     draft = DeploymentPlan(
-        _resolve_hosts(request.hosts, request.memory),
-        request.replicas,
+        tuple(_complete_host(host, request, old) for host in hosts) if old else hosts,
+        old.replicas if old and "replicas" not in request.given else request.replicas,
         password=old.password if old else secrets.token_hex(SECRET_BYTES),
         cluster_secret=old.cluster_secret if old else secrets.token_hex(SECRET_BYTES),
         tls=request.tls,
@@ -372,6 +373,13 @@ def _draft_plan(request: DeployRequest, old: DeploymentPlan | None) -> Deploymen
         address=request.address or (old.address if old else ""),
     )
     return _add_names(draft, request.tls_names)
+
+
+def _complete_host(host: Host, request: DeployRequest, old: DeploymentPlan) -> Host:
+    """Return the host with its zone and memory from ``old``, unless the request sets them."""
+    known = next((each for each in old.hosts if each.ip == host.ip), host)
+    memory = host.memory if "memory" in request.given else known.memory
+    return replace(host, zone=host.zone or known.zone, memory=memory)
 
 
 def _add_names(plan: DeploymentPlan, names: Sequence[str]) -> DeploymentPlan:
@@ -442,7 +450,10 @@ def show_plan(request: DeployRequest, plan: DeploymentPlan, display: Display, ve
             f"If the zone {zone} fails, no master can be replaced, because that zone has at least "
             "half of the sentinels. Spread the sentinels evenly over three zones or more."
         )
-    if request.hosts and not request.add and "memory" not in request.given:
+    is_assumed = "memory" not in request.given and any(
+        h.memory == request.memory for h in plan.hosts
+    )
+    if request.hosts and not request.add and is_assumed:
         display.warn(
             "The hosts' memory is assumed. If they have more, repeat this command with "
             "--overwrite and --memory."

@@ -40,12 +40,20 @@ from sentrio.cluster.operator.up.foreground import Foreground, await_result
 from sentrio.cluster.operator.up.launch import launch
 from sentrio.cluster.operator.up.options import (
     ROUTER_NEEDS_SENTRIO,
+    find_explicit,
     find_given,
     make_plan,
     parse_archive,
     parse_directives,
     parse_optional_port,
     parse_port,
+)
+from sentrio.cluster.operator.up.saved_options import (
+    describe_changes,
+    group_directives,
+    merge_options,
+    name_option,
+    read_options,
 )
 from sentrio.help import CliCommand
 from sentrio.node.protocol.ports import MAX_PORT
@@ -200,6 +208,13 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
     "SENTRIO_AUTH or REDISCLI_AUTH.",
 )
 @click.option(
+    "--unset",
+    multiple=True,
+    metavar="NAME",
+    help="Drop an option or directive that the folder remembers, such as `password`, `tls` or "
+    "`maxmemory`. Can be repeated.",
+)
+@click.option(
     "--wait",
     is_flag=True,
     help="Return when the cluster is ready, and leave it running in the background. `sentrio down` "
@@ -227,13 +242,17 @@ def up(
     wait: bool,
     is_json: bool,
     start: str,
+    unset: tuple[str, ...],
     **options: Any,
 ) -> None:
     """Run a whole cluster on this machine until Ctrl-C.
 
-    All other options are directives for every node: `sentrio up --maxmemory 1gb`.
+    All other options are directives for every node: `sentrio up --maxmemory 1gb`. The folder
+    remembers options and directives until they are given again, or named with --unset.
     """
     given = find_given(context, options)
+    if unset:
+        given["unset"] = unset
     printed: list[object] = []
 
     def log(event: str) -> None:
@@ -252,6 +271,9 @@ def up(
             if wait or is_json:
                 show(trio.run(query_running, folder, given, wait, log))
             return
+        saved = read_options(folder)
+        merged = merge_options(saved, find_explicit(context, folder, options), unset)
+        options.update({"secret": "", **merged})
         plan = make_plan(context, folder, options, given)
         if options["router"] and not plan.router:
             log(f"There is no router. {ROUTER_NEEDS_SENTRIO} Use a cluster client.")
@@ -259,7 +281,9 @@ def up(
         if warning and not options["node_command"]:
             click.echo(f"{warning}\n", err=True)
         try:
-            pid, connected, plan = launch(plan, folder, "ready" if wait else "follow")
+            pid, connected, plan = launch(
+                plan, folder, "ready" if wait else "follow", merged, unset
+            )
         except FolderInUse:
             size = read_size(folder)
             if "shards" in given and (given["shards"] != size["shards"] or RESIZING in size):
@@ -270,6 +294,8 @@ def up(
                 raise Refused(f"The cluster in {folder} is already running. {uses}") from None
             show(trio.run(query_running, folder, given, wait, log))
             return
+        for line in describe_changes(saved, merged):
+            log(line)
         if wait:
             document = trio.run(await_result, pid, connected, log)
             log(f"It runs in the background. {describe_next_steps(folder)}")
@@ -345,8 +371,12 @@ async def compare_options(folder: Path, given: Mapping[str, Any]) -> None:
     """Raise Refused if a running cluster's options differ from ``given``."""
     running = await ask(folder, "options")
     for name, value in given.items():
-        if running[name] != (list(value) if isinstance(value, tuple) else value):
-            option = "directives" if name == "directives" else f"--{name.replace('_', '-')}"
+        if name == "directives":
+            is_same = group_directives(value).items() <= group_directives(running[name]).items()
+        else:
+            is_same = running.get(name) == value
+        if not is_same:
+            option = {"directives": name, "unset": "options"}.get(name, f"--{name_option(name)}")
             raise Refused(
                 f"The cluster in {folder} is running with other {option}. To change them, stop it "
                 f"with `sentrio down{describe_folder(folder)}` first."

@@ -13,11 +13,11 @@ import signal
 import socket
 import sys
 import traceback
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import trio
 
@@ -34,6 +34,7 @@ from sentrio.cluster.operator.deployment.local.plan import (
 from sentrio.cluster.operator.deployment.renewal import FOLLOW_VARIABLE
 from sentrio.cluster.operator.up.ports import claim_next_port, claim_ports
 from sentrio.cluster.operator.up.requests import FOLLOWING_REQUESTS, ControlHandlers
+from sentrio.cluster.operator.up.saved_options import check_protections, write_options
 from sentrio.cluster.operator.up.secret import add_cluster_secret
 from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
@@ -44,15 +45,24 @@ DRAIN_TIMEOUT_SECONDS: Final = 10.0
 """How long to wait at exit for clients to read their final replies."""
 
 
-def launch(plan: ClusterPlan, folder: Path, request: str) -> tuple[int, socket.socket, ClusterPlan]:
+def launch(
+    plan: ClusterPlan,
+    folder: Path,
+    request: str,
+    options: Mapping[str, Any],
+    unset: Collection[str],
+) -> tuple[int, socket.socket, ClusterPlan]:
     """Start the supervisor. Return its process ID, a connection to it, and the completed plan.
 
     ``request`` is sent on the connection. If the connection is closed before the supervisor has
     answered, the cluster is stopped, so that it does not outlive the program that started it. Must
     be called before threads or an event loop exist. Raises FolderInUse, Refused.
+
+    ``options`` are saved once the nodes have accepted them. ``unset`` has the values of --unset.
     """
     with contextlib.ExitStack() as claims:
         claims.enter_context(claim_folder(folder, plan))
+        check_protections(folder, plan, unset)
         claims.enter_context(claim_ports(LOOPBACK, plan.ports))
         claims.enter_context(claim_ports(LOOPBACK, plan.metrics_ports, "--metrics-port"))
         plan = replace(
@@ -76,7 +86,7 @@ def launch(plan: ClusterPlan, folder: Path, request: str) -> tuple[int, socket.s
         try:
             ours.close()
             _detach(folder.absolute() / UP_LOG_NAME)
-            code = trio.run(_supervise, plan, folder, claims, listener, theirs)
+            code = trio.run(_supervise, plan, folder, options, claims, listener, theirs)
         except BaseException:
             traceback.print_exc()
             record_bug(f"The supervisor has crashed:\n{traceback.format_exc()}")
@@ -114,6 +124,7 @@ def _detach(log: Path) -> None:
 async def _supervise(
     plan: ClusterPlan,
     folder: Path,
+    options: Mapping[str, Any],
     claims: contextlib.ExitStack,
     listener: socket.socket,
     owner: socket.socket,
@@ -128,6 +139,7 @@ async def _supervise(
     # from the first node's credentials file, so that they follow a password change.
     os.environ[FOLLOW_VARIABLE] = str(node_home(folder, plan.addresses[0]) / CREDENTIALS_NAME)
     supervisor = ClusterSupervisor(plan, folder, claims, log)
+    supervisor.on_nodes_started.append(partial(write_options, folder, options))
     control = ControlServer(ControlHandlers(supervisor).handlers, FOLLOWING_REQUESTS)
 
     def lose_owner() -> None:

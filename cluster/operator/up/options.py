@@ -11,16 +11,18 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
-from sentrio.cluster.operator.deployment.local.folder import read_size
+from sentrio.cluster.operator.deployment.local.folder import SAVED_FIELDS, read_size
 from sentrio.cluster.operator.deployment.local.plan import (
     ANY_PORT,
     FIRST_PORT,
+    SECRET_NAME,
     ClusterPlan,
     find_directive,
 )
 from sentrio.cluster.operator.tool.archive import S3_SCHEME
 from sentrio.cluster.operator.tool.layout import MIN_MASTERS
 from sentrio.cluster.operator.up.ports import find_ports
+from sentrio.cluster.operator.up.sentinels import read_directive
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.config import make_config
 from sentrio.node.config.modules import is_module_directive, resolve_module_options
@@ -76,6 +78,23 @@ def find_given(context: click.Context, options: Mapping[str, Any]) -> dict[str, 
         # Leave out a port option whose value is `auto`, since any port matches it.
         and (name, value) not in (("port", 0), ("router", ANY_PORT), ("console", ANY_PORT))
     }
+
+
+def find_explicit(
+    context: click.Context, folder: Path, options: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return the options to remember: those from the command line or the environment."""
+    sources = (ParameterSource.COMMANDLINE, ParameterSource.ENVIRONMENT)
+    explicit = {
+        name: value
+        for name, value in options.items()
+        if context.get_parameter_source(name) in sources and name not in SAVED_FIELDS
+    }
+    # An operator who has the cluster secret in SENTRIO_AUTH does not ask for a new password.
+    secret = read_directive(folder / SECRET_NAME, b"cluster-secret")
+    if secret and explicit.get("secret") == secret:
+        del explicit["secret"]
+    return explicit
 
 
 def make_plan(

@@ -110,6 +110,7 @@ class ClusterSupervisor:
             plan.credentials,
             REPLY_TIMEOUT_SECONDS,
         )
+        self.on_nodes_started: list[Callable[[], None]] = []
         self.settled = trio.Event()
         """Set when the cluster first becomes ready, fails to become ready in time, or stops.
         """
@@ -338,6 +339,8 @@ class ClusterSupervisor:
             raise Failed(f"{self.folder}: {error.strerror}") from None
         size = read_size(self.folder)
         await self._start_nodes(count_nodes(self.folder, plan))
+        for listener in self.on_nodes_started:
+            listener()
         # Start the sentinels only now that the nodes answer, or they would fail over masters that
         # are still starting. Their startup overlaps with the formation of the cluster.
         self._start_sentinels()

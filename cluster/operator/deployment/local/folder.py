@@ -3,6 +3,7 @@
 | name | content |
 | --- | --- |
 | `up.json` | the size of the cluster, its first port, and whether it is being resized |
+| `options.json` | the other options, including the password |
 | `up.lock` | locked while the cluster runs |
 | `up.sock` | the supervisor's control socket (see `control.py`) |
 | `up.log` | the supervisor's log |
@@ -29,6 +30,7 @@ from sentrio.node.client.address import Address
 from sentrio.node.system.replacement import read_file, replace_file
 
 PLAN_NAME: Final = "up.json"
+OPTIONS_NAME: Final = "options.json"
 LOCK_NAME: Final = "up.lock"
 SOCKET_NAME: Final = "up.sock"
 UP_LOG_NAME: Final = "up.log"
@@ -40,7 +42,7 @@ CONSOLE_HOME: Final = "console"
 ARCHIVER_HOME: Final = "archiver"
 BACKUPS_NAME: Final = "backups"
 SAVED_FIELDS: Final = ("shards", "replicas", "port")
-"""The plan's fields that are saved, because the data depends on them."""
+"""The plan's fields in `up.json`. The data depends on them."""
 RESIZING: Final = "resizing_nodes"
 """The extra field of `up.json` while a resize is in progress. It holds the number of nodes that may
 have data or be cluster members.

@@ -52,7 +52,7 @@ NODE_TIMEOUT_MS: Final = 5000
 
 @dataclass(frozen=True, slots=True)
 class ClusterPlan:
-    """The options of `sentrio up`. The first three are saved in the cluster's folder.
+    """The options of `sentrio up`.
 
     - ``metrics_port`` is 0 if the nodes serve no metrics.
     - ``router`` and ``console`` are ports, or 0 if that process does not run.

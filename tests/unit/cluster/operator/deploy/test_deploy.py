@@ -173,6 +173,15 @@ def test_the_memory_can_be_corrected(tmp_path: Path) -> None:
     assert run(tmp_path, *HOSTS, "--overwrite", "--memory", "8gb").exit_code == 0
 
 
+def test_starting_over_keeps_replicas_zones_and_memory(tmp_path: Path) -> None:
+    zoned = [f"{host}=zone-{number}" for number, host in enumerate(HOSTS)]
+    assert run(tmp_path, *zoned, "--replicas", "2", "--memory", "16gb").exit_code == 0
+    first = read_all(tmp_path)
+    assert run(tmp_path, *HOSTS, "--overwrite").exit_code == 0
+    assert read_all(tmp_path) == first
+    assert "1 replica " in run(tmp_path, *HOSTS, "--overwrite", "--replicas", "1").output
+
+
 def test_starting_over_keeps_what_clients_depend_on(tmp_path: Path) -> None:
     assert run(tmp_path, *HOSTS, "--tls", "--tls-name", "db.example.com").exit_code == 0
     first = read_all(tmp_path)
