@@ -620,6 +620,7 @@ def test_fix_needs_a_flag_if_masters_are_unreachable(small: list[ClusterNode]) -
     assert outcome.code == 0, outcome
     assert contents(small[:2]) == keys
     assert abs(len(small[0].view().own.slot_set) - len(small[1].view().own.slot_set)) <= 2
+    assert len(small[0].call("CLUSTER", "SLOTS")) <= 4  # the slots stay in ranges
     assert run_tool("del-node", small[1].endpoint, dead, "--yes").code == 0
     assert check_strictly(small[0]).code == 0
     small[2].restart()

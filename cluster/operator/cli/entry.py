@@ -10,6 +10,7 @@ The first of these that applies is used:
 
 from __future__ import annotations
 
+import contextlib
 import os
 from pathlib import Path
 from typing import Any, Final
@@ -48,8 +49,9 @@ def choose_entries(
     """Return the addresses to try, and add their login and TLS files to ``options``.
 
     If ``entry`` is a plain address on a host that SENTRIO_URL names, the login and TLS files of
-    that URL are used. ``fallback`` is used if nothing else names a server. With ``prefers_router``,
-    the router of `sentrio up` comes before its nodes. Raises ClickException.
+    that URL are used. If it is a node or sentinel of `sentrio up`, and the command line has no
+    login, those of that cluster are. ``fallback`` is used if nothing else names a server. With
+    ``prefers_router``, the router of `sentrio up` comes before its nodes. Raises ClickException.
     """
     folder = options.pop("up_folder")
     if isinstance(entry, ServerUrl):
@@ -62,6 +64,8 @@ def choose_entries(
     if entry is not None:
         entry = entry.on(LOOPBACK)
         urls = [url for url in urls if url.host == entry.host]
+        if not urls:
+            _adopt_login_if_local(entry, folder, options)
     elif not urls:
         if fallback is not None and not folder.exists():
             return [fallback]
@@ -107,9 +111,23 @@ def _find_local_cluster(
             f"{error} For any other deployment, give the address of one of its servers, or set "
             f"{URL_VARIABLE}."
         ) from None
+    _adopt_login(plan, folder, options)
+    routers = [Address(LOOPBACK, plan.router)] if prefers_router and plan.router else []
+    return [*routers, *plan.addresses]
+
+
+def _adopt_login_if_local(entry: Address, folder: Path, options: dict[str, Any]) -> None:
+    source = click.get_current_context().get_parameter_source("password")
+    if source is ParameterSource.COMMANDLINE or options["tls"] or not folder.exists():
+        return
+    with contextlib.suppress(*EXPECTED_ERRORS):
+        plan = ClusterPlan(**trio.run(ask, folder, "options"))
+        if entry in (*plan.addresses, *plan.sentinel_addresses):
+            _adopt_login(plan, folder, options)
+
+
+def _adopt_login(plan: ClusterPlan, folder: Path, options: dict[str, Any]) -> None:
     if not options["user"]:
         options["user"], options["password"] = plan.credentials
     if plan.tls:
         options |= {"tls": True, **list_client_files(folder)}
-    routers = [Address(LOOPBACK, plan.router)] if prefers_router and plan.router else []
-    return [*routers, *plan.addresses]

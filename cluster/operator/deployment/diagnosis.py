@@ -104,7 +104,8 @@ def _find_diverged(topology: Topology) -> list[Finding]:
         Finding(
             DIVERGED,
             f"{member.failed_commands} commands of its master have failed on {member.name}, so its "
-            "data differ and it will not be promoted. Its log names them. It needs a full resync.",
+            "data differ and it will not be promoted. Its log names them. It needs a full resync: "
+            "send it CONFIG SET propagation-error-behavior resync, then CLIENT KILL TYPE master.",
             nodes=(member.id,),
         )
         for member in topology.members.values()

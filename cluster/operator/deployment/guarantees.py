@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from sentrio.cluster.operator.deployment.remedies import format_request
+
 # The guarantees, which say where acknowledged writes are stored. The first three are values of the
 # INFO field ``sync_guarantee``.
 REPLICAS: Final = "replicas"
@@ -162,18 +164,14 @@ def find_sync_problems(
         if report.has_lost_voters and report.shard not in serving | stopped:
             stopped.add(report.shard)
             problems.append(_explain_lost_voters(name, reports))
-    # Report nodes that wait for other nodes, but only if their shard has no master. A node that is
-    # merely rejoining its shard also reports that it is waiting.
+    # A node that is merely rejoining its shard also reports that it is waiting. No loss needs to be
+    # accepted while the shard has a master, or an in-sync member that can become one.
     settled = {report.shard for report in masters.values() if report.state in ACTING_STATES}
+    settled |= {report.shard for report in reports.values() if report.is_member}
     for name, report in reports.items():
         if report.waiting_for and report.shard not in settled | stopped:
-            settled.add(report.shard)
-            text = (
-                f"The shard of {name} has no master, and waits for {', '.join(report.waiting_for)}"
-                ", which may have writes that the others lack. Start what is missing. If it is "
-                "gone for good, send FAILOVER ACCEPT-LOSS to the node with the best data."
-            )
-            problems.append(SyncProblem(WAITING, name, text))
+            stopped.add(report.shard)
+            problems.append(_explain_waiting(name, reports))
     for name, report in masters.items():
         found = {} if report.shard in stopped else _examine(name, report)
         problems += [SyncProblem(kind, name, text) for kind, text in found.items()]
@@ -185,7 +183,7 @@ def _explain_damage(name: str, reports: Mapping[str, SyncReport]) -> SyncProblem
     if not report.lacks_good_copy:
         text = f"{name} waits for a good copy of its data. {report.damage}"
         return SyncProblem(DAMAGED, name, text)
-    shard = {node: each for node, each in reports.items() if each.shard == report.shard}
+    shard = _select_shard(name, reports)
     best = max(shard, key=lambda node: (shard[node].offset, not shard[node].damage))
     text = (
         f"The shard of {name} has stopped, because no node provably has all acknowledged writes. "
@@ -196,11 +194,27 @@ def _explain_damage(name: str, reports: Mapping[str, SyncReport]) -> SyncProblem
     return SyncProblem(NO_GOOD_COPY, name, text)
 
 
+def _explain_waiting(name: str, reports: Mapping[str, SyncReport]) -> SyncProblem:
+    shard = _select_shard(name, reports)
+    best = _find_newest(shard)
+    text = f"The shard of {name} has no master"
+    if not shard[best].has_majority:
+        text += ", and gets none until most sentinels answer its nodes. Start the sentinels."
+        return SyncProblem(WAITING, name, text)
+    answering = set(map(_strip_id, shard))
+    missing = [node for node in reports[name].waiting_for if node not in answering]
+    if not missing:
+        return SyncProblem(UNAVAILABLE, name, f"{text} until its nodes have compared their data.")
+    text += (
+        f", and needs an operator. Start {', '.join(missing)}, which may have writes that the "
+        f"others lack. If that is impossible, go on without those: {_format_acceptance(best)}"
+    )
+    return SyncProblem(WAITING, name, text)
+
+
 def _explain_lost_voters(name: str, reports: Mapping[str, SyncReport]) -> SyncProblem:
-    shard = {node: each for node, each in reports.items() if each.shard == reports[name].shard}
-    # Compare epochs before offsets, because a replaced master may have a greater offset from writes
-    # that were never acknowledged.
-    best = max(shard, key=lambda node: (shard[node].master_epoch, shard[node].offset))
+    shard = _select_shard(name, reports)
+    best = _find_newest(shard)
     text = (
         f"The shard of {name} has stopped, because most sentinels have lost their state, and "
         f"cannot tell which node has all acknowledged writes. Of the nodes that answer, {best} has "
@@ -211,10 +225,33 @@ def _explain_lost_voters(name: str, reports: Mapping[str, SyncReport]) -> SyncPr
     return SyncProblem(LOST_VOTERS, name, text)
 
 
+def _select_shard(name: str, reports: Mapping[str, SyncReport]) -> dict[str, SyncReport]:
+    return {node: each for node, each in reports.items() if each.shard == reports[name].shard}
+
+
+def _find_newest(shard: Mapping[str, SyncReport]) -> str:
+    """Return the node with the newest data.
+
+    Epochs and the in-sync set count before offsets, because a replaced master may have a greater
+    offset from writes that were never acknowledged.
+    """
+
+    def rank(node: str) -> tuple[int, bool, int]:
+        report = shard[node]
+        is_listed = _strip_id(node) in report.members and not report.damage
+        return report.master_epoch, is_listed, report.offset
+
+    return max(shard, key=rank)
+
+
+def _strip_id(name: str) -> str:
+    """Return the address in a node's name, which an ID may follow."""
+    return name.partition(" ")[0]
+
+
 def _format_acceptance(name: str) -> str:
-    """Return the redis-cli command that makes a node the master even if writes are lost."""
-    host, _, port = name.split(maxsplit=1)[0].rpartition(":")  # an ID may follow the address
-    return f"redis-cli -h {host.strip('[]')} -p {port} FAILOVER ACCEPT-LOSS"
+    """Return the command that makes a node the master even if writes are lost."""
+    return format_request(_strip_id(name), "FAILOVER ACCEPT-LOSS")
 
 
 def _examine(name: str, report: SyncReport) -> dict[str, str]:
@@ -246,8 +283,8 @@ def _examine(name: str, report: SyncReport) -> dict[str, str]:
         found[LOSS] = (
             f"The shard of {name} has recovered, but {report.last_loss}. "
             + (f"{rollback}. " if rollback else "")
-            + "Check the writes of that time, then dismiss this with CONFIG RESETSTAT on the "
-            "master."
+            + "Check the writes of that time, then dismiss this with "
+            + f"{format_request(_strip_id(name), 'CONFIG RESETSTAT')}."
             + (
                 ""
                 if "operator" in report.last_loss
@@ -285,10 +322,10 @@ def _explain_refusal(report: SyncReport) -> str:
             "refuses requests until the sentinels have recorded it as the master. Check that those "
             "in sync-sentinels run, are Sentrio's, and accept sync-sentinel-pass."
         )
-    if report.state == "deposed" and not report.waiting_for:
+    if report.state == "deposed":
         return (
             "refuses requests, because it is not the recorded master of its shard. Check that the "
-            "sentinels run: they make it a replica, or promote it."
+            "sentinels run."
         )
     if report.state == "stalled":
         return (

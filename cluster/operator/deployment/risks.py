@@ -233,7 +233,8 @@ def _check_settings(_: Topology, inventory: Inventory) -> Iterator[str]:
                 fact = f"`{name}` is {found} on {nodes}, and '{usual}' on the other nodes."
             yield (
                 f"{fact} Behaviour then depends on a key's shard, or changes with a failover. Give "
-                "all nodes one value: `sentrio cluster call ENTRY CONFIG SET`, then CONFIG REWRITE."
+                "all nodes one value: send CONFIG SET to a router, or use `sentrio cluster call "
+                "ENTRY CONFIG SET`. If they have config files, send CONFIG REWRITE too."
             )
 
 

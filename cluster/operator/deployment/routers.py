@@ -53,17 +53,25 @@ async def find_entry(pool: NodePool, servers: Sequence[Address]) -> Address:
 async def _find_answering(
     pool: NodePool, servers: Sequence[Address]
 ) -> tuple[Address, list[Address]]:
-    """Return the first server to answer, and its nodes if it is a router. Raises Unreachable."""
+    """Return the first server to answer, and its nodes if it is a router. Raises Unreachable.
+
+    A node that knows no slots, as after the loss of its files, is chosen only if no other answers.
+    """
+    requests = [["INFO", "router"], *([["CLUSTER", "INFO"]] if len(servers) > 1 else [])]
+    empty: list[Address] = []
     found: list[tuple[Address, list[Address]]] = []
     errors: dict[Address, Unreachable] = {}
 
     async def ask(server: Address) -> None:
         try:
-            (reply,) = await pool.send_repeatable(server, [["INFO", "router"]])
+            replies = await pool.send_repeatable(server, requests)
         except Unreachable as error:
             errors[server] = error
         else:
-            nodes = parse_info(reply).get("router_nodes")
+            if parse_info(replies[-1]).get("cluster_slots_assigned") == "0":
+                empty.append(server)
+                return
+            nodes = parse_info(replies[0]).get("router_nodes")
             if nodes == "":
                 errors[server] = Unreachable(f"The router {server} has not found its cluster yet.")
                 return
@@ -75,6 +83,7 @@ async def _find_answering(
     async with trio.open_nursery() as nursery:
         for server in servers:
             nursery.start_soon(ask, server)
+    found += [(server, []) for server in empty]
     if not found:
         raise errors[servers[0]]
     return found[0]
@@ -120,8 +129,8 @@ def diagnose_routers(routers: Sequence[RouterReport]) -> list[Finding]:
         Finding(
             ROUTER_DOWN,
             f"The router {router.address} has been down for {router.silent} s. Start it again "
-            "(`sentrio router`), or if it is gone for good, send each node CLUSTER ROUTERS FORGET "
-            f"{router.address}.",
+            "(`sentrio router`), or if it is gone for good, run `sentrio cluster call ENTRY "
+            f"CLUSTER ROUTERS FORGET {router.address}`.",
             warning=is_any_up,
         )
         for router in routers

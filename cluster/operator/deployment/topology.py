@@ -167,6 +167,15 @@ class Topology:
         """Return the unreachable masters that have slots."""
         return [line for line in self.absent.values() if line.is_master and line.slots]
 
+    def find_survivors(self, master: NodeLine) -> list[str]:
+        """Return the IDs of the running nodes of an unreachable master's shard.
+
+        These include nodes that are loading, and former masters that wait for their successor.
+        """
+        shard = {master.id, *self.replica_ids(master.id)}
+        shard |= {m.id for m in self.masters() if m.sync.waiting_for and not m.me.slots}
+        return sorted(shard & {*self.members, *self.loading})
+
     def open_slots(self) -> dict[int, tuple[dict[str, str], dict[str, str]]]:
         """Return the slots that are being migrated or imported, in order.
 

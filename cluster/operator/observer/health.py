@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 
 from sentrio.cluster.operator.deployment.guarantees import ASYNCHRONOUS, REPLICAS
+from sentrio.cluster.operator.deployment.remedies import explain_lost_shard
 from sentrio.cluster.operator.observer.survey import (
     CONNECTING,
     NodeStatus,
@@ -12,6 +13,7 @@ from sentrio.cluster.operator.observer.survey import (
     Severity,
     Survey,
 )
+from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.telemetry.readiness import FULL_RESYNC, LINK_DOWN, LOADING, WARMING_UP
 
 HEALTHY: Final = "Healthy"
@@ -29,13 +31,13 @@ REMEDIES: Final = {
     "behind": "It waits for a replica that may have newer data to take over.",
     "starting": "It is waiting for the sentinels. Check that most of them are running.",
     "stalled": "It cannot reach most of the sentinels. Check them, and the network between.",
-    "deposed": "It has been replaced. The sentinels will make it a replica.",
+    "deposed": "It cannot prove that it has all writes, so it does not act as the master.",
     "read-only": "It refuses writes until it has enough replicas in sync. Start them.",
     "cluster down": "It sees slots without a master, or cannot reach most masters.",
     "saving fails": "Check its log, and the free space on its disk.",
     "busy": "A script blocks it. Send it SCRIPT KILL or FUNCTION KILL.",
     "failing over": "It is replacing a master.",
-    "master down": "It will replace the master if most sentinels agree, and a replica is fit.",
+    "master down": "It cannot reach a master.",
     "wrong password": "It refuses the password that this program was given.",
     "no permission": "Allow this program's user to run INFO and CLUSTER.",
 }
@@ -73,6 +75,7 @@ def assess(survey: Survey) -> Health:
     problems = [_explain(each, survey) for each in survey.all() if each.level is not Severity.GOOD]
     problems[:0] = [Problem(Severity.BAD, text) for text in survey.obstacles]
     problems[:0] = [Problem(Severity.BAD, text) for text in survey.outages]
+    problems += _explain_ownerless_slots(survey)
     problems.sort(key=lambda problem: -problem.level)
     problems += [
         Problem(Severity.TRANSIENT, f"Replica {node.address}: not in sync", "It is catching up.")
@@ -105,6 +108,16 @@ def assess(survey: Survey) -> Health:
     return Health(HEALTHY, Severity.GOOD, summary, [])
 
 
+def _explain_ownerless_slots(survey: Survey) -> list[Problem]:
+    """Report slots that are unassigned, or whose master's address another node has taken."""
+    count = SLOTS - sum(node.slots.bit_count() for node in survey.nodes)
+    entries = [master.address for master in survey.masters if master.is_reachable and master.slots]
+    if count <= 0 or not entries:
+        return []
+    text = f"{count:,} slots belong to no node with a known address"
+    return [Problem(Severity.BAD, text, explain_lost_shard(entries[0]))]
+
+
 def _explain(server: NodeStatus, survey: Survey) -> Problem:
     name = f"{(server.role.value or 'node').capitalize()} {server.address}"
     text = f"{name}: {server.state} {server.detail}".strip()
@@ -113,10 +126,16 @@ def _explain(server: NodeStatus, survey: Survey) -> Problem:
     remedy = "Start it again."
     if server.state == "no answer":
         remedy = "Check its host, the network, and whether a slow command blocks it."
-    if server.role is ServerRole.UNKNOWN and server.master is not None:
-        remedy = f"{server.master} has taken over. {remedy} It will rejoin as a replica."
-    elif server.role is ServerRole.MASTER:
-        has_heir = any(replica.is_reachable for replica in survey.replicas_of(server.address))
-        outlook = "A replica should take over shortly." if has_heir else "No replica can take over."
-        remedy = f"{outlook} {remedy}"
+    successors = (each.new for each in survey.failovers if each.old == str(server.address))
+    if server.address in survey.predictions:
+        remedy += f" {survey.predictions[server.address]}"
+    elif server.role in (ServerRole.MASTER, ServerRole.UNKNOWN):
+        if successor := server.master or next(successors, None):
+            remedy = f"{successor} has taken over. {remedy} It will rejoin as a replica."
+    entries = [master.address for master in survey.masters if master.is_reachable]
+    # While a shard is down, an absent node may have the only good copy of its keys.
+    is_spare = server.is_node and not (server.slots or survey.uncovered or survey.outages)
+    if survey.is_cluster and is_spare and entries:
+        command = f"sentrio cluster del-node {entries[0]} {server.address}"
+        remedy += f" If it is gone for good: `{command}`"
     return Problem(server.level, text, remedy)

@@ -59,6 +59,12 @@ class NodeTracker:
         """Return the addresses of the cluster's nodes by ID."""
         return {line.id: self.locate(line) for line in self.lines}
 
+    def find_successor(self, master: NodeLine) -> Address | None:
+        """Return a replica of ``master`` whose promotion ``lines`` does not show yet, or None."""
+        replicas = {self.locate(line) for line in self.lines if line.master == master.id}
+        promoted = (each for each in self.answering() if self.probes[each].role == "master")
+        return next((each for each in promoted if each in replicas), None)
+
     def answering(self) -> list[Address]:
         """Return the addresses of the nodes that answer."""
         return [a for a, probe in self.probes.items() if probe.has_answered and not probe.fault]

@@ -13,7 +13,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.guarantees import STOPS
+from sentrio.cluster.operator.deployment.guarantees import STOPS, WAITING
 from sentrio.cluster.operator.deployment.hello import HELLO_CHANNEL
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.routers import RouterReport, fetch_routers
@@ -25,7 +25,7 @@ from sentrio.cluster.operator.observer.failovers import (
 )
 from sentrio.cluster.operator.observer.monitoring import read_masters
 from sentrio.cluster.operator.observer.nodes import PROBE_INTERVAL_SECONDS, NodeTracker
-from sentrio.cluster.operator.observer.obstacles import list_obstacles
+from sentrio.cluster.operator.observer.obstacles import list_obstacles, predict_failover
 from sentrio.cluster.operator.observer.owner import ProcessOwner
 from sentrio.cluster.operator.observer.probes import get_integer, read_master
 from sentrio.cluster.operator.observer.reading import (
@@ -392,7 +392,7 @@ class DeploymentObserver:
             failovers=tuple(self._failovers),
             is_cluster=bool(lines),
             warnings=tuple(problem.text for problem in problems),
-            outages=tuple(each.text for each in problems if each.kind in STOPS),
+            outages=tuple(each.text for each in problems if each.kind in (*STOPS, WAITING)),
         )
         probes = self._sentinels.probes
         is_complete = len(probes) >= max(self.sentinels, 1) or self._has_no_sentinel
@@ -402,7 +402,15 @@ class DeploymentObserver:
             probes.values() if is_complete else None,
             self._nodes.resolve,
         )
-        return replace(survey, obstacles=tuple(obstacles))
+        predictions = {
+            master.address: predict_failover(
+                master, survey, self._nodes.probes, probes.values(), self._nodes.resolve
+            )
+            for master in survey.nodes
+            if master.role is ServerRole.MASTER and not master.is_reachable
+            if master.slots or not survey.is_cluster
+        }
+        return replace(survey, obstacles=tuple(obstacles), predictions=predictions)
 
     def _read(self, address: Address, line: NodeLine | None, now: float) -> NodeStatus:
         probe = self._nodes.probes[address]
@@ -415,7 +423,7 @@ class DeploymentObserver:
             if source is not None and source.measure_silence(now) is None:
                 offset = get_integer(source.info, "master_repl_offset")
         elif master is None and line is not None and not probe.has_answered:
-            master = self._nodes.names().get(line.master)
+            master = self._nodes.names().get(line.master) or self._nodes.find_successor(line)
         return read_node(address, probe, line, master, offset, now, self._describe_end(address))
 
     def _describe_end(self, address: Address) -> str:

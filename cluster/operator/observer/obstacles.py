@@ -1,8 +1,8 @@
-"""Finds what would make the failover of a working master fail right now.
+"""Finds what would make a failover fail right now, and whether a failed master will be replaced.
 
 The checks rely on the servers' own reports, not on whether this program can reach the servers. For
-example, a sentinel that answers this program may still be unable to log in to the nodes. Masters
-without any replica are skipped, since no failover is expected of them.
+example, a sentinel that answers this program may still be unable to log in to the nodes. Working
+masters without any replica are skipped, since no failover is expected of them.
 """
 
 from __future__ import annotations
@@ -16,9 +16,10 @@ from sentrio.cluster.operator.deployment.guarantees import (
     SyncReport,
     read_sync_report,
 )
+from sentrio.cluster.operator.deployment.remedies import explain_lost_shard, format_request
 from sentrio.cluster.operator.observer.probes import NodeProbe
 from sentrio.cluster.operator.observer.sentinels import SentinelProbe
-from sentrio.cluster.operator.observer.survey import Severity, Survey
+from sentrio.cluster.operator.observer.survey import NodeStatus, Severity, Survey
 from sentrio.node.client.address import Address
 
 MAX_MASTERS_NAMED: Final = 3
@@ -28,6 +29,8 @@ NO_VOTERS: Final = (
     "most sentinels do not vote on the in-sync set. They are down, refuse the nodes' password, or "
     "have lost their config files"
 )
+NO_PRIORITY: Final = "all have priority 0. Check replica-priority, and their logs"
+NO_MASTERS: Final = "too few masters are up to elect one. Start them"
 NO_SENTINEL: Final = "no sentinel is connected. Start the sentinels, or check their password"
 NO_QUORUM: Final = (
     "too few sentinels reach each other. Start the others, or give them all the same password"
@@ -62,12 +65,56 @@ def list_obstacles(
         is_automatic = survey.is_cluster and not report.takes_part and any(map(_elects, replicas))
         is_expected = survey.is_cluster or report.takes_part or bool(sentinels)
         if not obstacle and sentinels is not None and is_expected and not is_automatic:
-            obstacle = _examine_sentinels(master.address, sentinels, resolve)
+            obstacle = _examine_sentinels(master, sentinels, resolve)
         if obstacle:
             masters[obstacle].append(str(master.address))
     return [
         f"{_list_names(sorted(names))} cannot fail over: {text}." for text, names in masters.items()
     ]
+
+
+def predict_failover(
+    master: NodeStatus,
+    survey: Survey,
+    nodes: Mapping[Address, NodeProbe],
+    sentinels: Collection[SentinelProbe],
+    resolve: Callable[[Address], Address],
+) -> str:
+    """Return whether a master that does not answer will be replaced, or what an operator must do.
+
+    The other arguments are those of :func:`list_obstacles`.
+    """
+    masters = [each for each in survey.masters if each.is_reachable]
+    replicas = [each for each in survey.replicas_of(master.address) if each.is_reachable]
+    if not replicas:
+        text = "No replica can take over, so the shard needs an operator."
+        may_have_copy = any(each.state == "deposed" and not each.slots for each in masters)
+        if survey.is_cluster and masters and not may_have_copy:
+            return f"{text} {explain_lost_shard(masters[0].address)}"
+        return text
+    reports = {each.address: read_sync_report(nodes[each.address].info) for each in replicas}
+    best = max(reports, key=lambda address: (reports[address].is_member, reports[address].offset))
+    report = reports[best]
+    if report.members and not report.is_member:
+        return "No replica that answers is known to have all its writes, so none takes over."
+    if report.members and not report.has_majority:
+        return f"No replica takes over until an operator acts: {NO_VOTERS}. Start the sentinels."
+    obstacle = _examine_sentinels(master, sentinels, resolve)
+    if all(nodes[address].info.get("slave_priority") == "0" for address in reports):
+        obstacle = NO_PRIORITY
+    elif report.has_majority and not sentinels:
+        obstacle = ""  # they answer the replica, although this program has not found them
+    if survey.is_cluster and not report.takes_part and _elects(nodes[best]):
+        voters = [each.is_reachable for each in survey.masters if each.slots]
+        obstacle = NO_MASTERS if obstacle and 2 * sum(voters) <= len(voters) else ""
+    if nodes[best].info.get("master_link_down_since_seconds") == "-1" and not report.is_member:
+        obstacle = NO_REPLICA
+    if not obstacle:
+        return "A replica should take over shortly, unless the other servers still reach it."
+    command = f"`sentrio cluster failover {best} {best} --takeover`"
+    if not survey.is_cluster:
+        command = format_request(best, "REPLICAOF NO ONE")
+    return f"No replica takes over until an operator acts: {obstacle}. Or promote one: {command}"
 
 
 def _examine_shard(master: SyncReport, replicas: Sequence[NodeProbe]) -> str:
@@ -92,14 +139,14 @@ def _elects(replica: NodeProbe) -> bool:
 
 
 def _examine_sentinels(
-    master: Address, sentinels: Collection[SentinelProbe], resolve: Callable[[Address], Address]
+    master: NodeStatus, sentinels: Collection[SentinelProbe], resolve: Callable[[Address], Address]
 ) -> str:
     """Return why the sentinels could not replace a master, or "" if they could."""
     views = [
         (probe, seen)
         for probe in sentinels
         for seen in (() if probe.fault else probe.masters)
-        if resolve(seen.address) == master
+        if resolve(seen.address) == master.address
     ]
     # Count the sentinels that this program cannot query. They are assumed to work, unless their
     # process has exited.
@@ -114,7 +161,10 @@ def _examine_sentinels(
     is_split = all(seen.name in probe.without_quorum for probe, seen in views)
     if is_split or len(views) + unknown < needed:
         return NO_QUORUM
-    blind = sum(seen.is_down or seen.name in probe.without_candidate for probe, seen in views)
+    blind = sum(
+        (seen.is_down and master.is_reachable) or seen.name in probe.without_candidate
+        for probe, seen in views
+    )
     return NO_LOGIN if len(views) - blind + unknown < needed else ""
 
 

@@ -96,6 +96,13 @@ def list_sync_problems(
     reports = {str(node.address): read_sync_report(probes[node.address].info) for node in current}
     names = [str(node.address) for node in current if node.role is ServerRole.MASTER]
     masters = {name: reports.pop(name) for name in names}
+    if any(node.slots and not node.is_reachable for node in nodes):
+        # A replaced master has no slots, but may have the last copy if its successor is down.
+        reports |= {
+            str(node.address): read_sync_report(probes[node.address].info)
+            for node in nodes
+            if node.state == "deposed" and not node.guarantee
+        }
     return find_sync_problems(masters, reports)
 
 

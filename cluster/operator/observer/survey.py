@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 from typing import Final, NamedTuple
 
@@ -167,6 +167,8 @@ class Survey:
     outages: tuple[str, ...] = ()  # the warnings about outages that only an operator can end
     routers: tuple[NodeStatus, ...] = ()
     obstacles: tuple[str, ...] = ()
+    # For each master that does not answer: whether it will be replaced, and if not, the remedy.
+    predictions: Mapping[Address, str] = field(default_factory=dict)
 
     @property
     def masters(self) -> list[NodeStatus]:

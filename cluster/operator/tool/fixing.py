@@ -14,6 +14,7 @@ from sentrio.cluster.operator.deployment.diagnosis import (
     Finding,
     blocking,
     diagnose,
+    diagnose_guarantees,
     disputed,
 )
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
@@ -31,6 +32,7 @@ from sentrio.cluster.operator.tool.move_options import MoveOptions
 from sentrio.cluster.operator.tool.mover import Mover, execute_moves
 from sentrio.cluster.operator.tool.planning import Move
 from sentrio.cluster.operator.tool.repair import Repair, plan_repairs, slots_to_examine
+from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Request, Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
 
@@ -43,24 +45,30 @@ STATE_TIMEOUT_SECONDS: Final = 30.0
 async def fix(
     pool: NodePool, options: MoveOptions, ignore_unreachable: bool, display: Display
 ) -> tuple[dict[str, Any], bool]:
-    """Repair the cluster. Return the result for `--json`, and whether the cluster is healthy.
+    """Repair the cluster. Return the result for `--json`, and whether no error remains.
 
-    Raises Refused if masters with slots are unreachable, unless ``ignore_unreachable`` is set.
+    Raises Refused if masters with slots are unreachable, unless ``ignore_unreachable`` is set and
+    no running node has their keys.
     """
     topology = await settle(pool)
     if not display.dry_run and await await_jobs(pool, topology.masters(), display):
         topology = await settle(pool)
     strays = await pool.find_strays(topology)
-    found = diagnose(topology, strays)
+    found = diagnose(topology, strays) + blocking(diagnose_guarantees(topology))
     show_findings(found, display)
-    repairs = await examine(pool, topology, sorted({*slots_to_examine(topology), *strays}))
+    slots = {*slots_to_examine(topology), *strays}
+    # Any keys in slots without a master are strays, and have just been counted.
+    owned = slots - topology.uncovered()
+    keys = await pool.count_keys(topology.masters(), owned)
+    repairs = plan_repairs(topology, sorted(slots), strays | keys)
     if topology.absent_masters() and any(repair.claim for repair in repairs):
         names = ", ".join(topology.name(line.id) for line in topology.absent_masters())
+        _check_no_copy_survives(topology)
         if not ignore_unreachable:
             raise Refused(
-                f"Masters with slots cannot be reached: {names}. Start them again, or promote "
-                "their replicas with `sentrio cluster failover --takeover`. To assign their slots "
-                "to other masters and lose their keys, use --fix-with-unreachable-masters."
+                f"Masters with slots cannot be reached: {names}. Start them, or their replicas. To "
+                "assign their slots to other masters and lose their keys, use "
+                "--fix-with-unreachable-masters."
             )
         display.warn(f"Other masters will get the slots of {names}. Their keys will be lost.")
     epochs = [finding for finding in found if finding.kind == EPOCHS]
@@ -86,15 +94,35 @@ async def fix(
     await _settle_disputes(pool)
     await _settle_epochs(pool)
     topology = await settle(pool)
-    left = diagnose(topology, await pool.find_strays(topology))
+    # Assigning slots that had neither a master nor keys cannot have left strays.
+    left = diagnose(
+        topology, await pool.find_strays(topology) if strays or disputes or owned else None
+    )
+    left += blocking(diagnose_guarantees(topology))
     document["left"] = [finding.as_json() for finding in left]
     document["changed"] = True
     if blocking(left):
         display.step("Remaining problems")
         show_findings(left, display)
     else:
-        display.good("The cluster is healthy")
+        display.good("All slots are served")
     return document, not blocking(left)
+
+
+def _check_no_copy_survives(topology: Topology) -> None:
+    """Raise Refused if a running node has the keys of an unreachable master, or is loading them."""
+    for master in topology.absent_masters():
+        copies = [
+            node_id
+            for node_id in topology.find_survivors(master)
+            if node_id in topology.loading or topology.members[node_id].keys
+        ]
+        if copies:
+            raise Refused(
+                f"The shard of {topology.name(master.id)} is not lost: "
+                f"{topology.name(copies[0])} has its keys. `sentrio status` says how to make it "
+                "serve them. To give them up instead, stop that node first."
+            )
 
 
 async def settle(pool: NodePool, limit: float = SETTLE_TIMEOUT_SECONDS) -> Topology:
@@ -246,8 +274,11 @@ async def _assign(pool: NodePool, topology: Topology, repairs: Sequence[Repair])
     would delete the slot's keys.
     """
     unassigning: dict[str, list[list[Word]]] = defaultdict(list)
-    taking: dict[str, list[list[Word]]] = defaultdict(list)
+    taking: dict[str, set[int]] = defaultdict(set)
+    closing: dict[str, set[int]] = defaultdict(set)
     telling: dict[str, list[list[Word]]] = defaultdict(list)
+    # The other masters learn the owners from the sentinels' catalog.
+    gossiping = [master for master in topology.masters() if not master.sync.takes_part]
     for repair in repairs:
         slot, owner = repair.slot, repair.owner
         for node_id in repair.unassign:
@@ -257,19 +288,45 @@ async def _assign(pool: NodePool, topology: Topology, repairs: Sequence[Repair])
             ]
             if node_id in repair.collect:
                 unassigning[node_id].append(["CLUSTER", "SETSLOT", slot, "IMPORTING", owner])
-        taking[owner] += [
-            ["CLUSTER", "SETSLOT", slot, "STABLE"],
-            ["CLUSTER", "SETSLOT", slot, "NODE", owner],
-        ]
-        for master in topology.masters():
+        taking[owner].add(slot)
+        if owner in repair.close:
+            closing[owner].add(slot)
+        for master in gossiping:
             if master.id != owner and master.id not in repair.unassign:
                 telling[master.id].append(["CLUSTER", "SETSLOT", slot, "NODE", owner])
     for node_id, requests in unassigning.items():
         await _send_all(pool, topology, node_id, requests)
-    for node_id, requests in taking.items():
-        await _send_all(pool, topology, node_id, [*requests, ["CLUSTER", "BUMPEPOCH"]])
+    await _close(pool, topology, closing)
+    for node_id, slots in taking.items():
+        await _take(pool, topology.members[node_id].address, slots)
     for node_id, requests in telling.items():
         await pool.pipeline(topology.members[node_id].address, requests)
+
+
+async def _take(pool: NodePool, address: Address, slots: set[int]) -> None:
+    """Have a master claim slots. Raises Failed, Unreachable.
+
+    It claims all at once, because each change of the catalog takes a vote of the sentinels.
+    """
+    deadline = trio.current_time() + SETTLE_TIMEOUT_SECONDS
+    while True:
+        master = await pool.inspect(address)
+        missing = slots - master.me.slot_set
+        busy = [slot for line in master.view.lines.values() for slot in line.slot_set & missing]
+        changes = {"DELSLOTS": busy, "ADDSLOTS": sorted(missing)}
+        requests: list[Request] = [
+            ["CLUSTER", name, *each] for name, each in changes.items() if each
+        ]
+        if not master.sync.takes_part:
+            requests.append(["CLUSTER", "BUMPEPOCH"])
+        replies = await pool.pipeline(address, requests) if requests else []
+        errors = [reply.text for reply in replies if isinstance(reply, ErrorReply)]
+        if not errors:
+            return
+        # The catalog or gossip may have restored the former owner between the two commands.
+        if trio.current_time() > deadline:
+            raise Failed(f"{master.name} cannot take {len(slots)} slots: {errors[0]}")
+        await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
 async def _send_all(

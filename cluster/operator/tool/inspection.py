@@ -73,6 +73,9 @@ async def check(
     for text in survey.obstacles:
         display.bad(text)
     say = (display.good, display.warn, display.bad)[health.level]
+    for problem in health.problems:
+        if problem.remedy:
+            say(str(problem))
     say(f"{health.word}: {health.summary}")
     ok = ok and (health.word == HEALTHY if request.strict else health.level is not Severity.BAD)
     return {"ok": ok, **health.as_json(), **document}, ok

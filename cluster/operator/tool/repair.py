@@ -17,7 +17,7 @@ This covers the cases of `redis-cli --cluster fix`, and some that it does not ha
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from sentrio.cluster.operator.deployment.topology import Topology
 
@@ -127,7 +127,8 @@ def plan_repairs(
 ) -> list[Repair]:
     """Return the repairs of these slots. ``keys`` counts each slot's keys by master.
 
-    Unassigned slots without keys are given to the masters with the fewest slots.
+    Unassigned slots without keys are given to the masters with the fewest slots, in contiguous
+    ranges, because the size of every description of the cluster grows with the number of ranges.
     """
     if not slots:
         return []
@@ -136,6 +137,7 @@ def plan_repairs(
     owners = topology.owners()
     open_slots = topology.open_slots()
     repairs: list[Repair] = []
+    unused: list[Repair] = []  # of slots that any master may get
     for slot in slots:
         migrating, importing = open_slots.get(slot, ({}, {}))
         state = SlotState(
@@ -144,7 +146,10 @@ def plan_repairs(
         choice = min(load, key=lambda node_id: (load[node_id], node_id)) if load else ""
         repair = decide(state, masters, choice)
         if repair:
-            repairs.append(repair)
+            is_used = state.owners or migrating or importing or any(state.keys.values())
+            (repairs if is_used else unused).append(repair)
             if repair.claim:
                 load[repair.owner] += 1
-    return repairs
+    heirs = sorted(repair.owner for repair in unused)
+    repairs += [replace(repair, owner=heir) for repair, heir in zip(unused, heirs, strict=True)]
+    return sorted(repairs, key=lambda repair: repair.slot)

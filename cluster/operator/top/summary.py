@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import textwrap
 from collections.abc import Sequence
 from typing import Final
@@ -43,13 +44,23 @@ def format_summary(survey: Survey, width: int) -> list[Text]:
     if problems:
         lines += [Text(), *map(Text, textwrap.wrap(health.summary, width))]
     for problem in problems[:MAX_PROBLEMS]:
-        wrapped = textwrap.wrap(
-            problem, width, initial_indent="- ", subsequent_indent="  ", break_on_hyphens=False
-        )
-        lines += map(Text, wrapped)
+        lines += map(Text, _wrap_problem(problem, width))
     if len(problems) > MAX_PROBLEMS:
         lines.append(Text(f"- and {len(problems) - MAX_PROBLEMS} more, which `sentrio top` shows"))
     return lines
+
+
+def _wrap_problem(text: str, width: int) -> list[str]:
+    """Return the lines of a list item. A command in backticks stays on one line, to be copied."""
+    lines = textwrap.wrap(
+        re.sub("`.*?`", lambda command: command[0].replace(" ", "\N{NO-BREAK SPACE}"), text),
+        width,
+        initial_indent="- ",
+        subsequent_indent="  ",
+        break_long_words=False,
+        break_on_hyphens=False,
+    )
+    return [line.replace("\N{NO-BREAK SPACE}", " ") for line in lines]
 
 
 def _draw_headline(survey: Survey, health: Health) -> Text:

@@ -15,6 +15,7 @@ from sentrio.cluster.operator.deployment.node_pool import NodePool, knows_all
 from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.cluster.operator.tool import forming
 from sentrio.cluster.operator.tool.move_options import MoveOptions
+from sentrio.cluster.operator.up.readiness import list_stops
 from sentrio.node.client.errors import ErrorReply
 
 RESUME_TIMEOUT_SECONDS: Final = 15.0
@@ -37,8 +38,16 @@ async def form(pool: NodePool, plan: ClusterPlan, folder: Path, log: Callable[[s
     if any(len(ids) == 1 for ids in known) and any(ids - running for ids in known):
         log("A node has lost its files, and joins the cluster as a new one")
         pool.entry = max(members, key=lambda member: len(member.view.members())).address
-        await pool.wait_for(_has_masters, "Not all shards have a master", REJOIN_TIMEOUT_SECONDS)
-        await reconcile(pool, plan, folder, log)
+        topology = await pool.wait_for(
+            lambda now: _has_masters(now) or bool(list_stops(now)),
+            "Not all shards have a master",
+            REJOIN_TIMEOUT_SECONDS,
+        )
+        if _has_masters(topology):
+            await reconcile(pool, plan, folder, log)
+        else:
+            # Keep the cluster running, because the operator's remedy needs its servers.
+            log("It joins at the next start, once all slots have a master again")
         return
     topology = await pool.survey()
     whole = not topology.uncovered() and all(

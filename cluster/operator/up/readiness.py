@@ -17,6 +17,7 @@ from sentrio.cluster.operator.deployment.diagnosis import (
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.guarantees import STOPS, UNAVAILABLE_STATES
 from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.remedies import explain_lost_shard
 from sentrio.cluster.operator.deployment.sentinels import (
     ReportedCluster,
     diagnose_sentinel,
@@ -137,8 +138,7 @@ async def find_readiness_problem(
     """
     try:
         topology = await pool.survey()
-        stops = [each.text for each in diagnose_guarantees(topology) if each.kind in STOPS]
-        if stops:
+        if stops := list_stops(topology):
             return "\n".join(stops), True
         found = check_nodes(topology, await pool.fetch_link_states(topology))
         found = found or check_in_sync(topology)
@@ -150,6 +150,17 @@ async def find_readiness_problem(
     except (Unreachable, Refused) as error:
         return str(error), False
     return found, False
+
+
+def list_stops(topology: Topology) -> list[str]:
+    """Return the outages that only an operator can end, with their remedies."""
+    stops = [each.text for each in diagnose_guarantees(topology) if each.kind in STOPS]
+    for master in topology.absent_masters():
+        is_lost = master.is_failing and not topology.find_survivors(master)
+        if is_lost and master.slot_set <= topology.uncovered():
+            remedy = explain_lost_shard(topology.members[topology.entry].address)
+            stops.append(f"No node of the shard of {master.id[:8]} answers. {remedy}")
+    return stops
 
 
 async def _check_warmup(pool: NodePool, topology: Topology) -> str:

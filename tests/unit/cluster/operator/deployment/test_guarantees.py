@@ -29,8 +29,8 @@ def report(**changes: str) -> SyncReport:
         (report(sentinels_ok="2"), "replicas", "sync-voters", "correct sync-sentinels"),
         (report(sentinels_ok="2"), "replicas", "sync-voters", "still a majority"),
         (report(sentinels_ok="1"), "replicas", "sync-voters", "ACCEPT-LOSS"),
-        (report(sentinels_ok="1", sentinels_lost="1"), "replicas", "sync-voters", "-h a -p 1"),
-        (report(state="stalled", sentinels_lost="1"), "no-writes", "lost-voters", "-h a -p 1"),
+        (report(sentinels_ok="1", sentinels_lost="1"), "replicas", "sync-voters", "-u a:1"),
+        (report(state="stalled", sentinels_lost="1"), "no-writes", "lost-voters", "-u a:1"),
         (report(async_replicas="1"), "replicas", "asynchronous", "replica-priority 0"),
         (report(last_loss="writes may be lost"), "replicas", "sync-loss", "appendfsync always"),
         (report(state="stalled"), "no-writes", "sync-unavailable", "Start that replica"),
@@ -53,14 +53,32 @@ def test_a_deployment_that_is_asynchronous_throughout_has_no_problem() -> None:
 
 
 def test_without_voters_the_node_with_the_newest_data_is_named() -> None:
-    lost = report(state="starting", sentinels_lost="1")
+    lost = report(state="starting", sentinels_lost="1", members="b:1,c:1")
     replaced = replace(lost, master_epoch=1, offset=900)
     others = {
         "b:1": replace(lost, master_epoch=2, offset=700),
         "c:1": replace(lost, master_epoch=2, offset=800),
     }
     (problem,) = find_sync_problems({"a:1": replaced}, others)
-    assert problem.text.endswith("-h c -p 1 FAILOVER ACCEPT-LOSS")
+    assert problem.text.endswith("-u c:1 FAILOVER ACCEPT-LOSS`")
+
+
+@pytest.mark.parametrize(
+    ("sentinels", "others"),
+    [
+        ("1", {}),
+        ("3", {"b:1": report(state="replica", member="1")}),
+        ("3", {"b:1": report(state="replica", waiting_for="a:1")}),
+    ],
+    ids=["no majority", "a member is left", "all are back"],
+)
+def test_no_loss_is_suggested_if_it_is_needless_or_futile(
+    sentinels: str, others: dict[str, SyncReport]
+) -> None:
+    master = report(state="deposed", waiting_for="b:1", sentinels_ok=sentinels)
+    (problem,) = find_sync_problems({"a:1": master}, others)
+    assert problem.is_outage
+    assert "ACCEPT-LOSS" not in problem.text
 
 
 def test_waiting_replicas_are_reported_once_and_only_without_a_master() -> None:

@@ -7,7 +7,13 @@ from dataclasses import replace
 from sentrio.cluster.operator.observer.health import DEGRADED, DOWN, HEALTHY, assess
 from sentrio.cluster.operator.observer.survey import NodeStatus, ServerRole, Severity, Survey
 from sentrio.cluster.operator.top.summary import format_summary
-from tests.unit.cluster.operator.observer.surveys import at, change, make_cluster, slots
+from tests.unit.cluster.operator.observer.surveys import (
+    at,
+    change,
+    make_cluster,
+    make_failover,
+    slots,
+)
 
 
 def test_a_replica_that_is_not_in_sync_yet_is_a_problem() -> None:
@@ -53,6 +59,16 @@ def test_many_shards_fit_on_a_screen_with_the_faulty_ones() -> None:
     assert lines[0].startswith("Down: 64 shards")
     assert sum(line.endswith("down") and line.startswith("127") for line in lines) == 7
     assert "1,792 slots have no master. Some keys are unavailable." in lines
+
+
+def test_a_master_that_was_replaced_earlier_names_its_successor() -> None:
+    survey = make_cluster()
+    old = NodeStatus(at(7006), ServerRole.MASTER, state="down", level=Severity.BAD, silent=1)
+    survey = replace(survey, nodes=(*survey.nodes, old), failovers=(make_failover(7006, 7000),))
+    (problem,) = assess(survey).problems
+    assert problem.remedy.startswith("127.0.0.1:7000 has taken over.")
+    command = "`sentrio cluster del-node 127.0.0.1:7000 127.0.0.1:7006`"
+    assert any(command in line.plain for line in format_summary(survey, 40))
 
 
 def test_starting_master_is_reported_as_not_serving() -> None:

@@ -1,0 +1,27 @@
+"""The commands that several programs name as a remedy.
+
+They use `sentrio` and not `redis-cli`, because it finds a deployment's login and certificates.
+"""
+
+from __future__ import annotations
+
+from sentrio.node.client.address import LOOPBACK, Address
+
+
+def format_request(server: Address | str, request: str) -> str:
+    """Return the command that sends a request to one server, in backticks.
+
+    >>> format_request("127.0.0.1:7000", "PING"), format_request("db:7000", "PING")
+    ('`sentrio cli -p 7000 PING`', '`sentrio cli -u db:7000 PING`')
+    """
+    host, _, port = str(server).rpartition(":")
+    option = f"-p {port}" if host == LOOPBACK else f"-u {server}"
+    return f"`sentrio cli {option} {request}`"
+
+
+def explain_lost_shard(entry: Address) -> str:
+    """Return how to go on without a shard. ``entry`` is a node that answers."""
+    return (
+        "If all copies of the shard are lost, give its slots to other masters, without their keys: "
+        f"`sentrio cluster fix {entry} --fix-with-unreachable-masters`"
+    )
