@@ -167,7 +167,7 @@ def _make_components(
     history = History(lambda: b"%040x" % random.getrandbits(160))
 
     modules = Modules(server, BUNDLED_MODULES)
-    housekeeping = [Expiration(server), LazyFree(server), Eviction(server)]
+    housekeeping = [Expiration(server), LazyFree(server), eviction := Eviction(server)]
     defragmentation = Defragmentation(server, DATA_TYPES)
     connections = Connections(server, mode, lambda: b"replica" if role.is_replica else b"master")
     access = AccessControl(server, connections)
@@ -187,6 +187,7 @@ def _make_components(
     server.shutdown_hooks += [snapshots.stop_child, aof.finish, snapshots.save_on_shutdown]
     child.after_fork.append(telemetry.abandon)
     replication = Replication(server, role, history, child, snapshots, loading, aof, pause, pubsub)
+    replication.master_side.on_restore.append(eviction.raise_limit)
     migration = Migration(server, replication.sync)
     scrub = make_scrub(server, aof, snapshots, replication)
 

@@ -12,6 +12,7 @@ node finds another one. CLUSTER MEET with the current address of a known node re
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import socket
 import ssl
@@ -27,6 +28,7 @@ from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.client.topology import NodeLine, parse_view
+from sentrio.node.system.tls import ReloadingContext
 
 STEP_TIMEOUT_SECONDS: Final = float(os.environ.get("FORM_LIMIT", "300"))
 """Seconds that each step may take."""
@@ -91,8 +93,16 @@ class ContainerNode:
 
 def make_tls_context() -> ssl.SSLContext | None:
     """Return the context for connections, or None unless the nodes speak TLS. Raises OSError."""
-    if not TLS:
-        return None
+    return _watch_certificates().get() if TLS else None
+
+
+@functools.cache
+def _watch_certificates() -> ReloadingContext:
+    others = (f"{TLS}/tls.key", f"{TLS}/ca.crt")
+    return ReloadingContext(_load_certificates, f"{TLS}/tls.crt", others)
+
+
+def _load_certificates() -> ssl.SSLContext:
     context = ssl.create_default_context(cafile=f"{TLS}/ca.crt")
     context.check_hostname = False  # like Redis, which trusts each certificate of the authority
     context.load_cert_chain(f"{TLS}/tls.crt", f"{TLS}/tls.key")

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, cut_at_nul, integer
@@ -71,6 +71,7 @@ SECOND_NS: Final = 1_000_000_000
 MAX_ADDRESS_BYTES: Final = 255  # the limit for REPLCONF ip-address
 NODE_ID_LENGTH: Final = 40
 MAX_ARCHIVE_AGE_MS: Final = 1 << 42
+MAX_RESTORE_MEMORY_BYTES: Final = 1 << 60
 FIRST_VALKEY: Final = 9  # the first major version of Valkey with hash field expiry
 
 PING: Final = encode_request([b"PING"])
@@ -120,6 +121,9 @@ class MasterSide(Component):
         # node, and the monotonic time up to which its archive is complete (None if still empty).
         self.is_archived = False
         self._archived_ns: int | None = None
+        self._archiver_skew_ms = 0  # how far the archiver's clock is ahead; 0 if it agrees
+        # Called with a client that restores a backup, and the memory that it asks for, in bytes.
+        self.on_restore: list[Callable[[Session, int], None]] = []
         # All clients that have sent REPLCONF, PSYNC or SYNC, by session ID. The clients whose PSYNC
         # or SYNC was accepted are also in the :class:`Feed`, which sends them the replication
         # stream.
@@ -224,8 +228,26 @@ class MasterSide(Component):
                 return NO_REPLY
             if option == OPTION and len(argv) == 3 and ctx.client_class != CLASS_REPLICA:
                 return self.members.introduce(self._replica_of(ctx), argv)
-            self._configure_replica(ctx, option, args.previous(), args.take())
+            if option in (b"archive-age", b"archiver-skew", b"restore"):
+                self._apply_backup_option(ctx, option, args.take())
+            else:
+                self._configure_replica(ctx, option, args.previous(), args.take())
         return OK
+
+    def _apply_backup_option(self, ctx: Session, option: bytes, value: bytes) -> None:
+        """Apply one option that `backup --follow` or `restore` has sent. Raises ReplyError."""
+        if option == b"archive-age":
+            age_ms = bounded_integer(value, -1, MAX_ARCHIVE_AGE_MS)
+            self.is_archived = True
+            now_ns = self.engine.clock.monotonic_ns()
+            self._archived_ns = None if age_ms < 0 else now_ns - age_ms * 1_000_000
+        elif option == b"archiver-skew":
+            self._archiver_skew_ms = integer(value)
+        else:
+            memory = bounded_integer(value, 0, MAX_RESTORE_MEMORY_BYTES)
+            self._hub.set_restoring(ctx, True)
+            for notify in self.on_restore:
+                notify(ctx, memory)
 
     def _configure_replica(self, ctx: Session, option: bytes, written: bytes, value: bytes) -> None:
         """Apply one option that a replica has sent. Raises ReplyError."""
@@ -251,11 +273,6 @@ class MasterSide(Component):
             self._replica_of(ctx).snapshot_only = bounded_integer(value, 0, 1) == 1
         elif option == b"archiver" and ctx.client_class != CLASS_REPLICA:
             self._replica_of(ctx).is_archiver = bounded_integer(value, 0, 1) == 1
-        elif option == b"archive-age":
-            age_ms = bounded_integer(value, -1, MAX_ARCHIVE_AGE_MS)
-            self.is_archived = True
-            now_ns = self.engine.clock.monotonic_ns()
-            self._archived_ns = None if age_ms < 0 else now_ns - age_ms * 1_000_000
         elif option == b"rdb-filter-only":
             self._set_rdb_filter(self._replica_of(ctx), value)
         elif option == b"version":
@@ -618,13 +635,13 @@ class MasterSide(Component):
         ]
 
     def describe_archive(self) -> Fields:
-        """Return INFO's age of the backup archive, if an archiver has reported it to this node."""
+        """Return INFO's fields about the archive, if an archiver has reported to this node."""
         if not self.is_archived:
             return []
-        if self._archived_ns is None:
-            return [("archive_age_seconds", -1)]
-        age_ns = self.engine.clock.monotonic_ns() - self._archived_ns
-        return [("archive_age_seconds", age_ns // SECOND_NS)]
+        age = -1
+        if self._archived_ns is not None:
+            age = (self.engine.clock.monotonic_ns() - self._archived_ns) // SECOND_NS
+        return [("archive_age_seconds", age), ("archiver_skew_ms", self._archiver_skew_ms)]
 
     def describe_replicas(self) -> Fields:
         """Return the fields of INFO about replicas."""

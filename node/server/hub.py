@@ -39,7 +39,7 @@ from typing import Final
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import CLASS_REPLICA, GATE_IMPORT, GATE_LARGE, LARGE_REPLY, Session
 from sentrio.node.keyspace.key_table import PREFETCH_BATCH
-from sentrio.node.protocol.resp import encode_error
+from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, encode_error
 from sentrio.node.server.barriers import Barriers
 from sentrio.node.server.confirmer import Confirmer
 from sentrio.node.server.connection import Connection
@@ -783,12 +783,21 @@ class Hub:
         session.closing = True
         self._add_pending(connection)
 
+    def set_restoring(self, session: Session, is_restoring: bool) -> None:
+        """Exempt a client from the limits on the size of requests, or end that exemption."""
+        session.modes.is_restoring = session.modes.no_evict = is_restoring
+        connection = self.connections.get(session.socket.fd)
+        if connection is not None:
+            limit = MAX_LOGGED_BULK_BYTES if is_restoring else self.limits.bulk_size
+            connection.parser.bulk_limit = limit
+
     def _check_query_limit(self, connection: Connection) -> None:
         if connection.closed:
             return
         connection.update_query_size()
         session = connection.session
-        if session.query_size + session.queued_memory > self.limits.query_buffer:
+        size = session.query_size + session.queued_memory
+        if size > self.limits.query_buffer and not session.modes.is_restoring:
             self.statistics.query_limit_disconnections += 1
             self.engine.log.warning(
                 "Closing client that reached max query buffer length: "

@@ -51,6 +51,7 @@ class Tls:
         self.to_nodes = SecureConnector(network, self._for_cluster)
         # Called with the common name in a client's certificate, if `tls-auth-clients-user` is CN.
         self.on_name: list[Callable[[Session, bytes], None]] = []
+        self.on_renewal: list[Callable[[], None]] = []  # called after changed files were loaded
         self._config = config
         self._log = log
         config.on_change(DIRECTIVES, self._reload)
@@ -104,6 +105,8 @@ class Tls:
                 fault = "has expired" if now > new.not_after else "is not valid yet"
                 raise tls.TlsConfigError(f"The {role} certificate {fault}")
         self._load()
+        for notify in self.on_renewal:
+            notify()
 
     def read_versions(self) -> FileVersions:
         """Return the current versions of the certificate and key files, to detect changes."""

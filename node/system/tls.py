@@ -7,15 +7,19 @@ options. The others are set by direct calls into the OpenSSL library that Python
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import os
 import socket
 import ssl
+import time
 import warnings
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 import trio
 
+from sentrio.node.system.certificates import read_validities, read_versions
 from sentrio.node.system.tls_wire import TlsWire, describe_tls_error
 from sentrio.node.system.version import IS_TESTED_PYTHON
 from sentrio.node.system.wire import DescriptorWire
@@ -99,6 +103,38 @@ def make_context(
     else:
         context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
     return context
+
+
+class ReloadingContext:
+    """A TLS context that follows its files, for programs that are not servers.
+
+    ``make`` builds a context from the file ``certificate``, which may be "", and from the files or
+    folders in ``others``. The constructor passes on its errors: TlsConfigError or OSError.
+    """
+
+    def __init__(
+        self, make: Callable[[], ssl.SSLContext], certificate: str, others: Sequence[str]
+    ) -> None:
+        self._make = make
+        self._certificate = certificate
+        self._paths = [certificate, *others]
+        self._versions = read_versions(self._paths)
+        self._context = make()
+
+    def get(self) -> ssl.SSLContext:
+        """Return the context for a new connection.
+
+        The previous context stays in use while the files are incomplete, or their certificate is
+        not valid.
+        """
+        versions = read_versions(self._paths)
+        if versions != self._versions and all(
+            each.not_before <= time.time() <= each.not_after
+            for each in read_validities(self._certificate)[:1]
+        ):
+            with contextlib.suppress(TlsConfigError, OSError):
+                self._context, self._versions = self._make(), versions
+        return self._context
 
 
 def _allow(context: ssl.SSLContext, text: str) -> None:

@@ -496,6 +496,7 @@ def test_damage_is_refused(server: ServerProcess, archive: Archive, node: Server
         archive.wait_for_mark()
         server.call("SET", "balance", "1000.00")
         time = archive.wait_for_mark()
+        archive.wait_for_mark()
     expect(run_tool("restore", "--verify", archive.location, "--to", time, "--json"))
     expect(run_tool("restore", "--verify", archive.location, "--json"), 4, "--to")
     folder = Path(archive.location)
@@ -507,7 +508,21 @@ def test_damage_is_refused(server: ServerProcess, archive: Archive, node: Server
         path.write_bytes(intact)
     segment.unlink()
     expect(archive.restore(node, time), 4, "does not cover")
+    expect(archive.restore(node, "latest"), 4, "is incomplete")
     assert node.call("DBSIZE") == 0
+
+
+def test_a_restarted_archiver_does_not_build_on_damage(
+    server: ServerProcess, archive: Archive
+) -> None:
+    with archive.following(server):
+        archive.wait_for_mark()
+    Path(archive.location, archive.snapshots[0]).write_bytes(b"damaged")
+    with archive.following(server):
+        archive.wait_for_message("its checksum does not match")
+        wait_until(lambda: server.info()["archive_age_seconds"] == "-1", "its report")
+        wait_until(lambda: server.info()["archive_age_seconds"] != "-1", "a new snapshot", 90)
+    expect(run_tool("restore", "--verify", archive.location, "--to", "latest", "--json"))
 
 
 def test_the_retention_deletes_only_what_no_recent_time_needs(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
@@ -15,6 +16,7 @@ import redis
 
 from sentrio.testing import Cluster, Sentinels, Server, ServerProcess, wait_until
 from tests.conftest import StartServer, require_newest, require_oracle, require_valkey
+from tests.support.clients.wire import Client
 from tests.support.deployments.clusters import count_blocked, run_tool
 from tests.support.deployments.servers import node_command
 from tests.support.operator.backups import back_up, expect, restore, running_tool, wait_for_tool
@@ -326,7 +328,7 @@ def test_keys_with_a_ttl_do_not_hide_evicted_ones(start_node: StartServer, tmp_p
     node.call("CONFIG", "SET", "maxmemory", limit)
     expect(restore(node, tmp_path), 1, "evicted")
     node.call("CONFIG", "SET", "maxmemory-policy", "volatile-random")
-    expect(restore(node, tmp_path, "--flush", "--yes"), 0, "has evicted")
+    expect(restore(node, tmp_path, "--flush", "--yes"), 1, "has evicted")
 
 
 @pytest.mark.parametrize("others", [0, 1])
@@ -371,3 +373,53 @@ def test_users_of_valkey_go_into_redis(start_oracle: StartServer, tmp_path: Path
     target = start_oracle()
     expect(restore(target, tmp_path))
     assert target.call("ACL", "USERS") == ["default", "shop"]
+
+
+def test_replace_deletes_nothing_whose_ttl_was_renewed(
+    start_node: StartServer, tmp_path: Path
+) -> None:
+    node = start_node("--enable-debug-command", "yes")
+    node.call("DEBUG", "SET-ACTIVE-EXPIRE", 0)  # so that the backup has expired keys and fields
+
+    def write(value: str, *expiry: str | int) -> None:
+        node.call("SET", "string", value, *expiry)
+        node.call("HSET", "mixed", "lasting", value)
+        for key in ("mixed", "fields"):
+            node.call("HSETEX", key, *expiry, "FIELDS", 1, "brief", value)
+        node.call("RPUSH", "large", *["x" * 5000] * LARGE)
+
+    write("old", "PX", 1)
+    node.call("PEXPIRE", "large", 1)
+    node.call("SET", "renewed", "old", "EX", 3000)
+    expect(back_up(node, tmp_path))
+    node.call("FLUSHALL")
+    write("new", "PXAT", FUTURE_MS)
+    node.call("SET", "renewed", "new", "PXAT", FUTURE_MS)
+    assert expect(restore(node, tmp_path, "--replace", "--yes")).document["kept"] == 4
+    assert node.call("MGET", "string", "renewed") == ["new", "old"]
+    assert node.call("PEXPIRETIME", "renewed") == FUTURE_MS
+    assert node.call("HMGET", "mixed", "brief", "lasting") == ["new", "old"]
+    for key in ("mixed", "fields"):
+        assert node.call("HPEXPIRETIME", key, "FIELDS", 1, "brief") == [FUTURE_MS]
+    assert node.call("LLEN", "large") == LARGE
+
+
+def test_values_beyond_the_limits_of_a_request(start_node: StartServer, tmp_path: Path) -> None:
+    node = start_node("--proto-max-bulk-len", "1mb", "--client-query-buffer-limit", "1mb")
+    node.call("JSON.SET", "json", "$", "[]")
+    for _ in range(6):
+        node.call("RPUSH", "list", "x" * 500_000)
+        node.call("JSON.ARRAPPEND", "json", "$", json.dumps(os.urandom(250_000).hex()))
+    expect(back_up(node, tmp_path))
+    expect(restore(node, tmp_path, "--flush", "--yes"))
+    assert (node.call("LLEN", "list"), node.call("JSON.ARRLEN", "json")) == (6, 6)
+
+
+def test_a_full_server_takes_its_backup(start_node: StartServer, tmp_path: Path) -> None:
+    node = start_node("--maxmemory", "2mb")
+    node.call("EVAL", f"for i = 1, {KEYS} do redis.call('SET', i, ('x'):rep(1000)) end", 0)
+    expect(back_up(node, tmp_path))
+    expect(restore(node, tmp_path, "--flush", "--yes"), text="is full")
+    assert node.call("DBSIZE") == KEYS
+    with Client(node) as client:
+        wait_until(lambda: "OOM" in repr(client("SET", "more", 1)), "the usual limit")

@@ -5,18 +5,23 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Iterator
-from contextlib import ExitStack
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from datetime import UTC, datetime, timedelta
 from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+import trio
 import trustme
 from cryptography import x509
 
+from sentrio.cluster.operator.console.server import _ReloadingConfig
+from sentrio.cluster.operator.deployment.encryption import open_network
 from sentrio.node.client.address import Address
 from sentrio.node.client.blocking import BlockingConnection
+from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.testing import (
@@ -184,6 +189,40 @@ def test_unusable_files_leave_the_old_certificate(
     issued.private_key_pem.write_to_path(volume.folder / "tls.key")
     wait_until(lambda: volume.fetch_serial(port) == read_serial(issued), "the new certificate")
     assert node.log.count("were reloaded") == 1
+
+
+def test_tools_follow_a_new_authority(volume: SecretVolume, start_node: StartServer) -> None:
+    address = Address("127.0.0.1", free_port())
+    start_node(*volume.directives(address.port))
+    cacert, cert, key = (str(volume.folder / name) for name in ("ca.crt", "tls.crt", "tls.key"))
+    network = open_network(cacert=cacert, cert=cert, key=key)
+
+    async def ping() -> None:
+        with closing(AsyncConnection(network, address, Credentials(), scale_timeout(10))) as link:
+            assert await link.call("PING") == b"PONG"
+
+    volume.authority = trustme.CA()
+    serial = volume.renew()
+    wait_until(lambda: volume.fetch_serial(address.port) == serial, "the new certificate")
+    trio.run(ping)
+    volume.renew(first_day=1)
+    trio.run(ping)
+    Path(cert).write_text("incomplete")
+    trio.run(ping)
+
+
+def test_the_console_shows_a_renewed_certificate(volume: SecretVolume) -> None:
+    config = _ReloadingConfig()
+    config.certfile, config.keyfile = str(volume.folder / "tls.crt"), str(volume.folder / "tls.key")
+    context = config.create_ssl_context()
+    assert context
+    context.num_tickets = 0  # The client disconnects without reading them.
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as threads:
+        for _ in range(2):
+            serial = volume.renew()
+            shown = threads.submit(volume.fetch_serial, listener.getsockname()[1])
+            with context.wrap_socket(listener.accept()[0], server_side=True):
+                assert shown.result() == serial
 
 
 def test_info_has_no_section_without_tls(start_node: StartServer) -> None:

@@ -9,7 +9,7 @@ import ssl
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 import trio
 from hypercorn.config import Config
@@ -29,6 +29,7 @@ from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
 from sentrio.node.client.address import Address
 from sentrio.node.system.network import describe_failure
+from sentrio.node.system.tls import ReloadingContext
 
 STATIC_FOLDER: Final = Path(__file__).with_name("static")
 REQUEST_TIMEOUT_SECONDS: Final = 60
@@ -65,8 +66,26 @@ async def serve(
             nursery.cancel_scope.cancel()
 
 
+class _ReloadingConfig(Config):
+    """Hypercorn's settings, with a TLS context that picks up a renewed certificate."""
+
+    def create_ssl_context(self) -> ssl.SSLContext | None:
+        if self.certfile is None or self.keyfile is None:
+            return None
+        make = cast("Callable[[], ssl.SSLContext]", super().create_ssl_context)
+        reloading = ReloadingContext(make, self.certfile, [self.keyfile])
+
+        def switch(connection: ssl.SSLObject, *_: object) -> None:
+            connection.context = reloading.get()
+
+        # OpenSSL calls this in every handshake, even if the client sends no server name.
+        context = reloading.get()
+        context.sni_callback = switch
+        return context
+
+
 def _configure(settings: ConsoleSettings) -> tuple[Config, ssl.SSLContext | None]:
-    config = Config()
+    config = _ReloadingConfig()
     config.include_server_header = False
     config.keep_alive_timeout = REQUEST_TIMEOUT_SECONDS
     config.errorlog = logging.getLogger("console")  # this logger prints errors only

@@ -17,13 +17,16 @@ def open_network(
     sni: str = "",
     ciphers: tuple[str, str] = ("", ""),
 ) -> Connector:
-    """Return a network that connects with TLS. Raises UsageError if a file cannot be used."""
+    """Return a network that connects with TLS, and picks up renewed files.
+
+    Raises UsageError if a file cannot be used.
+    """
     # Import here, because most runs need no TLS and its modules are slow to import.
     import ssl
 
     from sentrio.node.system import tls
 
-    try:
+    def make() -> ssl.SSLContext:
         context = tls.make_context(
             is_server=False,
             certificate=tls.Certificate(cert, key) if cert else None,
@@ -31,10 +34,15 @@ def open_network(
             authority_folder=cacertdir,
             algorithms=tls.Algorithms(ciphers=ciphers[0], suites=ciphers[1]),
         )
+        if insecure:
+            context.verify_mode = ssl.CERT_NONE
+        elif not cacert and not cacertdir:
+            context.load_default_certs()
+        return context
+
+    authority = cacert or ssl.get_default_verify_paths().cafile or ""
+    try:
+        reloading = tls.ReloadingContext(make, cert, (key, authority, cacertdir))
     except tls.TlsConfigError as fault:
         raise click.UsageError(f"{fault}") from None
-    if insecure:
-        context.verify_mode = ssl.CERT_NONE
-    elif not cacert and not cacertdir:
-        context.load_default_certs()
-    return SecureConnector(SystemNetwork(), lambda: context, sni)
+    return SecureConnector(SystemNetwork(), reloading.get, sni)

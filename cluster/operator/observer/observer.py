@@ -30,6 +30,7 @@ from sentrio.cluster.operator.observer.owner import ProcessOwner
 from sentrio.cluster.operator.observer.probes import get_integer, read_master
 from sentrio.cluster.operator.observer.reading import (
     arrange,
+    list_clock_problems,
     list_sync_problems,
     read_node,
     read_router,
@@ -383,6 +384,7 @@ class DeploymentObserver:
         settled = [node for node in nodes if str(node.address) not in promoted]
         is_any_up = any(each.is_up and not self._describe_end(each.address) for each in routers)
         problems = list_sync_problems(settled, self._nodes.probes)
+        skews = tuple(list_clock_problems(self._nodes.probes.values()))
         survey = Survey(
             routers=tuple(
                 read_router(each, is_any_up, self._describe_end(each.address)) for each in routers
@@ -391,8 +393,9 @@ class DeploymentObserver:
             sentinels=tuple(sorted(sentinels, key=lambda node: node.address)),
             failovers=tuple(self._failovers),
             is_cluster=bool(lines),
-            warnings=tuple(problem.text for problem in problems),
             outages=tuple(each.text for each in problems if each.kind in (*STOPS, WAITING)),
+            warnings=tuple(problem.text for problem in problems) + skews,
+            skews=skews,
         )
         probes = self._sentinels.probes
         is_complete = len(probes) >= max(self.sentinels, 1) or self._has_no_sentinel

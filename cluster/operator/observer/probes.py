@@ -28,7 +28,9 @@ FAST_POLL_INTERVAL_SECONDS: Final = 0.1
 UNRESPONSIVE_AFTER_SECONDS: Final = 1.0
 """A poll that stays unanswered for this long counts as a failure."""
 REFUSED: Final = os.strerror(errno.ECONNREFUSED)
-SECTIONS: Final = ("memory", "stats", "replication", "keyspace", "clients", "persistence")
+SECTIONS: Final = (
+    *("server", "cluster", "memory", "stats", "replication", "keyspace", "clients", "persistence"),
+)
 """The INFO sections that each poll requests."""
 
 
@@ -207,10 +209,7 @@ class NodeProbe(ServerProbe):
         return any(line.id == master and "fail" in line.flags for line in self.lines)
 
     def build_requests(self) -> Sequence[Request]:
-        # Request the server section again after a failure, since the process may have restarted.
-        is_new = not self.server or self.silent_since is not None
-        sections = (*SECTIONS, "server", "cluster") if is_new else SECTIONS
-        asked: list[Request] = [("INFO", *sections) if self._accepts_sections else ("INFO",)]
+        asked: list[Request] = [("INFO", *SECTIONS) if self._accepts_sections else ("INFO",)]
         if self.is_cluster or not self.server:
             asked.append(("CLUSTER", "INFO"))
             is_failing = any(

@@ -5,6 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+from sentrio.cluster.operator.deployment.clocks import (
+    CLOCK_REMEDY,
+    list_skewed_clocks,
+    sample_clock,
+)
 from sentrio.cluster.operator.deployment.guarantees import (
     SyncProblem,
     find_sync_problems,
@@ -104,6 +109,20 @@ def list_sync_problems(
             if node.state == "deposed" and not node.guarantee
         }
     return find_sync_problems(masters, reports)
+
+
+def list_clock_problems(probes: Iterable[NodeProbe]) -> list[str]:
+    """Return a warning for each node or archiver whose clock disagrees with the others."""
+    answering = [probe for probe in probes if not probe.fault]
+    samples = {
+        str(probe.address): sample
+        for probe in answering
+        if (sample := sample_clock(probe.info, probe.polled_at, probe.round_trip))
+    }
+    problems = list_skewed_clocks(samples)
+    if any(get_integer(probe.info, "archiver_skew_ms") for probe in answering):
+        problems.append(f"The archiver's clock disagrees with those of the nodes. {CLOCK_REMEDY}")
+    return problems
 
 
 def describe(probe: NodeProbe, silence: float | None, end: str = "") -> State:

@@ -169,6 +169,7 @@ class Survey:
     obstacles: tuple[str, ...] = ()
     # For each master that does not answer: whether it will be replaced, and if not, the remedy.
     predictions: Mapping[Address, str] = field(default_factory=dict)
+    skews: tuple[str, ...] = ()  # the warnings about clocks that disagree
 
     @property
     def masters(self) -> list[NodeStatus]:

@@ -798,8 +798,9 @@ def restore(
         raise click.UsageError("A URL and --loadmodule need --to.")
     if to is not None and len(sources) > 1:
         raise click.UsageError("--to takes one archive.")
+    text, occurrence = times.split_occurrence(to or times.LATEST)
     try:
-        time = None if to is None else times.parse_time(to, times.read_clock())
+        time = times.parse_time(text, times.read_clock())
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--to") from None
     pattern = None if match is None else os.fsencode(match)
@@ -820,7 +821,9 @@ def restore(
             return await load([Path(source) for source in sources])
         from sentrio.cluster.operator.tool.archive.recovery import rebuild_backup
 
-        rebuilding = rebuild_backup(sources[0], time, modules, skip_unsupported, display)
+        rebuilding = rebuild_backup(
+            sources[0], time, occurrence, modules, skip_unsupported, display
+        )
         async with rebuilding as (backup, skipped):
             document = await load([backup])
         return {**document, "unsupported": [*skipped, *document["unsupported"]]}

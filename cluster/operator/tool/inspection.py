@@ -72,6 +72,8 @@ async def check(
     health = assess(survey)
     for text in survey.obstacles:
         display.bad(text)
+    for text in survey.skews:
+        display.warn(text)
     say = (display.good, display.warn, display.bad)[health.level]
     for problem in health.problems:
         if problem.remedy:

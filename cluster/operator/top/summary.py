@@ -121,7 +121,7 @@ def _draw_archive(age: int | None) -> Text:
         return Text()
     if 0 <= age <= MAX_ARCHIVE_AGE_SECONDS:
         return Text(f"{age} s old")
-    state = "empty so far" if age < 0 else f"{age:,} s old, and behind"
+    state = "nothing verified so far" if age < 0 else f"{age:,} s old, and behind"
     return Text(f"{state}: see the archiver's log", STYLES[Severity.TRANSIENT])
 
 

@@ -49,6 +49,7 @@ class StallReports:
         self._is_running = False
         directives = (*connection_directives, *TLS_DIRECTIVES, "sync-busy-timeout")
         server.config.on_change(directives, self._configure)
+        server.tls.on_renewal.append(self._configure)
 
     def start(self) -> None:
         """Report stalls from now on, with the current settings."""

@@ -418,6 +418,8 @@ class Connections(Component):
         ctx.protocol = 2
         set_client_name(self._hub, ctx, b"")
         ctx.asking = ctx.modes.read_only = ctx.modes.no_evict = ctx.is_proxy = False
+        if ctx.modes.is_restoring:
+            self._hub.set_restoring(ctx, False)
         ctx.set_gate(GATE_NO_TOUCH | GATE_STOPPED, False)
         ctx.reply_mode = REPLY_ON
         ctx.set_gate(GATE_REPLY, False)

@@ -76,6 +76,7 @@ class Eviction(Component):
         # Whether the pre-command check `guard` is registered with the engine.
         self._guarding = False
         self.limit = 0
+        self._raised_limits: dict[int, int] = {}  # in bytes, by the ID of a restoring client
         self._time_limit = 0  # nanoseconds for the evictions of one command
         self._buffers_memory = 0  # bytes, as of the last tick
         self._work = trio.Event()  # wakes the background task (`run`) to evict keys
@@ -101,6 +102,8 @@ class Eviction(Component):
         keyspace = self._engine.keyspace
         before = self.limit
         self.limit = config.integer("maxmemory")
+        if self.limit and self._raised_limits:
+            self.limit = max([self.limit, *self._raised_limits.values()])
         policy = config.text("maxmemory-policy")
         if policy != self._candidates.policy:
             self._candidates = CandidatePool(keyspace, policy)
@@ -126,7 +129,7 @@ class Eviction(Component):
             self._end_excess()
         self._guarding = self.limit > 0
         if self.limit and self.limit != before:
-            self._buffers_memory = buffers_memory(self._engine)
+            self._measure_buffers()
             used = self.used()
             if used > self.limit:
                 self._engine.log.warning(
@@ -134,6 +137,23 @@ class Eviction(Component):
                     "Keys will be evicted or writes rejected, depending on maxmemory-policy."
                 )
                 self._work.set()
+
+    def raise_limit(self, session: Session, limit: int) -> None:
+        """Allow ``limit`` bytes of data until a client that restores a backup disconnects.
+
+        A full server holds more than `maxmemory`, so its data would not fit otherwise.
+        """
+        if limit:
+            self._raised_limits[session.id] = limit
+            self.configure()
+
+    def session_closed(self, session: Session) -> None:
+        if self._raised_limits.pop(session.id, 0):
+            self.configure()
+
+    def _measure_buffers(self) -> None:
+        # Buffers do not count during a restore, since each large value passes through them.
+        self._buffers_memory = 0 if self._raised_limits else buffers_memory(self._engine)
 
     def sections(self) -> Sequence[Section]:
         return (Section("Stats", self._collect, watch=lambda: self.exceeded_since),)
@@ -162,7 +182,7 @@ class Eviction(Component):
         """
         if not self.limit:
             return
-        self._buffers_memory = buffers_memory(self._engine)
+        self._measure_buffers()
         if self.used() > self.limit:
             self._work.set()
 

@@ -5,7 +5,8 @@ instant of the whole deployment: for each shard, a track, an offset in it, and t
 
 :mod:`.archiver` writes an archive. It copies the tracks from the masters (:mod:`.following`), sets
 a mark every second (:mod:`.marking`), and collects both in local files (:mod:`.spool`). Those files
-are uploaded in order, as :mod:`.segments`, to a folder or an object store (:mod:`.store`).
+are uploaded in order, as :mod:`.segments`, to a folder or an object store (:mod:`.store`),
+and read back (:mod:`.readback`). Marks get their time from the majority of clocks (:mod:`.clock`).
 
 :mod:`.recovery` reads an archive. It chooses a mark, replays each track up to the mark's offset
 (:mod:`.replay`), and so builds an ordinary backup, which `restore` loads like any other.

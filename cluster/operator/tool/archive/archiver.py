@@ -6,7 +6,7 @@ import io
 import math
 import signal
 import tempfile
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
@@ -16,6 +16,7 @@ from typing import IO, Any, Final, NamedTuple, TypeVar
 import trio
 
 from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.clocks import CLOCK_REMEDY, ClockSample, sample_clock
 from sentrio.cluster.operator.deployment.errors import (
     EXPECTED_ERRORS,
     Failed,
@@ -23,11 +24,14 @@ from sentrio.cluster.operator.deployment.errors import (
     find_failure,
 )
 from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.tool.archive.clock import MajorityClock
 from sentrio.cluster.operator.tool.archive.following import Follower
 from sentrio.cluster.operator.tool.archive.inventory import SegmentInventory, is_expired
 from sentrio.cluster.operator.tool.archive.marking import Marker, ShardPosition
+from sentrio.cluster.operator.tool.archive.readback import verify_tracks, verify_upload
 from sentrio.cluster.operator.tool.archive.segments import (
     LOG_FOLDER,
+    MARK_INTERVAL_MS,
     SNAPSHOT_FOLDER,
     Mark,
     ShardMark,
@@ -41,6 +45,7 @@ from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather
 from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info
 from sentrio.node.protocol.slots import format_slots
 
 T = TypeVar("T")
@@ -103,13 +108,14 @@ class _Instant(NamedTuple):
     """A pending mark (restore point): the replication ``positions`` of ``masters`` at ``time``.
 
     ``newest`` maps each master to its newest :class:`Follower` that has stored a snapshot and is
-    receiving the stream.
+    receiving the stream. ``read_at`` is the same instant by the monotonic clock.
     """
 
     time: int
     positions: list[ShardPosition]
     masters: list[ShardMaster]
     newest: dict[tuple[Address, str], Follower]
+    read_at: float
 
 
 async def follow(pool: NodePool, request: FollowRequest, display: Display) -> dict[str, Any]:
@@ -141,13 +147,19 @@ async def follow(pool: NodePool, request: FollowRequest, display: Display) -> di
 class Archiver:
     """Keeps an archive current.
 
-    ``archived`` is the time of the newest stored restore point, or 0.
+    ``archived`` is the time of the newest restore point that was stored and read back, or 0.
     """
 
     def __init__(
         self, servers: Servers, store: Store, request: FollowRequest, display: Display
     ) -> None:
         self.archived = 0
+        self._archived_at = 0.0  # the same instant by the monotonic clock
+        # Both times of each restore point that has not been uploaded yet, oldest first.
+        self._unstored: deque[tuple[int, float]] = deque()
+        self._is_verified = False  # whether the objects of earlier runs have been read back
+        self._may_resume = True  # false if some of those objects are damaged
+        self._clock = MajorityClock()
         self._servers = servers
         self._pool = servers.pool
         self._store = store
@@ -178,6 +190,8 @@ class Archiver:
                 except Exception as raised:
                     error = find_failure(raised)
                     if isinstance(error, CannotContinue):
+                        self.archived, self._is_current = 0, False
+                        self._needs_survey.set()
                         self._warn("archive", str(error))
                     elif isinstance(error, SpoolFull | OSError):
                         self._warn(
@@ -197,11 +211,16 @@ class Archiver:
         uploads = trio.CancelScope(shield=True)
         with closing(await self._insist(self._open_spool)) as spool:
             spool.nodes = self._nodes
+            self._unstored.clear()
+            inherited = list(spool.tracks)
+            self._is_verified = not inherited
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._supervise, spool, nursery)
                 nursery.start_soon(self._mark, spool)
                 nursery.start_soon(self._upload, spool, uploads)
                 try:
+                    if inherited:
+                        await self._verify_inherited(inherited, spool.first_sequence)
                     await self._prune(spool)
                 finally:
                     uploads.deadline = trio.current_time() + STOP_TIMEOUT_SECONDS
@@ -217,7 +236,6 @@ class Archiver:
         inventory, snapshots = await self._list()
         newest = max(inventory.ends.values(), default=None)
         if newest is None:
-            self.archived = 0
             return Spool(1, [], [])
         content = io.BytesIO()
         await self._store.get(str(newest), content)
@@ -227,19 +245,26 @@ class Archiver:
             lineage = [*index.ancestors, (newest.run, newest.sequence)]
             if missing := inventory.find_missing(newest.base, lineage):
                 raise ValueError(f"{missing} is missing")
+            if not self._may_resume:
+                raise ValueError("an object that it needs cannot be read")
         except ValueError as error:
             self._warn("damage", f"Taking new snapshots. {newest} cannot be continued: {error}")
-            self.archived = inventory.find_newest_time()
             return Spool(newest.sequence + 1, [], [])
-        self.archived = inventory.find_newest_time()
         tracks = [track for track in index.tracks if track.sha256 and track.name in snapshots]
         return Spool(newest.sequence + 1, lineage, tracks)
+
+    async def _verify_inherited(self, tracks: list[Track], end: int) -> None:
+        """Read back what earlier runs have stored of ``tracks``. Raises CannotContinue."""
+        try:
+            await verify_tracks(self._store, tracks, end)
+        except* StoreError as errors:
+            self._may_resume = False
+            raise CannotContinue(f"Starting again. {find_failure(errors)}") from None
+        self._is_verified = True
 
     def _check_identity(self, nodes: list[str]) -> None:
         """Raise CannotContinue if the archive's node IDs, ``nodes``, belong to other servers."""
         if nodes != self._nodes and set(nodes).isdisjoint(self._nodes):
-            self.archived = 0
-            self._needs_survey.set()
             raise CannotContinue(
                 f"Not archiving: {self._store.location} is the archive of other servers. It can "
                 "still be restored. Give these servers another destination, or move it away."
@@ -273,15 +298,34 @@ class Archiver:
             name, file = spool.waiting[0]
             await self._put(str(name), file)
             spool.waiting.popleft().file.close()
+            if name.sequence == 1:
+                # A restore also needs the listing, which a new store has not shown to work yet.
+                await self._insist(partial(self._audit, spool))
             if name.last:
-                self.archived = name.last
-                if not self._is_current:
-                    self._is_current = True
-                    self._needs_survey.set()  # `_survey` reports the archive's age to the nodes
-                    self._display.good(f"{self._store.location} has {format_time(name.last)}.")
+                self._note_stored(name.last)
+
+    def _note_stored(self, time: int) -> None:
+        while self._unstored[0][0] != time:
+            self._unstored.popleft()
+        if self._is_verified:
+            self.archived, self._archived_at = self._unstored[0]
+            self._may_resume = True
+            if not self._is_current:
+                self._is_current = True
+                self._needs_survey.set()  # `_survey` reports the archive's age to the nodes
+                self._display.good(f"{self._store.location} has {format_time(time)}.")
 
     async def _put(self, name: str, file: IO[bytes]) -> None:
-        await self._insist(partial(self._store.put, name, file))
+        """Store a file again and again, until it can be read back."""
+        holdoff = Holdoff(STORE_RETRY_SECONDS)
+        while True:
+            await self._insist(partial(self._store.put, name, file))
+            try:
+                return await verify_upload(self._store, name, file)
+            except StoreError as error:
+                self._warn("readback", f"{error}. Nothing is archived until it can be read back.")
+            holdoff.note_failure(trio.current_time())
+            await trio.sleep_until(holdoff.until)
 
     async def _insist(self, attempt: Callable[[], Awaitable[T]]) -> T:
         while True:
@@ -310,7 +354,7 @@ class Archiver:
                         f"Another archiver has written to {self._store.location}. Stop it, or "
                         "give it a destination of its own.",
                     )
-                floor = inventory.find_floor(read_clock() - round(retention * 1000))
+                floor = inventory.find_floor(round(retention * 1000))
                 if floor != pruned:
                     # Delete segments first, so that no time appears restorable without its
                     # snapshots.
@@ -347,6 +391,7 @@ class Archiver:
             self._needs_survey = trio.Event()
             with self._tolerate("servers"):
                 masters = await self._servers.find_masters()
+                await self._compare_clocks()
                 # A node that has lost its files is briefly a cluster of its own, without slots.
                 if any(master.slots for master in masters):
                     self._masters = masters
@@ -368,10 +413,27 @@ class Archiver:
         spool.nodes = self._nodes
         return self._masters
 
+    async def _compare_clocks(self) -> None:
+        samples: list[ClockSample] = []
+
+        async def ask(address: Address) -> None:
+            with suppress(Unreachable, ErrorReply):
+                asked_at = trio.current_time()
+                info = parse_info(await self._pool.call(address, "INFO", "server"))
+                if sample := sample_clock(info, asked_at, trio.current_time() - asked_at):
+                    samples.append(sample)
+
+        with trio.move_on_after(STORE_RETRY_SECONDS):
+            await gather(ask, self._servers.reachable)
+        self._clock.update(samples)
+        if skew := abs(self._clock.skew_ms) // 1000:
+            self._warn("clock", f"This host's clock is {skew} s off the nodes'. {CLOCK_REMEDY}")
+
     async def _report(self, address: Address) -> None:
-        age = max(0, read_clock() - self.archived) if self.archived else -1
+        age = round(1000 * (trio.current_time() - self._archived_at)) if self.archived else -1
+        request = ("REPLCONF", "archive-age", age, "archiver-skew", self._clock.skew_ms)
         with suppress(Unreachable):
-            await self._pool.pipeline(address, [["REPLCONF", "archive-age", age]])
+            await self._pool.pipeline(address, [request])
 
     async def _supervise(self, spool: Spool, nursery: trio.Nursery) -> None:
         """Keep one :class:`Follower` running for each master, and renew old tracks one at a time.
@@ -401,7 +463,8 @@ class Archiver:
         """Return whether a :class:`Track` is old or long enough to need a new snapshot."""
         if track is None or not track.sha256:
             return False
-        seconds = (read_clock() - track.began) / 1000
+        # A snapshot from the future is renewed too, or a wrong clock could keep it forever.
+        seconds = abs(read_clock() - track.began) / 1000
         is_long = track.end - track.start > max(MIN_TRACK_BYTES, 2 * track.size)
         return is_long or seconds > min(MAX_TRACK_SECONDS, self._request.retention / 2)
 
@@ -441,7 +504,7 @@ class Archiver:
 
     async def _mark(self, spool: Spool) -> None:
         """Set a mark (restore point) every second, even while the replication streams lag."""
-        marker = Marker(self._pool, self._request.max_pause)
+        marker = Marker(self._pool, self._request.max_pause, self._clock.read)
         sender, receiver = trio.open_memory_channel[_Instant](MAX_PENDING_MARKS)
 
         async def add_marks() -> None:
@@ -456,7 +519,8 @@ class Archiver:
                 with self._tolerate("marks"):
                     if instant := await self._read_instant(spool, marker):
                         await sender.send(instant)
-                        delay = (1000 - (read_clock() + MARK_LEAD_MS) % 1000) / 1000
+                        elapsed = (self._clock.read() + MARK_LEAD_MS) % MARK_INTERVAL_MS
+                        delay = (MARK_INTERVAL_MS - elapsed) / 1000
                 await trio.sleep(delay)
 
     async def _read_instant(self, spool: Spool, marker: Marker) -> _Instant | None:
@@ -468,7 +532,7 @@ class Archiver:
         masters = [each for each in self._adopt_masters(spool) if each.slots | each.importing]
         if any(_identify(master) not in newest for master in masters):
             return None
-        return _Instant(*await marker.read(masters), masters, newest)
+        return _Instant(*await marker.read(masters), masters, newest, trio.current_time())
 
     async def _add_mark(self, spool: Spool, instant: _Instant) -> None:
         """Add a mark (restore point) once the replication streams have reached its offsets.
@@ -476,7 +540,7 @@ class Archiver:
         Then stop each :class:`Follower` whose master has a newer one, and end each :class:`Track`
         that no longer has a follower.
         """
-        time, positions, masters, newest = instant
+        time, positions, masters, newest, read_at = instant
         shards = []
         for master, position in zip(masters, positions, strict=True):
             follower = newest[_identify(master)]
@@ -485,12 +549,15 @@ class Archiver:
                 raise Unavailable(f"{master.name} has begun a new history")
             await follower.wait_for(position.offset)
             slots, importing = format_slots(position.slots), format_slots(position.importing)
-            shards.append(ShardMark(track.name, position.offset, slots, importing))
+            shards.append(
+                ShardMark(track.name, position.offset, slots, importing, position.memory_limit)
+            )
         # Drop the mark if a master's :class:`Follower` has ended meanwhile. The next follower may
         # have resumed the stream at an earlier offset, and so replaced the data that the mark
         # refers to.
         if not all(newest[_identify(master)].usable_track for master in masters):
             return
+        self._unstored.append((time, read_at))
         spool.add_mark(Mark(time, shards))
         for follower in self._followers:
             successor = newest.get(_identify(follower.master), follower)

@@ -5,27 +5,19 @@ A plain list of names would not fit into the archiver's memory, since a week has
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from sentrio.cluster.operator.tool.archive.segments import (
     LOG_FOLDER,
+    MARK_INTERVAL_MS,
     SEQUENCE_PREFIX,
     SegmentName,
     parse_segment_name,
 )
 
 BLOCK_SEQUENCES: Final = 1024
-
-
-class _SegmentSpan(NamedTuple):
-    """The first and last segment with restore points, among those with the same run and base.
-
-    :class:`SegmentName` explains run and base.
-    """
-
-    oldest: SegmentName
-    newest: SegmentName
 
 
 class SegmentInventory:
@@ -38,23 +30,20 @@ class SegmentInventory:
         self.ends: dict[str, SegmentName] = {}
         # A bitmap of the sequence numbers that are present, by block of sequences and by run.
         self._blocks: dict[int, dict[str, int]] = {}
-        self._spans: dict[tuple[str, int], _SegmentSpan] = {}
+        # For each base, the first segment with restore points, and the milliseconds that all cover.
+        self._oldest: dict[int, SegmentName] = {}
+        self._durations = Counter[int]()
         for segment in filter(None, map(parse_segment_name, names)):
             run = segment.run
             self.ends[run] = max(segment, self.ends.get(run, segment))
             block, bit = divmod(segment.sequence, BLOCK_SEQUENCES)
             runs = self._blocks.setdefault(block, {})
-            runs[run] = runs.get(run, 0) | 1 << bit
             if segment.last:
-                span = self._spans.get((run, segment.base))
-                if span is None or not span.oldest < segment < span.newest:
-                    known = (segment, *(span or ()))
-                    self._spans[run, segment.base] = _SegmentSpan(min(known), max(known))
-
-    def find_newest_time(self) -> int:
-        """Return the time of the newest restore point whose segments are all present, or 0."""
-        ends = sorted((span.newest for span in self._spans.values()), reverse=True)
-        return next((end.last for end in ends if self._is_complete(end)), 0)
+                self._oldest[segment.base] = min(segment, self._oldest.get(segment.base, segment))
+                # A second archiver's copy of a sequence number must not count twice.
+                if not any(bits >> bit & 1 for bits in runs.values()):
+                    self._durations[segment.base] += segment.last - segment.first + MARK_INTERVAL_MS
+            runs[run] = runs.get(run, 0) | 1 << bit
 
     def find_missing(self, start: int, lineage: Sequence[tuple[str, int]]) -> str | None:
         """Return a glob pattern for the first missing segment from sequence ``start`` on, or None.
@@ -69,15 +58,18 @@ class SegmentInventory:
             start = max(start, last + 1)
         return None
 
-    def find_floor(self, cutoff: int) -> int:
-        """Return the oldest segment number needed to restore all times from ``cutoff`` on.
+    def find_floor(self, retention_ms: int) -> int:
+        """Return the oldest segment number needed for ``retention_ms`` of restore points, or 0.
 
-        The newest restore point stays restorable even if it is older than ``cutoff``.
+        Restore points are counted back from the newest, so no jump of a clock makes them expire.
         """
-        spans = sorted(span for span in self._spans.values() if self._is_complete(span.oldest))
-        older = [span for span in spans if span.oldest.last < cutoff]
-        kept = [span for span in spans if span.newest.last >= cutoff] + older[-1:]
-        return min((span.oldest.base for span in kept), default=0)
+        covered = -MARK_INTERVAL_MS
+        for base in sorted(self._oldest, reverse=True):
+            if self._is_complete(self._oldest[base]):
+                covered += self._durations[base]
+                if covered >= retention_ms:
+                    return base
+        return 0
 
     def _is_complete(self, segment: SegmentName) -> bool:
         """Return whether all sequence numbers from ``segment.base`` up to its own are present."""

@@ -7,7 +7,7 @@ confirms that no failover can roll the offsets back.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 import trio
@@ -34,22 +34,27 @@ class ShardPosition(NamedTuple):
     """A master's replication ID (``history``), replication offset and slots.
 
     ``slots`` is a bitmap of the slots that the master owns, and ``importing`` of the slots that are
-    moving to it key by key.
+    moving to it key by key. ``memory_limit`` is its `maxmemory`.
     """
 
     history: str
     offset: int
     slots: int
     importing: int
+    memory_limit: int
 
 
 class Marker:
     """Reads the :class:`ShardPosition` of all masters at one instant, for a restore point.
 
-    Writes are paused for at most ``max_pause`` seconds at a time.
+    Writes are paused for at most ``max_pause`` seconds at a time. ``clock`` returns Unix
+    milliseconds.
     """
 
-    def __init__(self, pool: NodePool, max_pause: float) -> None:
+    def __init__(
+        self, pool: NodePool, max_pause: float, clock: Callable[[], int] = read_clock
+    ) -> None:
+        self._clock = clock
         self._next_pause_at = trio.current_time()
         self._pool = pool
         self._max_pause = max_pause
@@ -65,7 +70,7 @@ class Marker:
             # Read the positions without pausing writes first. If nothing has changed, no pause is
             # needed. And if a master is unresponsive, this read fails before the other masters are
             # paused.
-            time = read_clock()
+            time = self._clock()
             positions = _parse(masters, await gather(self._ask, masters))
             if positions == self._previous or trio.current_time() >= self._next_pause_at:
                 break
@@ -75,7 +80,7 @@ class Marker:
             # deposed master's offset would also stay the same, while its successor accepts writes.
             await gather(lambda pair: self._confirm(*pair), zip(masters, positions, strict=True))
         elif masters[0].member is None:
-            time = read_clock()
+            time = self._clock()
             await self._confirm(masters[0], positions[0])
         else:
             time, positions = await self._read_paused(masters)
@@ -84,7 +89,7 @@ class Marker:
 
     async def _read_paused(self, masters: Sequence[ShardMaster]) -> tuple[int, list[ShardPosition]]:
         async def ask_all() -> tuple[list[list[Reply]], int]:
-            return await gather(self._ask, masters), read_clock()
+            return await gather(self._ask, masters), self._clock()
 
         limit = max(MIN_PAUSE_LIMIT_SECONDS, 2 * self._paused_seconds)
         pause = WritePause(self._pool, masters, min(limit, self._max_pause))
@@ -109,7 +114,7 @@ class Marker:
             raise Unavailable(f"{master.name} has been replaced")
 
     async def _ask(self, master: ShardMaster) -> list[Reply]:
-        requests: list[Request] = [["INFO", "replication"]]
+        requests: list[Request] = [["INFO", "replication", "memory"]]
         if master.member is not None:
             requests.append(["CLUSTER", "NODES"])
         return await self._pool.send_repeatable(master.address, requests)
@@ -137,8 +142,8 @@ def _parse(masters: Sequence[ShardMaster], replies: Sequence[list[Reply]]) -> li
         if slots & claimed:
             raise Unavailable("Slots are changing their owner")
         claimed |= slots
-        offset = int(info["master_repl_offset"])
-        positions.append(ShardPosition(info["master_replid"], offset, slots, importing))
+        offset, limit = int(info["master_repl_offset"]), int(info.get("maxmemory", 0))
+        positions.append(ShardPosition(info["master_replid"], offset, slots, importing, limit))
     if assigned & ~claimed:
         raise Unavailable("Slots are changing their owner")
     return positions

@@ -49,7 +49,12 @@ MAX_RANGES_SHOWN: Final = 20
 
 @asynccontextmanager
 async def rebuild_backup(
-    location: str, time: int | None, modules: Sequence[str], may_skip: bool, display: Display
+    location: str,
+    time: int | None,
+    occurrence: int,
+    modules: Sequence[str],
+    may_skip: bool,
+    display: Display,
 ) -> AsyncIterator[tuple[Path, list[str]]]:
     """Yield a temporary folder with a backup of the last mark (restore point) up to ``time``.
 
@@ -57,9 +62,17 @@ async def rebuild_backup(
     `loadmodule`. With ``may_skip``, the data of other modules are left out, and their descriptions
     are yielded with the folder. Raises Refused if the archive lacks that time, is damaged, or has
     data that may not be skipped. Can also raise Failed.
+
+    If the clocks have shown ``time`` more than once, ``occurrence`` must choose one, from 1.
     """
     store = open_store(location)
-    listing, segment = await _find_segment(store, time)
+    listing, found = await _find_segments(store, time)
+    if occurrence > len(found) or (len(found) > 1 and not occurrence):
+        raise Refused(
+            f"That time occurs {len(found)} times in {location}; times repeat when the clocks are "
+            f"set back. Append #1 to it for the first occurrence, or #{len(found)} for the last."
+        )
+    segment = found[occurrence - 1]
     _, index = await _read_segment(store, segment)
     mark = [each for each in index.marks if time is None or each.time <= time][-1]
     tracks = {track.name: track for track in index.tracks}
@@ -67,7 +80,10 @@ async def rebuild_backup(
         start = min(tracks[shard.track].sequence for shard in mark.shards)
         lineage = listing.list_lineage(segment, index, start)
     except ValueError as error:
-        raise Refused(f"{location} is incomplete: {error}. Choose an earlier time.") from None
+        end = format_time(listing.list_ranges()[-1][1])
+        raise Refused(
+            f"{location} is incomplete: {error}. Choose another time, up to {end}."
+        ) from None
     display.say(f"Rebuilding the data of {format_time(mark.time)} from {location}.")
     with tempfile.TemporaryDirectory(prefix="sentrio-restore-") as name:
         folder = Path(name)
@@ -99,32 +115,41 @@ async def rebuild_backup(
         yield folder, omissions.describe()
 
 
-async def _find_segment(store: Store, time: int | None) -> tuple[SegmentListing, SegmentName]:
-    """Return a listing of the archive's log segments, and the segment that covers ``time``.
+async def _find_segments(
+    store: Store, time: int | None
+) -> tuple[SegmentListing, list[SegmentName]]:
+    """Return a listing of the archive's log segments, and the segments that cover ``time``.
 
     If ``time`` is very recent, wait briefly for a running archiver to store that segment.
     """
     timeout = 2 * (round(store.upload_interval * 1000) + MAX_MARK_DISTANCE_MS)
+    is_repeated = False
     while True:
         listing = await store.scan(LOG_FOLDER, SegmentListing)
         ranges = listing.list_ranges()
-        if not ranges:
+        latest = listing.find_newest()
+        if not ranges or latest is None:
             raise Refused(
                 f"{store.location} has no time that can be restored. `sentrio cluster backup "
                 "--follow` writes an archive."
             )
-        newest = ranges[-1][1]
-        wanted = newest if time is None else time
-        if segment := listing.find(wanted):
-            return listing, segment
-        if not newest < wanted <= read_clock() < newest + timeout:
+        newest = latest.last
+        if time is None:
+            # The caller refuses an incomplete segment. List once more before that, since a listing
+            # may miss objects that were stored after it began.
+            if listing.is_complete(latest) or is_repeated:
+                return listing, [latest]
+            is_repeated = True
+        elif found := listing.find(time):
+            return listing, found
+        elif not newest < time <= read_clock() < newest + timeout:
             shown = [f"{format_time(a)} to {format_time(b)}" for a, b in ranges]
             if len(shown) > MAX_RANGES_SHOWN:
-                nearest = min(range(len(ranges)), key=lambda at: abs(ranges[at][1] - wanted))
+                nearest = min(range(len(ranges)), key=lambda at: abs(ranges[at][1] - time))
                 near = shown[max(1, nearest - MAX_RANGES_SHOWN // 2) : -1][: MAX_RANGES_SHOWN - 2]
                 shown = [shown[0], "...", *near, "...", shown[-1]]
             raise Refused(
-                f"{store.location} does not cover {format_time(wanted)}. It covers "
+                f"{store.location} does not cover {format_time(time)}. It covers "
                 f"{', '.join(shown)}."
             )
         await trio.sleep(POLL_INTERVAL_SECONDS)
@@ -193,7 +218,9 @@ async def _rebuild_shard(
     snapshot.unlink()
     stream.unlink()
     slots, importing = parse_slots(shard.slots), parse_slots(shard.importing)
-    return ManifestEntry(_describe(result), slots, importing, keys, track.name, "Sentrio")
+    return ManifestEntry(
+        _describe(result), slots, importing, keys, track.name, "Sentrio", shard.memory_limit
+    )
 
 
 def _stream_path(folder: Path, track: str) -> Path:

@@ -23,6 +23,7 @@ SNAPSHOT_FOLDER: Final = "snapshots"
 FORMAT: Final = 1
 LENGTH_BYTES: Final = 8
 DIGEST_BYTES: Final = 32
+MARK_INTERVAL_MS: Final = 1000
 MAX_MARK_DISTANCE_MS: Final = 3_000
 """A mark (a restore point) covers the time until the next mark. If the next mark is further away
 than this, the archive has a gap.
@@ -71,17 +72,18 @@ class ShardMark(msgspec.Struct, array_like=True):
     """A shard's :class:`Track` name, replication offset and slots at a restore point.
 
     ``slots`` are the slots that it owns, and ``importing`` the slots that are moving to it key by
-    key. Both are ranges such as "0-5,7-7".
+    key. Both are ranges such as "0-5,7-7". ``memory_limit`` is the master's `maxmemory`.
     """
 
     track: str
     offset: int
     slots: str
     importing: str
+    memory_limit: int = 0
 
 
 class Mark(msgspec.Struct, array_like=True):
-    """A restore point: the state of all shards at ``time``, in Unix ms by the archiver's clock."""
+    """A restore point: the state of all shards at ``time``, in Unix milliseconds."""
 
     time: int
     shards: list[ShardMark]
@@ -179,24 +181,45 @@ class SegmentListing:
         return present == segment.sequence - segment.base + 1
 
     def list_ranges(self) -> list[tuple[int, int]]:
-        """Return the first and last time of each period that can be restored, in order."""
-        ranges: list[tuple[int, int]] = []
-        for first, last in sorted((each.first, each.last) for each in self.restorable):
-            if ranges and first - ranges[-1][1] <= MAX_MARK_DISTANCE_MS:
-                ranges[-1] = (ranges[-1][0], max(last, ranges[-1][1]))
-            else:
-                ranges.append((first, last))
-        return ranges
+        """Return the first and last time of each period that can be restored, oldest first."""
+        return [(period[0].first, period[-1].last) for period in self._list_periods()]
 
-    def find(self, time: int) -> SegmentName | None:
+    def find_newest(self) -> SegmentName | None:
+        """Return the segment whose restore points were written last, even if it is incomplete."""
+        # Of two runs that share the last sequence number, the later one has replaced the other.
+        starts = {each.run: each.sequence for each in reversed(self.segments)}
+        marked = (each for each in self.segments if each.last)
+        return max(marked, key=lambda each: (each.sequence, starts[each.run]), default=None)
+
+    def find(self, time: int) -> list[SegmentName]:
         """Return the segment that has the last restore point at or before ``time``.
 
-        Return None if ``time`` is in no period that can be restored.
+        The list is empty if ``time`` cannot be restored. If the clocks were set back, it has one
+        segment for each occurrence of ``time``, oldest first.
         """
-        if not any(first <= time <= last for first, last in self.list_ranges()):
-            return None
-        begun = [each for each in self.restorable if each.first <= time]
-        return max(begun, key=lambda each: (min(each.last, time), each.sequence))
+        found: list[SegmentName] = []
+        end = 0
+        for period in self._list_periods():
+            if period[0].first <= time <= period[-1].last:
+                # Periods that share sequence numbers were written at once, by two archivers.
+                if period[0].sequence > end:
+                    found.append([each for each in period if each.first <= time][-1])
+                end = max(end, period[-1].sequence)
+        return found
+
+    def _list_periods(self) -> list[list[SegmentName]]:
+        """Divide the restorable segments into series whose times advance without a gap."""
+        periods: list[list[SegmentName]] = []
+        by_run: dict[str, list[SegmentName]] = {}
+        period: list[SegmentName] = []
+        for segment in self.restorable:
+            period = by_run.get(segment.run, period)
+            if not period or not 0 <= segment.first - period[-1].last <= MAX_MARK_DISTANCE_MS:
+                period = []
+                periods.append(period)
+            period.append(segment)
+            by_run[segment.run] = period
+        return periods
 
     def list_lineage(
         self, segment: SegmentName, index: SegmentIndex, start: int

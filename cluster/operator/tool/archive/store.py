@@ -7,6 +7,7 @@ that hangs never delays the archiver while it has paused the cluster's writes.
 from __future__ import annotations
 
 import datetime as dt
+import hashlib
 import os
 import shutil
 import tempfile
@@ -15,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from typing import IO, Final, TypeVar
+from typing import IO, Any, Final, TypeVar
 
 import trio
 
@@ -63,7 +64,13 @@ class Store(ABC):
 
     async def get(self, name: str, file: IO[bytes]) -> None:
         """Write an object's content to an open file."""
-        await self._run(f"read {name}", lambda: self._get(name, file))
+        await self._run(f"read {name}", lambda: self._get(name, file.write))
+
+    async def hash(self, name: str) -> str:
+        """Read an object as :meth:`get` does, and return its SHA-256 in hexadecimal."""
+        digest = hashlib.sha256()
+        await self._run(f"read {name}", lambda: self._get(name, digest.update))
+        return digest.hexdigest()
 
     async def delete(self, folder: str, is_chosen: Callable[[str], bool]) -> None:
         """Delete the objects in ``folder`` for whose names ``is_chosen`` returns true."""
@@ -89,7 +96,7 @@ class Store(ABC):
     def _put(self, name: str, file: IO[bytes]) -> None: ...
 
     @abstractmethod
-    def _get(self, name: str, file: IO[bytes]) -> None: ...
+    def _get(self, name: str, write: Callable[[Any], object]) -> None: ...
 
     @abstractmethod
     def _delete(self, names: Sequence[str]) -> None: ...
@@ -132,9 +139,10 @@ class FolderStore(Store):
             Path(partial).unlink(missing_ok=True)
         SYSTEM_FILES.sync_folder(str(path.parent))
 
-    def _get(self, name: str, file: IO[bytes]) -> None:
+    def _get(self, name: str, write: Callable[[Any], object]) -> None:
         with (self._root / name).open("rb") as source:
-            shutil.copyfileobj(source, file)
+            while data := source.read(PART_BYTES):
+                write(data)
 
     def _delete(self, names: Sequence[str]) -> None:
         for name in names:
@@ -172,14 +180,14 @@ class S3Store(Store):
         part = max(PART_BYTES, os.fstat(file.fileno()).st_size // MAX_PARTS)
         self._bucket.put(name, file, chunk_size=part, max_concurrency=2)
 
-    def _get(self, name: str, file: IO[bytes]) -> None:
+    def _get(self, name: str, write: Callable[[Any], object]) -> None:
         # The timeout applies to a whole response, so fetch a large object with several range
         # requests.
         first = self._bucket.get(name, options={"range": (0, PART_BYTES)})
         size = first.meta["size"]
-        file.write(first.bytes())
+        write(first.bytes())
         for start in range(PART_BYTES, size, PART_BYTES):
-            file.write(self._bucket.get_range(name, start=start, end=min(size, start + PART_BYTES)))
+            write(self._bucket.get_range(name, start=start, end=min(size, start + PART_BYTES)))
 
     def _delete(self, names: Sequence[str]) -> None:
         self._bucket.delete(names)

@@ -58,6 +58,16 @@ def parse_time(text: str, now: int) -> int | None:
         ) from None
 
 
+def split_occurrence(text: str) -> tuple[str, int]:
+    """Split off the suffix that chooses among the occurrences of a time. It is 0 if absent.
+
+    >>> split_occurrence("1893456000#2"), split_occurrence("latest")
+    (('1893456000', 2), ('latest', 0))
+    """
+    time, _, number = text.partition("#")
+    return (time, int(number)) if number.isdecimal() else (text, 0)
+
+
 def format_time(milliseconds: int) -> str:
     """Return a time in a form that :func:`parse_time` reads back exactly.
 

@@ -13,7 +13,8 @@ commands to the current owners of the slots (:mod:`.loader`). The servers replic
 commands like any other write. Writing a key is idempotent, so recovery only has to repeat the
 unacknowledged writes: within a run after a failover (:mod:`.attempts`), and in the next run from a
 :mod:`.checkpoint`. The values of modules are passed on without being decoded
-(:mod:`.module_values`).
+(:mod:`.module_values`). :mod:`.expiry` protects the target's keys from old deadlines, and
+:mod:`.limits` makes room for large values and full shards.
 """
 
 from typing import Final

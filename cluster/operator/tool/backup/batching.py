@@ -6,7 +6,7 @@ This module is compiled, and does no I/O.
 # Compiled by mypyc.
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Final
 
@@ -74,8 +74,8 @@ class RecordStatistics:
       rejects because of their slot or because they are superseded.
     - ``expired`` counts the keys that have expired by ``now``, which is in Unix milliseconds.
     - ``examples`` has one key for each RDB type in which collections would be saved.
-    - ``module_examples`` has one record of each module type, by the type's name.
-    - ``max_string_bytes`` is the length of the longest string value.
+    - ``module_examples`` has the smallest record of each module type, by the type's name.
+    - ``max_string_bytes`` is the length of the longest string or encoded value of a module.
     """
 
     __slots__ = (
@@ -109,11 +109,17 @@ class RecordStatistics:
                 self.expired += 1
             value = record.value
             if isinstance(value, ModuleValue):
-                self.module_examples[value.type_name] = record
+                self._add_module_value(record, value)
             elif isinstance(value, Collection):
                 self.examples[self._types.codecs.of(value).choose_type(value, False)] = record.key
             elif len(value) > self.max_string_bytes:
                 self.max_string_bytes = len(value)
+
+    def _add_module_value(self, record: RdbRecord, value: ModuleValue) -> None:
+        example = self.module_examples.setdefault(value.type_name, record).value
+        if isinstance(example, ModuleValue) and value.memory < example.memory:
+            self.module_examples[value.type_name] = record
+        self.max_string_bytes = max(self.max_string_bytes, value.memory)
 
 
 class Write:
@@ -190,12 +196,15 @@ class BatchBuilder:
         self._size = 0  # the size of the current batch, in bytes
         self._buffers: list[_SlotBuffer | None] = [None] * SLOTS
 
-    def add(self, records: list[RdbRecord]) -> list[RecordBatch]:
-        """Take the next keys from the RDB file, and return the batches that they complete."""
+    def add(self, records: Sequence[RdbRecord | None]) -> list[RecordBatch]:
+        """Take the next keys from the RDB file, and return the batches that they complete.
+
+        None stands for a record that is left out.
+        """
         complete: list[RecordBatch] = []
         for record in records:
-            slot = self._filter.find_slot(record) if self._position >= self._start else -1
-            if slot >= 0:
+            slot = -1 if record is None else self._filter.find_slot(record)
+            if record is not None and slot >= 0 and self._position >= self._start:
                 if record.db != self._batch.database or self._size >= BATCH_BYTES:
                     complete += self.finish()
                     self._batch.database = record.db

@@ -34,6 +34,7 @@ class Checkpoint:
     - ``records`` is the number of that file's records that are complete.
     - ``keys`` is the number of keys that were written.
     - ``persistent`` is the number of written keys that cannot expire, and so must still exist.
+    - ``replace`` is whether the restore was started with `--replace`.
     """
 
     histories: list[str]
@@ -41,6 +42,7 @@ class Checkpoint:
     records: int = 0
     keys: int = 0
     persistent: int = 0
+    replace: bool = False
 
 
 class CheckpointFile:
@@ -62,7 +64,7 @@ class CheckpointFile:
                 document = json.loads(read_file(str(path)))
                 if not self._ids.isdisjoint(document["target"]):
                     self.path = path
-                    is_recent = time.time() - path.stat().st_mtime < MAX_AGE_SECONDS
+                    is_recent = abs(time.time() - path.stat().st_mtime) < MAX_AGE_SECONDS
                     if is_recent and document["backup"] == self._digest:
                         return Checkpoint(**document["checkpoint"])
         return None

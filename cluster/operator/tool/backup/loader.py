@@ -11,6 +11,7 @@ from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.tool.backup.attempts import Unavailable, gather, is_transient, retry
 from sentrio.cluster.operator.tool.backup.batching import RecordBatch, Write, split_large_key
+from sentrio.cluster.operator.tool.backup.limits import SourceMemory, exchange_any_size, lift_limits
 from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.tool.backup.verification import TYPES
 from sentrio.cluster.operator.tool.mover import format_key
@@ -28,10 +29,6 @@ WINDOW_BYTES: Final = 512 << 10
 """How many bytes are sent to a master before waiting for its replies. The master's replicas must be
 able to keep up with this amount.
 """
-MIN_BYTES_PER_SECOND: Final = 256 << 10
-"""The lowest transfer rate that does not time out. The timeout grows with the request's size,
-because one string may have hundreds of megabytes.
-"""
 
 
 class WritesLost(Failed):
@@ -43,17 +40,23 @@ class Loader:
 
     ``histories`` are the replication IDs of the masters that have acknowledged writes so far. All
     methods can raise WritesLost. They raise Failed if a master refuses a write, or if no master is
-    found for ``stall_timeout`` seconds.
+    found for ``stall_timeout`` seconds. With ``memory``, masters may exceed their `maxmemory`.
     """
 
     def __init__(
-        self, servers: Servers, histories: Iterable[str], stall_timeout: float, display: Display
+        self,
+        servers: Servers,
+        histories: Iterable[str],
+        stall_timeout: float,
+        display: Display,
+        memory: SourceMemory | None = None,
     ) -> None:
         self.histories = set(histories)
         self.masters: list[ShardMaster] = []
         self._servers = servers
         self._stall_timeout = stall_timeout
         self._display = display
+        self._memory = memory or SourceMemory()
         self._owners: dict[int, Address] = {}  # the master's address, by slot
         # False if `masters` and `_owners` must be refreshed before the next attempt.
         self._is_current = False
@@ -127,9 +130,12 @@ class Loader:
                 await connection.pipeline(due)
                 self._due_fences.pop(address, None)
             if connection not in self._fences:
+                limits = (each.memory_limit for each in self.masters if each.address == address)
+                if allowance := self._memory.find_allowance(next(limits, 0)):
+                    await lift_limits(connection, allowance)
                 self._fences[connection] = await _make_fence(connection)
             try:
-                return await connection.exchange(wire, count, len(wire) / MIN_BYTES_PER_SECOND)
+                return await exchange_any_size(connection, wire, count)
             except BaseException:
                 self._due_fences.setdefault(address, []).append(self._fences.pop(connection))
                 raise

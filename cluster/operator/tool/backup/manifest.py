@@ -42,8 +42,8 @@ class ManifestEntry:
 
     ``slots`` are the slots that the master owned, and ``importing`` the slots that were moving to
     it key by key, both as bitmasks. Keys in any other slot were invisible to clients, and are not
-    restored. The remaining fields are informational. ``keys`` is the key count from the master's
-    INFO.
+    restored. ``memory_limit`` is its `maxmemory`. The remaining fields are informational. ``keys``
+    is the key count from the master's INFO.
     """
 
     file: FileEntry
@@ -52,6 +52,7 @@ class ManifestEntry:
     keys: int
     master: str
     product: str
+    memory_limit: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +114,7 @@ def _encode_shard(shard: ManifestEntry) -> dict[str, Any]:
         "keys": shard.keys,
         "master": shard.master,
         "product": shard.product,
+        "maxmemory": shard.memory_limit,
     }
 
 
@@ -124,6 +126,7 @@ def _decode_shard(fields: dict[str, Any]) -> ManifestEntry:
         fields["keys"],
         fields["master"],
         fields["product"],
+        fields.get("maxmemory", 0),
     )
 
 

@@ -8,6 +8,7 @@ from typing import Final
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.backup.attempts import gather, is_transient
+from sentrio.cluster.operator.tool.backup.limits import MIN_REQUEST_LIMIT_BYTES, lift_limits
 from sentrio.cluster.operator.tool.backup.servers import ShardMaster, format_slots
 from sentrio.cluster.operator.tool.backup.verification import Contents
 from sentrio.cluster.operator.tool.libraries import read_libraries
@@ -15,7 +16,6 @@ from sentrio.cluster.operator.tool.mover import format_key
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.rdb.format import HASH_METADATA, STREAM_5
 
-MIN_BULK_LIMIT_BYTES: Final = 1 << 20  # the lowest value of `proto-max-bulk-len`
 # The RDB types that only newer servers support. Each maps to a command that was introduced with the
 # type, a description of the feature, and the server versions that support it.
 NEWER_TYPES: Final = {
@@ -98,11 +98,15 @@ async def _check_types(pool: NodePool, master: ShardMaster, contents: Contents) 
 
 async def _check_string_size(pool: NodePool, master: ShardMaster, contents: Contents) -> None:
     size = max(file.inventory.max_string_bytes for file in contents.files)
-    if size <= MIN_BULK_LIMIT_BYTES:
+    if size <= MIN_REQUEST_LIMIT_BYTES:
         return
-    (reply,) = await pool.pipeline(master.address, [["CONFIG", "GET", "proto-max-bulk-len"]])
-    if isinstance(reply, list) and reply and int(reply[1]) < size:
-        raise Refused(
-            f"A string has {size} bytes, and {master.name} accepts only "
-            f"{int(reply[1])}. Raise its `proto-max-bulk-len`."
-        )
+    async with pool.connected(master.address) as connection:
+        if await lift_limits(connection):
+            return
+    for directive in ("proto-max-bulk-len", "client-query-buffer-limit"):
+        (reply,) = await pool.pipeline(master.address, [["CONFIG", "GET", directive]])
+        if isinstance(reply, list) and reply and int(reply[1]) < size:
+            raise Refused(
+                f"A value has {size} bytes, and {master.name} accepts only {int(reply[1])}. Raise "
+                f"its `{directive}`."
+            )

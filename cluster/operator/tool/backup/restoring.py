@@ -15,13 +15,14 @@ from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.backup.attempts import gather, is_transient, retry
 from sentrio.cluster.operator.tool.backup.batching import BatchBuilder, RecordBatch
 from sentrio.cluster.operator.tool.backup.checkpoint import Checkpoint, CheckpointFile
+from sentrio.cluster.operator.tool.backup.expiry import ExpiryReconciler
 from sentrio.cluster.operator.tool.backup.loader import Loader, WritesLost
 from sentrio.cluster.operator.tool.backup.preflight import check_target, find_conflicting_libraries
 from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.tool.backup.unsupported import admit_omissions, skip_unknown_types
 from sentrio.cluster.operator.tool.backup.users import restore_users
 from sentrio.cluster.operator.tool.backup.verification import TYPES, Contents, verify
-from sentrio.node.client.codec import Word
+from sentrio.node.client.codec import Word, encode_requests
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.module_api.metadata import INITIAL
 
@@ -84,9 +85,9 @@ async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> 
 
     masters, conflicts = await retry(inspect, request.stall_timeout, display)
     for file in contents.files:
-        if file.imported.entries and not masters[0].is_sentrio:
+        if (file.imported.entries or file.metadata.entries) and not masters[0].is_sentrio:
             file.omissions.add("the search indexes and dictionaries, which only Sentrio can take")
-            file.imported = INITIAL
+            file.imported = file.metadata = INITIAL
     admit_omissions(contents.omissions, request.skip_unsupported, display, Refused)
     work = _Restore(servers, contents, request, display)
     question = work.plan(masters, conflicts)
@@ -97,6 +98,11 @@ async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> 
     began = trio.current_time()
     created = await work.run()
     seconds = trio.current_time() - began
+    if kept := work.reconciler.kept:
+        display.warn(
+            f"{kept} keys or hash fields keep their current values, because their copies in the "
+            "backup have expired."
+        )
     display.good(
         f"Restored in {format_seconds(seconds)}. Keys: {contents.keys}, function libraries: "
         f"{len(contents.libraries)}, new users: {created}"
@@ -105,6 +111,7 @@ async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> 
         **contents.as_json(),
         "done": True,
         "resumed_at": work.resumed_at,
+        "kept": kept,
         "new_users": created,
         "seconds": round(seconds, 3),
     }
@@ -123,14 +130,18 @@ class _Restore:
         self._display = display
         self._journal = CheckpointFile(request.journal, contents.digest, servers.ids)
         self._can_save = True
+        self._replace = request.replace
+        self._evicted: dict[str, int] = {}  # each master's count when first seen, by history
         self._start_at(Checkpoint([]))
 
     def _start_at(self, checkpoint: Checkpoint) -> None:
         self.resumed_at = checkpoint.keys
         self._checkpoint = checkpoint
+        servers, timeout, display = self._servers, self._request.stall_timeout, self._display
         self._loader = Loader(
-            self._servers, checkpoint.histories, self._request.stall_timeout, self._display
+            servers, checkpoint.histories, timeout, display, self._contents.memory
         )
+        self.reconciler = ExpiryReconciler(Loader(servers, (), timeout, display))
 
     def plan(self, masters: Sequence[ShardMaster], conflicts: Sequence[str]) -> str:
         """Decide where the restore starts, and print the plan. Return the prompt to confirm.
@@ -149,6 +160,7 @@ class _Restore:
             return "Delete all data, and restore the backup?"
         persistent = sum(master.persistent_keys for master in masters)
         if saved is not None and keys and persistent >= saved.persistent:
+            self._replace |= saved.replace
             if keys + self._contents.expired < saved.keys:
                 display.say("Repeating an interrupted restore, since some of its keys are gone.")
             else:
@@ -190,8 +202,10 @@ class _Restore:
             self._journal.clear()
             await self._broadcast("FLUSHALL", "ASYNC")
             await self._broadcast("FUNCTION", "FLUSH")
-        await loader.run(self._save)
-        evicted = {master.address: master.evicted_keys for master in loader.masters}
+        # Lift the memory limits first, so that a full cache's usual evictions are not counted.
+        await self._broadcast("PING")
+        await loader.run(loader.find_masters)
+        await self._save()
         for code in self._contents.libraries.values():
             await self._broadcast("FUNCTION", "LOAD", "REPLACE", code)
         if self._contents.metadata.entries:
@@ -204,11 +218,27 @@ class _Restore:
                 nursery.start_soon(self._read, sender)
                 nursery.start_soon(self._write, receiver, meter)
         await self._check_count()
-        for master in loader.masters:
-            if (count := master.evicted_keys - evicted.get(master.address, 0)) > 0:
-                self._display.warn(
-                    f"{master.name} has evicted {count} keys to make room. Check `maxmemory`."
+        self._check_memory()
+
+    def _check_memory(self) -> None:
+        """Raise Failed if a master has evicted keys, and warn about masters that are full."""
+        self._note_evictions()
+        for master in self._loader.masters:
+            if (count := master.evicted_keys - self._evicted[master.history]) > 0:
+                self._journal.clear()
+                raise Failed(
+                    f"{master.name} has evicted {count} keys to make room, so data are missing. "
+                    "Raise `maxmemory`, and restore again."
                 )
+            if 0 < master.memory_limit < int(master.info["used_memory"]):
+                self._display.warn(
+                    f"{master.name} is full, and will now evict keys or refuse writes, as its "
+                    "`maxmemory-policy` says. Raise `maxmemory`."
+                )
+
+    def _note_evictions(self) -> None:
+        for master in self._loader.masters:
+            self._evicted.setdefault(master.history, master.evicted_keys)
 
     async def _restore_metadata(self) -> None:
         """Restore the metadata of modules, such as search index definitions.
@@ -218,20 +248,24 @@ class _Restore:
         master = next(each for each in self._loader.masters if each.slots)
         metadata = self._contents.metadata
         try:
-            await self._servers.pool.call(master.address, "MODULE", "RESTORE", metadata.encode())
+            await self._call(master, "MODULE", "RESTORE", metadata.encode())
         except ErrorReply as error:
             if is_transient(error):
                 raise
-            self._display.warn(
-                f"The definitions of the modules {', '.join(metadata.entries)} were not restored. "
-                f"Create them again. {master.name} replies: {error.text}"
-            )
+            what = f"the definitions of the modules {', '.join(metadata.entries)} ({error.text})"
+            admit_omissions([what], self._request.skip_unsupported, self._display, Failed)
+
+    async def _call(self, master: ShardMaster, *words: Word) -> None:
+        (reply,) = await self._loader.exchange(master.address, 0, encode_requests([words]), 1)
+        if isinstance(reply, ErrorReply):
+            reply.origin = master.name
+            raise reply
 
     async def _broadcast(self, *words: Word) -> None:
         """Send a request to all masters, including empty ones that may get slots later."""
 
         async def send(master: ShardMaster) -> None:
-            await self._servers.pool.call(master.address, *words)
+            await self._call(master, *words)
 
         await self._loader.run(lambda: gather(send, self._loader.masters))
 
@@ -240,7 +274,9 @@ class _Restore:
         for index, file in list(enumerate(self._contents.files))[first:]:
             builder = BatchBuilder(TYPES, file.filter, start if index == first else 0)
             for records in file.read():
-                for batch in builder.add(records):
+                reconcile = self.reconciler.reconcile
+                wanted = await reconcile(records, file.filter) if self._replace else records
+                for batch in builder.add(wanted):
                     await batches.send((index, batch))
                 await trio.lowlevel.checkpoint()
             for batch in builder.finish():
@@ -259,6 +295,8 @@ class _Restore:
             await self._save()
 
     async def _save(self) -> None:
+        self._note_evictions()
+        self._checkpoint.replace = self._replace
         self._checkpoint.histories = sorted(self._loader.histories)
         try:
             if self._can_save:

@@ -172,5 +172,11 @@ async def _download(snapshot: Snapshot, path: Path, display: Display) -> Manifes
     file = FileEntry(path.name, sink.size, digest.hexdigest())
     display.say(f"{file.name}: {file.size} bytes from {master.name}")
     return ManifestEntry(
-        file, master.slots, master.importing, master.keys, str(master.address), master.product
+        file,
+        master.slots,
+        master.importing,
+        master.keys,
+        str(master.address),
+        master.product,
+        master.memory_limit,
     )

@@ -77,6 +77,11 @@ class ShardMaster:
         return self.keys - sum(int(fields.get("expires", 0)) for fields in databases)
 
     @property
+    def memory_limit(self) -> int:
+        """The server's `maxmemory` in bytes, or 0 if it has none."""
+        return int(self.info.get("maxmemory", 0))
+
+    @property
     def evicted_keys(self) -> int:
         """The number of keys that the server has evicted since it started."""
         return int(self.info.get("evicted_keys", 0))

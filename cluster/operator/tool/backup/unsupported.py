@@ -9,9 +9,11 @@ from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.tool.backup.attempts import is_transient
+from sentrio.cluster.operator.tool.backup.limits import exchange_any_size
 from sentrio.cluster.operator.tool.backup.servers import ShardMaster
 from sentrio.cluster.operator.tool.backup.verification import TYPES, Contents
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.payload import dump
 from sentrio.node.structures.collection import Value
@@ -25,7 +27,9 @@ async def can_load(pool: NodePool, masters: Sequence[ShardMaster], value: Value)
     for master in [each for each in masters if each.slots]:
         keys = (b"sentrio:probe:%d" % number for number in count())
         key = next(key for key in keys if master.slots >> key_slot(key) & 1)
-        (reply,) = await pool.pipeline(master.address, [["RESTORE", key, 1, payload, "ABSTTL"]])
+        wire = encode_request([b"RESTORE", key, b"1", payload, b"ABSTTL"])
+        async with pool.connected(master.address) as connection:
+            (reply,) = await exchange_any_size(connection, wire, 1)
         if isinstance(reply, ErrorReply) and is_transient(reply):
             raise reply
         if isinstance(reply, ErrorReply) and "Bad data format" in reply.text:

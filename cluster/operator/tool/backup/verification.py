@@ -19,6 +19,7 @@ import trio
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.tool.backup.batching import KeyFilter, RecordStatistics
+from sentrio.cluster.operator.tool.backup.limits import SourceMemory
 from sentrio.cluster.operator.tool.backup.manifest import (
     MANIFEST_NAME,
     SHARD_NAME,
@@ -72,6 +73,7 @@ class RdbFile:
         self.matcher = None if pattern is None else patterns.compile(pattern)
         self.filter = KeyFilter(shard.slots | shard.importing if shard else ALL_SLOTS, self.matcher)
         self.sha256 = ""
+        self.used_memory = 0  # in bytes, on the server that wrote the file
         self.inventory = RecordStatistics(TYPES, self.filter, int(time.time() * 1000))
         self.libraries: dict[bytes, bytes] = {}  # the code of each function library, by name
         self.metadata = INITIAL  # the metadata of modules
@@ -123,6 +125,7 @@ class RdbFile:
             while not reader.finished and (data := file.read(READ_BYTES)):
                 yield reader.feed(data)
             check_end(reader)
+            self.used_memory = int(reader.aux.get(b"used-mem", 0))
             rest = reader.rest + file.read(MARK_LENGTH + 1)
             if self.pattern is None and not self._is_read:
                 self._is_read = True
@@ -155,6 +158,12 @@ class Contents:
     def expired(self) -> int:
         """The number of keys that had expired when the verification began."""
         return sum(file.inventory.expired for file in self.files)
+
+    @property
+    def memory(self) -> SourceMemory:
+        """The memory of the masters that were backed up."""
+        limit = max(file.shard.memory_limit if file.shard else 0 for file in self.files)
+        return SourceMemory(limit, max(file.used_memory for file in self.files))
 
     @property
     def databases(self) -> dict[int, int]:

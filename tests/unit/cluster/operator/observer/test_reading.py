@@ -7,7 +7,12 @@ from collections.abc import Mapping
 import pytest
 
 from sentrio.cluster.operator.observer.probes import REFUSED, NodeProbe
-from sentrio.cluster.operator.observer.reading import arrange, describe, describe_version
+from sentrio.cluster.operator.observer.reading import (
+    arrange,
+    describe,
+    describe_version,
+    list_clock_problems,
+)
 from sentrio.cluster.operator.observer.survey import Severity
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.info import count_keys, list_replicas
@@ -93,3 +98,20 @@ def test_parsing_of_key_counts_replicas_and_versions() -> None:
     assert list_replicas(info) == [at(7001)]
     assert describe_version({"redis_version": "7.2.4", "valkey_version": "9.1.2"}) == "Valkey 9.1.2"
     assert describe_version({"redis_version": "7.0.15"}) == "Redis 7.0.15"
+
+
+@pytest.mark.parametrize(
+    ("seconds", "round_trip", "text"), [(110, 0, "ahead"), (90, 0, "behind"), (110, 10, "")]
+)
+def test_a_wrong_clock_is_told_from_a_slow_reply(seconds: int, round_trip: int, text: str) -> None:
+    probes = [probe({"server_time_usec": f"{each}000000"}) for each in (seconds, 100, 100)]
+    for port, each in enumerate(probes, 7000):
+        each.address = at(port)
+    probes[0].round_trip = round_trip
+    found = [f"7000 is more than 1 s {text}" in each for each in list_clock_problems(probes)]
+    assert found == ([True] if text else [])
+
+
+def test_the_archivers_clock_is_reported() -> None:
+    assert not list_clock_problems([probe({"archiver_skew_ms": "0"})])
+    assert "archiver's clock" in list_clock_problems([probe({"archiver_skew_ms": "-9000"})])[0]

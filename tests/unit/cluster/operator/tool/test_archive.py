@@ -15,11 +15,14 @@ import trio
 from trio.testing import MockClock
 
 from sentrio.cluster.machine.transactions.messages import RELEASE
+from sentrio.cluster.operator.deployment.clocks import ClockSample
 from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.tool.archive import clock
 from sentrio.cluster.operator.tool.archive.archiver import MAX_HOLDOFF_SECONDS, Holdoff
 from sentrio.cluster.operator.tool.archive.following import find_resumption
 from sentrio.cluster.operator.tool.archive.inventory import SegmentInventory, is_expired
 from sentrio.cluster.operator.tool.archive.marking import Marker
+from sentrio.cluster.operator.tool.archive.readback import verify_upload
 from sentrio.cluster.operator.tool.archive.replay import replay_track
 from sentrio.cluster.operator.tool.archive.segments import (
     FORMAT,
@@ -33,6 +36,7 @@ from sentrio.cluster.operator.tool.archive.segments import (
     decode_index,
 )
 from sentrio.cluster.operator.tool.archive.spool import MAX_WAITING_SEGMENTS, Spool, SpoolFull
+from sentrio.cluster.operator.tool.archive.store import FolderStore, StoreError
 from sentrio.cluster.operator.tool.backup.instant import COOLDOWN_FACTOR
 from sentrio.cluster.operator.tool.backup.servers import ShardMaster
 from sentrio.node.client.address import Address
@@ -54,24 +58,78 @@ def test_restorable_time_needs_surrounding_marks_and_earlier_segments() -> None:
     listing = SegmentListing(map(str, SEGMENTS))
     assert listing.list_ranges() == [(1000, 4000), (9000, 11_000)]
     found = [listing.find(time) for time in (999, 1000, 2999, 3000, 4001, 9500, 11_001)]
-    assert [each and each.sequence for each in found] == [None, 1, 1, 3, None, 4, None]
+    assert [each[0].sequence if each else None for each in found] == [None, 1, 1, 3, None, 4, None]
     incomplete = SegmentListing(str(each) for each in SEGMENTS if each.sequence != 2)
     assert incomplete.list_ranges() == [(1000, 2000), (9000, 11_000)]
 
 
-@pytest.mark.parametrize(("cutoff", "count"), [(0, 0), (8000, 0), (9500, 3), (10**9, 3)])
-def test_the_retention_keeps_what_the_cutoff_and_the_newest_mark_need(
-    cutoff: int, count: int
+def list_segments(*times: int) -> list[str]:
+    """Return the names of segments with one mark and a new snapshot each. Times are seconds."""
+    return [str(SegmentName(at, "a", at, 1000 * s, 1000 * s)) for at, s in enumerate(times, 1)]
+
+
+@pytest.mark.parametrize("wrong", [1, 10**9])
+def test_a_wrong_clock_affects_neither_latest_nor_the_retention(wrong: int) -> None:
+    for times in ((100, wrong, 102, 103), (100, 101, 102, wrong)):
+        names = list_segments(*times)
+        assert str(SegmentListing(names).find_newest()) == names[-1]
+        assert [SegmentInventory(names).find_floor(ms) for ms in (1000, 3000, 4000)] == [3, 1, 0]
+
+
+def test_a_repeated_time_needs_a_choice(tmp_path: Path) -> None:
+    names = list_segments(*(1_800_000_000 + second for second in (0, 1, 2, 1, 2)))
+    (tmp_path / "log").mkdir()
+    for name in names:
+        (tmp_path / name).touch()
+    for suffix, text in (("", "occurs 2 times"), ("#1", names[1]), ("#2", names[3])):
+        time = f"1800000001.5{suffix}"
+        outcome = run_tool("restore", "--verify", str(tmp_path), "--to", time, "--json")
+        assert text in outcome.document["error"]
+
+
+def test_a_second_archiver_neither_repeats_times_nor_halves_the_retention() -> None:
+    names = list_segments(1, 2, 3, 4)
+    names += [str(SegmentName(at, "b", at, 1000 * at - 1, 1000 * at - 1)) for at in range(1, 5)]
+    assert len(SegmentListing(names).find(2500)) == 1
+    assert SegmentInventory(names).find_floor(3000) == 1
+
+
+@pytest.mark.parametrize(
+    "rounds",
+    [[(7200, 0)], [(0, 0), (-7200, 0)], [(0, 0), (0, 7200)], [(0, 7200, 0)], [(0, 99), (0, 0)]],
+)
+async def test_one_wrong_clock_does_not_date_a_mark(
+    rounds: list[tuple[int, ...]], mock_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """Each round has the errors of the archiver's clock and of the nodes', in seconds."""
+    majority = clock.MajorityClock()
+    for own, *nodes in rounds:
+        monkeypatch.setattr(clock, "read_clock", lambda own=own: 1000 * own)
+        majority.update([ClockSample(offset, 0) for offset in nodes])
+    assert majority.read() == mock_clock.current_time() == 0
+
+
+async def test_an_upload_is_compared_with_its_file(tmp_path: Path) -> None:
+    store, file = FolderStore(str(tmp_path)), io.BytesIO(b"content")
+    await store.put("log/a", file)
+    await verify_upload(store, "log/a", file)
+    await store.put("log/a", io.BytesIO(b"cont"))
+    for name in ("log/a", "log/b"):
+        with pytest.raises(StoreError, match=f"Cannot read {name}"):
+            await verify_upload(store, name, file)
+
+
+@pytest.mark.parametrize(("retention", "count"), [(10**9, 0), (3000, 0), (1500, 3), (1, 3)])
+def test_the_retention_keeps_what_its_marks_need(retention: int, count: int) -> None:
     names = [*map(str, SEGMENTS), *SNAPSHOTS, "log/notes.txt"]
-    floor = SegmentInventory(reversed(names)).find_floor(cutoff)
+    floor = SegmentInventory(reversed(names)).find_floor(retention)
     expired = [name for name in names if is_expired(floor, name)]
     assert expired == [*map(str, SEGMENTS[:2]), SNAPSHOTS[0]][:count]
 
 
 def test_unrestorable_marks_do_not_expire_older_objects() -> None:
     inventory = SegmentInventory(map(str, [*SEGMENTS[:3], SegmentName(6, "a", 5, 9000, 9000)]))
-    assert (inventory.find_floor(10**9), inventory.find_newest_time()) == (1, 4000)
+    assert inventory.find_floor(1) == 1
 
 
 def test_inventory_uses_little_memory_per_segment() -> None:
@@ -85,8 +143,7 @@ def test_inventory_uses_little_memory_per_segment() -> None:
         assert tracemalloc.get_traced_memory()[1] - before < 50 * count
     finally:
         tracemalloc.stop()
-    assert inventory.find_newest_time() == count
-    assert inventory.find_floor(7000) == 5001
+    assert inventory.find_floor(13_000_000) == 5001
     assert inventory.find_missing(1, [("a", count)]) == f"log/{lost:012d}-a-*"
     assert inventory.find_missing(lost + 1, [("b", 9), ("a", count)]) is None
     assert inventory.find_missing(1, [("a", 9), ("b", 10)]) == f"log/{10:012d}-b-*"

@@ -31,7 +31,7 @@ def test_archive_age_comes_from_the_newest_report() -> None:
 
     assert not find_line(make_cluster())
     empty = change(make_cluster(), 7000, archive_age=-1)
-    assert "empty so far" in find_line(empty)
+    assert "nothing verified so far" in find_line(empty)
     behind = change(empty, 7001, archive_age=90)
     assert "90 s old, and behind" in find_line(behind)
     assert assess(behind).word == HEALTHY
