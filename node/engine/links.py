@@ -57,12 +57,14 @@ class ValueLinks:
     - ``types``: the data types that have links, by name.
     - ``exchange``: set while a router's transaction runs a command whose links it will follow.
     - ``is_wanted``: set when a command is refused because it needs such a transaction.
+    - ``replays_shard``: set if a server without cluster mode replays the log of one shard.
     """
 
     def __init__(self) -> None:
         self.types: dict[str, LinkedType] = {}
         self.exchange: LinkExchange | None = None
         self.is_wanted = False
+        self.replays_shard = False
 
     # Predicting that a command will need its links.
 

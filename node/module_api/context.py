@@ -307,7 +307,8 @@ class Context:
     @property
     def is_sharded(self) -> bool:
         """Whether other servers may have a part of the data."""
-        return self.server._engine.cluster is not None
+        engine = self.server._engine
+        return engine.cluster is not None or engine.links.replays_shard
 
     @property
     def can_wait(self) -> bool:

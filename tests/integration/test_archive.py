@@ -149,6 +149,9 @@ def test_a_flush_is_undone_with_all_kinds_of_data(archive: Archive) -> None:
             write(client, "new")
             assert client("FUNCTION", "LOAD", LIBRARY) == b"shop"
             assert client("FT.CREATE", "fields", "SCHEMA", "f", "TAG") == OK
+            assert client("TS.CREATE", "a") == client("TS.CREATE", "b") == OK  # on two shards
+            assert client("TS.CREATERULE", "a", "b", "AGGREGATION", "sum", 10) == OK
+            assert client("TS.MADD", "a", 1, 1, "a", 11, 2) == [1, 11]
             time = archive.wait_for_mark()
             assert client("FLUSHALL") == OK
             archive.wait_for_mark()
@@ -159,9 +162,11 @@ def test_a_flush_is_undone_with_all_kinds_of_data(archive: Archive) -> None:
         flushed = expect(archive.restore(target[0], "latest", "--loadmodule", TALLY))
         assert flushed.document["keys"] == 0
         rest = expect(archive.restore(target[0], time, "--skip-unsupported")).document
-        assert (rest["keys"], len(rest["unsupported"])) == (6, 2)
+        assert (rest["keys"], len(rest["unsupported"])) == (8, 2)
         expect(archive.restore(target[0], time, "--loadmodule", TALLY, "--flush"))
         assert client("FCALL", "answer", 0) == 42
+        assert client("TS.ADD", "a", 21, 3) == 21
+        assert target.router.call("TS.RANGE", "b", "-", "+") == [[0, "1"], [10, "2"]]
         wait_until(
             lambda: client("FT.SEARCH", "fields", "@f:{v}", "LIMIT", 0, 0) == [2], "the index"
         )

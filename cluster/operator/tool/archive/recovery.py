@@ -92,7 +92,14 @@ async def rebuild_backup(
             await _join_streams(store, lineage, mark, tracks, folder)
             shards = [
                 await _rebuild_shard(
-                    store, shard, tracks[shard.track], folder, number, modules, omissions
+                    store,
+                    shard,
+                    tracks[shard.track],
+                    folder,
+                    number,
+                    modules,
+                    omissions,
+                    bool(index.nodes),
                 )
                 for number, shard in enumerate(mark.shards, 1)
                 if shard.slots or shard.importing
@@ -203,6 +210,7 @@ async def _rebuild_shard(
     number: int,
     modules: Sequence[str],
     omissions: Omissions,
+    is_sharded: bool,
 ) -> ManifestEntry:
     snapshot, stream = folder / "snapshot", _stream_path(folder, track.name)
     with snapshot.open("wb") as file:
@@ -211,7 +219,9 @@ async def _rebuild_shard(
         raise _refuse_damage(store, track.name, "its checksum does not match")
     result = folder / SHARD_NAME.format(number)
     with result.open("wb") as file:
-        keys = await replay_track(snapshot, stream, file, track.databases, modules, omissions)
+        keys = await replay_track(
+            snapshot, stream, file, track.databases, modules, omissions, is_sharded
+        )
     # Free the server object that `replay_track` created. It holds a whole shard's data, and
     # reference cycles keep it alive until a collection.
     gc.collect()

@@ -49,13 +49,16 @@ async def replay_track(
     databases: int,
     modules: Sequence[str],
     omissions: Omissions,
+    is_sharded: bool,
 ) -> int:
     """Write the data of a snapshot and a stream to ``result``, and return the number of keys.
 
     ``modules`` are loaded as by `loadmodule`. The keys and commands of other modules are skipped,
-    and added to ``omissions``. Raises Refused and OSError.
+    and added to ``omissions``. With ``is_sharded``, the stream is that of a cluster node, whose
+    values may link to keys on other shards. Raises Refused and OSError.
     """
     server, loading = _compose(databases, modules)
+    server.engine.links.replays_shard = is_sharded
     keyspace = server.engine.keyspace
     try:
         loading.enter()
