@@ -6,6 +6,7 @@ from __future__ import annotations
 import operator
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from itertools import islice
 from typing import Final
 
 from sentrio.node.modules.json.path.evaluation import Evaluation, Match
@@ -103,13 +104,22 @@ def _compare(left: Json, symbol: str, right: Json, evaluation: Evaluation) -> bo
 
 
 class Alternatives(Condition):
-    """An OR of ANDs. For example, ``a && b || c`` has the groups ``[[a, b], [c]]``."""
+    """A chain of ``levels``, each an OR of ANDs that begins with the result so far.
 
-    def __init__(self, groups: list[list[Condition]]) -> None:
-        self._groups = groups
+    For example, ``(first && a || b) || c`` has the levels ``[[a], [b]]`` and ``[[], [c]]``.
+    """
+
+    def __init__(self, first: Condition, levels: list[list[list[Condition]]]) -> None:
+        self._first = first
+        self._levels = levels
 
     def holds(self, current: Match, evaluation: Evaluation) -> bool:
-        return any(all(each.holds(current, evaluation) for each in group) for group in self._groups)
+        evaluation.charge(len(self._levels) - 1)
+        result = self._first.holds(current, evaluation)
+        for level in self._levels:
+            groups = islice(level, 0 if result else 1, None)
+            result = any(all(each.holds(current, evaluation) for each in group) for group in groups)
+        return result
 
 
 class FilterSelector(PathSelector):

@@ -204,9 +204,28 @@ class _PathParser:
         if self._nesting == MAX_NESTING:
             raise ReplyError(f"ERR The path's filters are nested more than {MAX_NESTING} deep")
         self._nesting += 1
-        groups = self._read_list(lambda: self._read_list(self._read_test, "&&"), "||")
+        # Query builders nest once for each operand, so leading parentheses are read in a loop.
+        opened = 0
+        while self._accept("("):
+            opened += 1
+        first = self._read_test()
+        levels = [self._read_rest()]
+        for _ in range(opened):
+            self._expect(")")
+            levels.append(self._read_rest())
         self._nesting -= 1
-        return groups[0][0] if len(groups) == len(groups[0]) == 1 else Alternatives(groups)
+        levels = [groups for groups in levels if any(groups)]
+        return Alternatives(first, levels) if levels else first
+
+    def _read_rest(self) -> list[list[Condition]]:
+        """Read the tests that follow a condition's first one, as an OR of ANDs."""
+        groups: list[list[Condition]] = [[]]
+        while True:
+            if self._accept("||"):
+                groups.append([])
+            elif not self._accept("&&"):
+                return groups
+            groups[-1].append(self._read_test())
 
     def _read_test(self) -> Condition:
         if self._accept("("):

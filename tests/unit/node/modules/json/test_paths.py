@@ -70,13 +70,22 @@ def test_syntax_errors(path: str) -> None:
     assert caught.value.text.startswith(b"Error occurred on position")
 
 
+@pytest.mark.parametrize(
+    ("step", "expected"),
+    [("|| @ == {}", [0, 7]), ("&& @ != {}", [0]), ("&& @ > 0 || @ == {0} && @ < 9", [7])],
+)
+def test_a_chain_may_nest_once_for_each_operand(step: str, expected: list[int]) -> None:
+    chain = "(" * 1500 + "@ == 0" + "".join(f" {step.format(n + 1)})" for n in range(1500))
+    assert compile_path(f"$[?{chain}]".encode()).find_values([-1, 0, 7]) == expected
+
+
 HOSTILE: Final = {
     "descents": (["GET", "$" + "..*" * 12], "too many steps"),
     "unions": (["DEL", "$.deep" + "[0,0,0,0]" * 30], "too many steps"),
     "filters": (["GET", "$" + "..[?($" * 8 + ")]" * 8], "too many steps"),
     "repeated value": (["GET", "$[" + "'text'," * 999 + "'text']"], "too many steps"),
     "repeated path": (["GET", *["$.text"] * 999], "too many steps"),
-    "parentheses": (["GET", "$[?" + "(" * 9999], "nested more than"),
+    "parentheses": (["GET", "$[?" + "(@||" * 9999], "nested more than"),
     "length": (["GET", "$" + ".a" * 50_000], "longer than"),
     "backtracking": (["GET", "$[?(@ =~ '(a+)+b')]"], "'[]'"),
     "program": (["GET", "$[?(@ =~ '(a{999}){999}')]"], "too large"),
