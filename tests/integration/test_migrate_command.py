@@ -435,6 +435,34 @@ def test_a_scan_carries_over_what_sends_no_notification(
     assert read_data(target.nodes) == read_data([source])
 
 
+def test_a_scan_sees_a_flush_although_a_filter_comes_back_without_a_notification(
+    start_node: StartServer, target: Cluster, tmp_path: Path
+) -> None:
+    source, events = start_node(), ("CONFIG", "SET", "notify-keyspace-events")
+    flush = ("FLUSHDB",), (*events, ""), ("BF.ADD", "seen", "a"), (*events, "EA")
+    send(source, (*events, "EA"))
+    with Migration(tmp_path, source.endpoint, target[0].endpoint, "--scan") as migration:
+        migration.expect(IN_SYNC)
+        for _ in range(2):
+            wait_until(lambda: not target.master_of("page").call("GET", "page"), "a flush", LIMIT)
+            source.call("SET", "page", "cached")
+            await_key(target, "page", "cached")
+            send(source, ("MULTI",), *flush, ("EXEC",))
+        migration.finish("cutover\ndone")
+    assert read_data(target.nodes) == read_data([source])
+
+
+@pytest.mark.parametrize("options", [[], ["--scan"]], ids=["psync", "scan"])
+def test_an_index_that_is_created_on_the_way_back_to_redis_is_not_dropped_silently(
+    options: list[str], start_node: StartServer, start_oracle: StartServer, tmp_path: Path
+) -> None:
+    source = start_node("--notify-keyspace-events", "EA", *QUICK_SYNC)
+    with Migration(tmp_path, source.endpoint, start_oracle().endpoint, *options) as migration:
+        migration.expect(IN_SYNC)
+        source.call("FT.CREATE", "late", "SCHEMA", "name", "TAG")
+        assert "--skip-unsupported" in migration.finish("cutover\ndone", code=1)["error"]
+
+
 def test_a_source_that_hides_its_settings_is_compared_at_the_end(
     source: ServerProcess, target: Cluster, tmp_path: Path
 ) -> None:

@@ -20,7 +20,9 @@ from sentrio.node.structures.collection import Limits, Value
 from sentrio.node.structures.module_value import ModuleValue
 from sentrio.node.types.hash.value import MAX_DEADLINE_MS, Hash
 from sentrio.node.types.stream.value import Stream
+from sentrio.node.types.string.hyperloglog import HEADER_BYTES, MAGIC
 
+CACHED_COUNT_OFFSET: Final = 8  # in the header of a HyperLogLog
 _BUNDLED: Final = {each.name: each for module in BUNDLED_MODULES for each in module._declared.types}
 _BUNDLED_TYPES: Final = TypeRegistry([*_BUNDLED.values()])
 
@@ -72,6 +74,9 @@ def _summarize(value: Value, horizon_ms: int) -> object:
     """Return a value's digest, and whatever DEBUG DIGEST leaves out."""
     if isinstance(value, Hash):
         return _list_fields(value, horizon_ms)
+    if isinstance(value, bytes | bytearray) and value.startswith(MAGIC):
+        # PFCOUNT updates a HyperLogLog's cached count without a keyspace notification.
+        return value[:CACHED_COUNT_OFFSET], value[HEADER_BYTES:]
     if not isinstance(value, Stream):
         return TYPES.value_digest(value)
     # Idle consumers, and the times and counts of deliveries, differ even on a replica of Redis.

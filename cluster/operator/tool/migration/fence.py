@@ -52,6 +52,8 @@ class Fence:
         for master in masters:
             if not await self._allows(master, "CLIENT", "PAUSE", "probe", "WRITE"):
                 self.obstacle = f"{master.name} does not allow CLIENT PAUSE"
+                if master.is_sentrio:
+                    self.obstacle += " (set SENTRIO_SOURCE_AUTH to the operators' secret)"
             elif not await self._allows(master, "CLIENT", "KILL", "ID", str(MAX_INTEGER)):
                 self.obstacle = f"{master.name} does not allow CLIENT KILL"
             for probe in (READ_SETTINGS, ("CONFIG", "SET", MIN_REPLICAS, "probe")):

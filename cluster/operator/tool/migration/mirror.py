@@ -185,8 +185,7 @@ class Mirror:
     async def _read_definitions(self) -> list[str]:
         """Read each shard's definitions of modules into its feed. Return what is left out."""
         omissions = []
-        targets = await self.retry(self.target.servers.find_masters)
-        for feed in self.feeds if targets[0].is_sentrio else ():
+        for feed in self.feeds:
             read = partial(read_definitions, self.source.pool, feed.master.address)
             found = await self.retry(read)
             feed.metadata = found.metadata
@@ -198,6 +197,8 @@ class Mirror:
         entries: Entries = {}
         for feed in reversed(self.feeds):
             entries = apply_changes(entries, feed.metadata.entries)
+        if entries and not (await self.retry(self.target.servers.find_masters))[0].is_sentrio:
+            self._admit(["the search indexes and dictionaries, which need Sentrio"], Failed)
         await self.target.set_metadata(entries)
 
     def _admit(self, omissions: Sequence[str], failure: type[Failed | Refused]) -> None:

@@ -67,12 +67,15 @@ class SilentChanges:
         if _were_called(silent, self._at_start, statistics):
             # Unlike a stream, the key of a module may even be created silently.
             async for database, keys in mirror.scan(feed):
-                find = partial(find_module_keys, self._source.pool, feed.master, database, keys)
-                for name, members in (await mirror.retry(find)).items():
-                    if name not in NOTIFYING_MODULES.values():
-                        feed.silent.update((database, key) for key in members)
+                await self._note_silent_keys(database, keys)
         if _were_called([*silent, *GROUP_COMMANDS], self._at_start, statistics):
             await mirror.repair(feed, set(feed.silent))
+
+    async def _note_silent_keys(self, database: int, keys: list[bytes]) -> None:
+        find = partial(find_module_keys, self._source.pool, self._feed.master, database, keys)
+        for name, members in (await self._mirror.retry(find)).items():
+            if name not in NOTIFYING_MODULES.values():
+                self._feed.silent.update((database, key) for key in members)
 
     async def _follow_flushes(self) -> dict[str, str]:
         """Delete the flushed keys on the target, and return the source's statistics."""
@@ -102,6 +105,7 @@ class SilentChanges:
     async def _has_witness(self, database: int) -> bool:
         witnesses = self._feed.witnesses.get(database, set())
         witnesses -= await self._find_missing(database, list(witnesses))
+        await self._note_silent_keys(database, list(witnesses))
         # Catching up removes the witnesses that were created again after the flush.
         await self._mirror.catch_up([self._feed])
         return any((database, key) not in self._feed.silent for key in witnesses)

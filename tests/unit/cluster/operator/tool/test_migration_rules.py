@@ -30,6 +30,7 @@ def make_record(script: str) -> RdbRecord:
     ("script", "change"),
     [
         ("SET k a", "EXPIREAT k 3000000000"),
+        ("PFADD k a", "PFADD k b"),
         ("BF.ADD k a", "BF.ADD k b"),
         ("CF.ADD k a", "CF.ADD k a"),
         ("CMS.INITBYDIM k 4 2", "CMS.INCRBY k a 1"),
@@ -57,6 +58,7 @@ def test_every_change_of_the_contents_is_a_difference(script: str, change: str) 
     [
         ("TS.ADD k 1 1 CHUNK_SIZE 48", "TS.ADD k 1 1 CHUNK_SIZE 64"),
         ('JSON.SET k $ {"a":1,"b":2}', 'JSON.SET k $ {"b":2,"a":1}'),
+        ("PFADD k a", "PFADD k a; PFCOUNT k"),
         ("HSET k a 1", "HSET k a 1; HSETEX k EX 1 FIELDS 1 b 2"),
     ],
 )
