@@ -115,12 +115,16 @@ class Acknowledgements(Component):
             for replica in self._feed.replicas.values()
         )
 
+    def count_missing(self) -> int:
+        """Return how many more good replicas ``min-replicas-to-write`` requires."""
+        return max(0, self._min_replicas - self.count_good())
+
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse writes while there are too few good replicas."""
         flags = self.engine.table.find_flags(command, argv)
         if command.name == b"exec":
             flags = session.queued_flags
-        if flags & WRITE and self.count_good() < self._min_replicas:
+        if flags & WRITE and self.count_missing():
             return NO_REPLICAS
         return None
 

@@ -649,6 +649,7 @@ class MasterSide(Component):
         if self.acknowledgements.guarding:
             good = self.acknowledgements.count_good()
             fields.append(("min_slaves_good_slaves", good))
+            fields.append(("min_slaves_missing_slaves", self.acknowledgements.count_missing()))
         now = self.engine.keyspace.now
         # As in Redis, a replica whose sync failed to start is counted, but not listed.
         listed = [each for each in self.replicas if each.state != UNKNOWN]

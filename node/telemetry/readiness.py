@@ -65,6 +65,8 @@ def find_fault(info: Mapping[str, object]) -> ServerFault | None:
         return ServerFault(sync_state)
     if "err" in (info.get("rdb_last_bgsave_status"), info.get("aof_last_write_status")):
         return ServerFault("saving fails")
+    if _is_set(info.get("min_slaves_missing_slaves")):
+        return ServerFault("no writes")
     return None
 
 

@@ -17,7 +17,7 @@ from tests.support.deployments.replicas import wait_for_link
 OWN: Final = {
     *("sentrio_version", "sentrio_core", "sentrio_extensions", "python_version"),
     "lazyfree.pending-bytes",
-    *("slave_failed_commands", "host_id"),
+    *("slave_failed_commands", "min_slaves_missing_slaves", "host_id"),
     *("slow_read_children", "slow_read_waiting", "slow_read_memory", "total_slow_reads"),
     *("slow_read_fork_failures", "slow_read_memory_failures"),
     *("aof_fsync_stalls", "scrub_in_progress", "scrub_passes", "scrub_compared_parts"),

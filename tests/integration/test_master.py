@@ -560,6 +560,7 @@ def test_too_few_replicas(start_node: StartServer, start_oracle: StartServer) ->
             os.kill(replica.pid, signal.SIGCONT)
         wait_until(lambda: master("SET", "a", "3") == OK)
         assert master("CONFIG", "SET", "min-replicas-to-write", 2) == OK
+        assert info(master)["min_slaves_missing_slaves"] == "1"
         assert master("SET", "a", "1") == refusal
         assert master("CONFIG", "SET", "min-replicas-to-write", 0) == OK
         assert master("SET", "a", "1") == OK

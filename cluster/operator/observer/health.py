@@ -33,6 +33,10 @@ REMEDIES: Final = {
     "stalled": "It cannot reach most of the sentinels. Check them, and the network between.",
     "deposed": "It cannot prove that it has all writes, so it does not act as the master.",
     "read-only": "It refuses writes until it has enough replicas in sync. Start them.",
+    "no writes": (
+        "It has fewer replicas than `min-replicas-to-write`. Start them, or lower that setting. "
+        "`sentrio migrate` raises it to fence its source."
+    ),
     "cluster down": "It sees slots without a master, or cannot reach most masters.",
     "saving fails": "Check its log, and the free space on its disk.",
     "busy": "A script blocks it. Send it SCRIPT KILL or FUNCTION KILL.",

@@ -49,6 +49,8 @@ def probe(info: Mapping[str, str], fault: str = "") -> NodeProbe:
             ("loading", "45%", Severity.TRANSIENT),
         ),
         ({"role": "master", "rdb_last_bgsave_status": "err"}, ("saving fails", "", Severity.BAD)),
+        ({"role": "master", "min_slaves_missing_slaves": "1"}, ("no writes", "", Severity.BAD)),
+        ({"role": "master", "min_slaves_missing_slaves": "0"}, ("ok", "", Severity.GOOD)),
         ({"role": "master", "sync_state": "serving"}, ("ok", "", Severity.GOOD)),
         ({"role": "master", "sync_state": "stalled"}, ("stalled", "", Severity.BAD)),
         ({"role": "master", "sync_state": "starting"}, ("starting", "", Severity.TRANSIENT)),
