@@ -254,6 +254,33 @@ def test_refused_writes(shell: Shell) -> None:
 
 
 @pytest.mark.long
+def test_commands_that_are_printed_in_another_directory(shell: Shell, tmp_path: Path) -> None:
+    shell.start(1, *PROTECTED, "--replica-priority", 0)
+    router = shell.control("processes")["router"]["port"]
+    assert shell.run("cli", "-c", "-h", "localhost", "-p", router, "GET", "a") == "1\n"
+    (tmp_path / "other").mkdir()
+    other = Shell(tmp_path / "other")
+    shell.kill(shell.nodes[0])
+    other.follow("ACCEPT-LOSS", "status", "--dir", shell.folder)
+    shell.expect_service()
+    other.follow("del-node", "cluster", "check", "--dir", shell.folder)
+
+
+@pytest.mark.long
+def test_status_behind_announced_addresses(shell: Shell) -> None:
+    shell.start(1)
+    for port in shell.nodes:
+        shell.run(
+            "cli", "-p", port, "CONFIG", "SET", "cluster-announce-for", "0.0.0.0/0 localhost *"
+        )
+    master, replica = (f"localhost:{port}" for port in shell.nodes)
+    shell.expect(master, "cli", "-u", replica, "CLUSTER", "NODES")
+    assert f"{master} 1 of 1" in shell.expect("Healthy", "status", master)
+    shell.kill(*shell.sentinels[1:])
+    shell.expect("cannot fail over", "status", master)
+
+
+@pytest.mark.long
 def test_findings_of_check(shell: Shell) -> None:
     shell.start(2, *PROTECTED)
     check = ("cluster", "check", "--strict", "--ignore", "placement")

@@ -28,6 +28,7 @@ from rich.table import Table
 from rich.text import Text
 
 from sentrio.cluster.operator.deployment.errors import Declined, Refused
+from sentrio.cluster.operator.deployment.remedies import add_option
 from sentrio.node.client.errors import WrongPassword
 
 T = TypeVar("T")
@@ -40,12 +41,16 @@ PLAIN_WIDTH: Final = 200
 
 
 class Display:
-    """The operator's terminal output and prompts. ``yes`` skips all confirmations."""
+    """The operator's terminal output and prompts. ``yes`` skips all confirmations.
+
+    ``folder_option`` is the --dir of this run, which the commands in warnings and errors repeat.
+    """
 
     def __init__(self, as_json: bool = False, yes: bool = False, dry_run: bool = False) -> None:
         self.as_json = as_json
         self.yes = yes
         self.dry_run = dry_run
+        self.folder_option = ""
         file = sys.stderr if as_json else sys.stdout
         self.terminal = file.isatty()
         self.console = Console(
@@ -66,10 +71,12 @@ class Display:
 
     def warn(self, text: str) -> None:
         """Print a warning."""
+        text = add_option(text, self.folder_option)
         self.console.print(Text.assemble(("WARNING", "yellow"), "  ", text), soft_wrap=True)
 
     def bad(self, text: str) -> None:
         """Report an error."""
+        text = add_option(text, self.folder_option)
         self.console.print(Text.assemble(("ERROR", "red"), "  ", text), soft_wrap=True)
 
     def table(

@@ -49,7 +49,7 @@ def choose_entries(
     """Return the addresses to try, and add their login and TLS files to ``options``.
 
     If ``entry`` is a plain address on a host that SENTRIO_URL names, the login and TLS files of
-    that URL are used. If it is a node or sentinel of `sentrio up`, and the command line has no
+    that URL are used. If it is a server of `sentrio up`, and the command line has no
     login, those of that cluster are. ``fallback`` is used if nothing else names a server. With
     ``prefers_router``, the router of `sentrio up` comes before its nodes. Raises ClickException.
     """
@@ -122,7 +122,8 @@ def _adopt_login_if_local(entry: Address, folder: Path, options: dict[str, Any])
         return
     with contextlib.suppress(*EXPECTED_ERRORS):
         plan = ClusterPlan(**trio.run(ask, folder, "options"))
-        if entry in (*plan.addresses, *plan.sentinel_addresses):
+        ports = [each.port for each in (*plan.addresses, *plan.sentinel_addresses)]
+        if entry.host in (LOOPBACK, "localhost") and entry.port in (*ports, plan.router):
             _adopt_login(plan, folder, options)
 
 

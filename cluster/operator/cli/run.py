@@ -12,7 +12,7 @@ import trio
 
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.cli.entry import choose_entries
-from sentrio.cluster.operator.cli.options import take_network
+from sentrio.cluster.operator.cli.options import describe_folder, take_network
 from sentrio.cluster.operator.deployment.errors import (
     EXIT_DONE,
     EXIT_INTERRUPTED,
@@ -45,9 +45,10 @@ class CommandRunner:
     def __init__(
         self, options: dict[str, Any], entry: Address | None, fallback: Address | None = None
     ) -> None:
+        self.display = make_display(options)
+        self.display.folder_option = describe_folder(options["up_folder"])
         self.entries = choose_entries(entry, options, fallback)
         self.network = take_network(options)
-        self.display = make_display(options)
         self._askpass = options.pop("askpass")
         credentials = Credentials(options.pop("user"), options.pop("password"))
         if credentials.user and not credentials.password and not self._askpass:

@@ -297,7 +297,8 @@ def make_plan(request: DeployRequest) -> tuple[DeploymentPlan, Sequence[Host]]:
                 f"{folder} is not empty. Use --add for further hosts, --overwrite to replace its "
                 "files, --install without hosts to install them, or --dir for another folder."
             )
-        plan = lay_out(_draft_plan(request, old), request.shards)
+        shards = old.shards if old and len(old.hosts) == len(request.hosts) else None
+        plan = lay_out(_draft_plan(request, old), request.shards or shards)
         return plan, plan.hosts
     if old is None:
         raise Refused(f"{folder} has no {PLAN_NAME}. Name the deployment's folder with --dir.")
@@ -360,6 +361,12 @@ def _draft_plan(request: DeployRequest, old: DeploymentPlan | None) -> Deploymen
         raise Refused(
             f"The deployment in {request.folder} has TLS. Add --tls, or use --dir for another one."
         )
+    if old and old.image and not request.compose:
+        raise Refused(
+            f"The deployment in {request.folder} runs containers. Add --compose, or use --dir for "
+            "another one."
+        )
+    image = old.image if old and old.image and "image" not in request.given else request.image
     hosts = _resolve_hosts(request.hosts, request.memory)
     draft = DeploymentPlan(
         tuple(_complete_host(host, request, old) for host in hosts) if old else hosts,
@@ -368,7 +375,7 @@ def _draft_plan(request: DeployRequest, old: DeploymentPlan | None) -> Deploymen
         cluster_secret=old.cluster_secret if old else secrets.token_hex(SECRET_BYTES),
         tls=request.tls,
         client_names=old.client_names if old else (),
-        image=request.image if request.compose else "",
+        image=image if request.compose else "",
         archive=request.archive or (old.archive if old else ""),
         address=request.address or (old.address if old else ""),
     )

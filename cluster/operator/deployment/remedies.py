@@ -5,6 +5,8 @@ They use `sentrio` and not `redis-cli`, because it finds a deployment's login an
 
 from __future__ import annotations
 
+import re
+
 from sentrio.node.client.address import LOOPBACK, Address
 
 
@@ -17,6 +19,16 @@ def format_request(server: Address | str, request: str) -> str:
     host, _, port = str(server).rpartition(":")
     option = f"-p {port}" if host == LOOPBACK else f"-u {server}"
     return f"`sentrio cli {option} {request}`"
+
+
+def add_option(text: str, option: str) -> str:
+    """Add an option, which is empty or starts with a space, to the commands that a text quotes.
+
+    >>> add_option("`sentrio cli PING` or `sentrio cluster fix 7000`", " --dir a")
+    '`sentrio cli --dir a PING` or `sentrio cluster fix --dir a 7000`'
+    """
+    command = r"`sentrio (cli|status|cluster (password )?[a-z-]+)(?![^`]* --dir )"
+    return re.sub(command, lambda found: found[0] + option, text)
 
 
 def explain_lost_shard(entry: Address) -> str:

@@ -6,6 +6,7 @@ from typing import Any, Final, NamedTuple
 
 from sentrio.cluster.operator.deployment.guarantees import ASYNCHRONOUS, REPLICAS
 from sentrio.cluster.operator.deployment.remedies import explain_lost_shard
+from sentrio.cluster.operator.observer.obstacles import TAKEOVER_EXPECTED
 from sentrio.cluster.operator.observer.survey import (
     CONNECTING,
     NodeStatus,
@@ -76,10 +77,16 @@ def assess(survey: Survey) -> Health:
     """Return the health of a deployment."""
     if not survey.nodes:
         return Health("Connecting", Severity.TRANSIENT, "Waiting for the servers to answer.", [])
-    problems = [_explain(each, survey) for each in survey.all() if each.level is not Severity.GOOD]
-    problems[:0] = [Problem(Severity.BAD, text) for text in survey.obstacles]
-    problems[:0] = [Problem(Severity.BAD, text) for text in survey.outages]
-    problems += _explain_ownerless_slots(survey)
+    faulty = [each for each in survey.all() if each.level is not Severity.GOOD]
+    stuck = {address for address, text in survey.predictions.items() if text != TAKEOVER_EXPECTED}
+    # The outages that need an operator come first, because `status` shows only a few problems.
+    problems = [
+        *(Problem(Severity.BAD, text) for text in survey.outages),
+        *_explain_ownerless_slots(survey),
+        *(_explain(each, survey) for each in faulty if each.address in stuck),
+        *(Problem(Severity.BAD, text) for text in survey.obstacles),
+        *(_explain(each, survey) for each in faulty if each.address not in stuck),
+    ]
     problems.sort(key=lambda problem: -problem.level)
     problems += [
         Problem(Severity.TRANSIENT, f"Replica {node.address}: not in sync", "It is catching up.")

@@ -43,10 +43,13 @@ class NodeTracker:
         # Maps a node's other addresses, as replicas or the cluster report them, to the address at
         # which the node is polled.
         self._aliases: dict[Address, Address] = {}
+        # The same for the addresses at which replicas follow their masters, if the cluster
+        # announces other ones to this program. It is rebuilt each time, since masters change.
+        self._internal: dict[Address, Address] = {}
 
     def resolve(self, address: Address) -> Address:
         """Return the address at which a node is polled, given any of its addresses."""
-        return self._aliases.get(address, address)
+        return self._internal.get(address) or self._aliases.get(address, address)
 
     def locate(self, line: NodeLine) -> Address:
         """Return the address at which the node of a CLUSTER NODES line is polled."""
@@ -84,10 +87,12 @@ class NodeTracker:
         for address in list(self.probes):
             self._remove(address)
         self._aliases.clear()
+        self._internal.clear()
         self.lines = ()
 
     def discover(self, nursery: trio.Nursery, now: float) -> None:
         """Add the nodes that other nodes report, and remove the nodes that have left."""
+        self._internal.clear()
         self._merge()
         self._choose_view_source()
         reported = {self.resolve(address) for address in self._list()}
@@ -97,6 +102,16 @@ class NodeTracker:
             if address not in reported and not self._is_kept(address):
                 if self.lines or (probe.measure_silence(now) or 0.0) > FORGET_AFTER_SECONDS:
                     self._remove(address)
+        self._internal = dict(self._match_masters())
+
+    def _match_masters(self) -> Iterator[tuple[Address, Address]]:
+        """Yield each unknown address that a replica follows, and where its master is polled."""
+        names = {node: address for node, address in self.names().items() if address in self.probes}
+        for line in self.lines:
+            if line.id in names and line.master in names:
+                followed = read_master(self.probes[names[line.id]].info)
+                if followed is not None and self.resolve(followed) not in self.probes:
+                    yield followed, names[line.master]
 
     def _list(self) -> Iterator[Address]:
         """Yield the addresses of all nodes that the cluster knows, or that other nodes report."""

@@ -24,6 +24,9 @@ from sentrio.node.client.address import Address
 
 MAX_MASTERS_NAMED: Final = 3
 
+TAKEOVER_EXPECTED: Final = (
+    "A replica should take over shortly, unless the other servers still reach it."
+)
 NO_REPLICA: Final = "no replica is connected and up to date. Start one, or read its log"
 NO_VOTERS: Final = (
     "most sentinels do not vote on the in-sync set. They are down, refuse the nodes' password, or "
@@ -110,7 +113,7 @@ def predict_failover(
     if nodes[best].info.get("master_link_down_since_seconds") == "-1" and not report.is_member:
         obstacle = NO_REPLICA
     if not obstacle:
-        return "A replica should take over shortly, unless the other servers still reach it."
+        return TAKEOVER_EXPECTED
     command = f"`sentrio cluster failover {best} {best} --takeover`"
     if not survey.is_cluster:
         command = format_request(best, "REPLICAOF NO ONE")

@@ -124,7 +124,7 @@ def status(entry: Address | None, wait: float, **options: Any) -> None:
         run.display.emit(describe_survey(survey))
         if not run.display.as_json:
             width = min(run.display.console.width, PLAIN_WIDTH)
-            for line in format_summary(survey, width):
+            for line in format_summary(survey, width, run.display.folder_option):
                 run.display.console.print(line, soft_wrap=True)
         return {HEALTHY: EXIT_DONE, DOWN: EXIT_DOWN}.get(assess(survey).word, EXIT_PROBLEMS)
 

@@ -10,6 +10,7 @@ from typing import Final
 from rich.text import Text
 
 from sentrio.cluster.operator.deployment.guarantees import ASYNCHRONOUS, REPLICAS
+from sentrio.cluster.operator.deployment.remedies import add_option
 from sentrio.cluster.operator.observer.health import Health, assess
 from sentrio.cluster.operator.observer.survey import NodeStatus, Severity, Survey
 from sentrio.cluster.operator.top.table import (
@@ -28,10 +29,13 @@ HEADER: Final = ("master", "replicas", "keys", "memory", "ops/s", "state")
 NUMBER_COLUMNS: Final = range(1, 5)
 
 
-def format_summary(survey: Survey, width: int) -> list[Text]:
-    """Return the lines of the summary: at most about 30, however many nodes there are."""
+def format_summary(survey: Survey, width: int, folder_option: str = "") -> list[Text]:
+    """Return the lines of the summary: at most about 30, however many nodes there are.
+
+    ``folder_option`` is added to the commands in the remedies.
+    """
     health = assess(survey)
-    problems = list(map(str, health.problems))
+    problems = [add_option(str(problem), folder_option) for problem in health.problems]
     lines = [_draw_headline(survey, health), Text(), *_draw_shards(survey), Text()]
     facts = {
         "sentinels": _draw_count(survey.sentinels),
@@ -46,7 +50,7 @@ def format_summary(survey: Survey, width: int) -> list[Text]:
     for problem in problems[:MAX_PROBLEMS]:
         lines += map(Text, _wrap_problem(problem, width))
     if len(problems) > MAX_PROBLEMS:
-        lines.append(Text(f"- and {len(problems) - MAX_PROBLEMS} more, which `sentrio top` shows"))
+        lines.append(Text(f"- and {len(problems) - MAX_PROBLEMS} more, which --json lists"))
     return lines
 
 

@@ -36,6 +36,7 @@ from sentrio.cluster.operator.deployment.local.plan import (
     FIRST_PORT,
     ROUTER_PORT,
 )
+from sentrio.cluster.operator.deployment.remedies import add_option
 from sentrio.cluster.operator.up.foreground import Foreground, await_result
 from sentrio.cluster.operator.up.launch import launch
 from sentrio.cluster.operator.up.options import (
@@ -257,6 +258,7 @@ def up(
 
     def log(event: str) -> None:
         """Print an event with the time of day."""
+        event = add_option(event, describe_folder(folder))
         click.echo(f"{dt.datetime.now().astimezone():%H:%M:%S} {event}", err=is_json)
 
     def show(document: object) -> None:

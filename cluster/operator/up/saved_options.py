@@ -52,8 +52,12 @@ def merge_options(
 ) -> dict[str, Any]:
     """Return the saved options, without those that ``unset`` names, and with the explicit ones.
 
-    Raises UsageError if ``unset`` has a name that is not saved.
+    Raises UsageError if ``unset`` has a name that is not saved, or if an empty value, such as that
+    of an undefined shell variable, would drop a protection.
     """
+    for field, value in explicit.items():
+        if (name := name_option(field)) in PROTECTIONS and saved.get(field) and not value:
+            raise click.UsageError(f"--{name} is empty. To go on without it, use --unset {name}.")
     if unknown := set(unset) - {*index_options(saved), *PROTECTIONS}:
         known = ", ".join(index_options(saved)) or "none"
         raise click.UsageError(f"--unset: {min(unknown)} is not among the saved options: {known}.")

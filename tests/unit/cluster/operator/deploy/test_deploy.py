@@ -182,6 +182,15 @@ def test_starting_over_keeps_replicas_zones_and_memory(tmp_path: Path) -> None:
     assert "1 replica " in run(tmp_path, *HOSTS, "--overwrite", "--replicas", "1").output
 
 
+def test_starting_over_keeps_shards_and_containers(tmp_path: Path) -> None:
+    assert run(tmp_path, *HOSTS, "--shards", "2", "--compose", "--image", "shop:1").exit_code == 0
+    first = read_all(tmp_path)
+    assert "Add --compose" in run(tmp_path, *HOSTS, "--overwrite").output
+    assert run(tmp_path, *HOSTS, "--overwrite", "--compose").exit_code == 0
+    assert read_all(tmp_path) == first
+    assert "4 shards" in run(tmp_path, *HOSTS, "10.0.0.9", "--overwrite", "--compose").output
+
+
 def test_starting_over_keeps_what_clients_depend_on(tmp_path: Path) -> None:
     assert run(tmp_path, *HOSTS, "--tls", "--tls-name", "db.example.com").exit_code == 0
     first = read_all(tmp_path)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from sentrio.cluster.operator.observer.health import DEGRADED, DOWN, HEALTHY, assess
+from sentrio.cluster.operator.observer.obstacles import TAKEOVER_EXPECTED
 from sentrio.cluster.operator.observer.survey import NodeStatus, ServerRole, Severity, Survey
 from sentrio.cluster.operator.top.summary import format_summary
 from tests.unit.cluster.operator.observer.surveys import (
@@ -69,6 +70,17 @@ def test_a_master_that_was_replaced_earlier_names_its_successor() -> None:
     assert problem.remedy.startswith("127.0.0.1:7000 has taken over.")
     command = "`sentrio cluster del-node 127.0.0.1:7000 127.0.0.1:7006`"
     assert any(command in line.plain for line in format_summary(survey, 40))
+
+
+def test_a_shard_that_needs_an_operator_is_not_hidden_by_other_problems() -> None:
+    survey = make_cluster()
+    for port in range(7000, 7006):
+        survey = change(survey, port, state="down", level=Severity.BAD, silent=1)
+    predictions = {at(7000): TAKEOVER_EXPECTED, at(7001): TAKEOVER_EXPECTED, at(7002): "Act."}
+    survey = replace(survey, predictions=predictions, obstacles=("One.", "Two.", "Three."))
+    items = [line.plain for line in format_summary(survey, 200) if line.plain.startswith("- ")]
+    assert items[0].endswith("Act.")
+    assert items[-1] == "- and 4 more, which --json lists"
 
 
 def test_starting_master_is_reported_as_not_serving() -> None:

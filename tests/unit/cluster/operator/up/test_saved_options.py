@@ -39,6 +39,12 @@ def test_a_new_password_replaces_the_old_one_under_either_name() -> None:
     assert (plan.password, plan.tls) == ("new", True)
 
 
+@pytest.mark.parametrize("field", ["secret", "archive"])
+def test_an_empty_value_drops_no_protection(field: str) -> None:
+    with pytest.raises(click.UsageError, match="use --unset"):
+        merge_options({field: "a"}, {field: ""}, ())
+
+
 def test_a_misspelled_name_is_refused() -> None:
     with pytest.raises(click.UsageError, match="saved options: password"):
         merge_options({"secret": "a"}, {}, ["pasword"])
