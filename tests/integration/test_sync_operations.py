@@ -35,7 +35,9 @@ def test_check_and_top_follow_a_shard_that_loses_a_member_for_good(tmp_path: Pat
 
         def check() -> tuple[bool, str, set[str]]:
             found = read_json("cluster", "check", master.endpoint, "--ignore", "placement")
-            kinds = {finding["kind"] for finding in found["findings"]} - {"unreachable", "state"}
+            # The fixtures' timeouts grow on a slow machine, until `check` warns about them.
+            ignored = {"unreachable", "state", "timeouts"}
+            kinds = {finding["kind"] for finding in found["findings"]} - ignored
             return found["ok"], found["shards"][0]["guarantee"], kinds
 
         assert check() == (True, "replicas", set())

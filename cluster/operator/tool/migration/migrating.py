@@ -382,7 +382,8 @@ class _Migration:
         if [feed.master.history for feed in mirror.feeds] != [each.history for each in sources]:
             raise CopyAgain("The source has failed over")
         await self._check_notifications(mirror)
-        await gather(lambda changes: changes.finish(self._distrusts_feeds), self._silent_changes)
+        sweeps_all = self._distrusts_feeds or (self._request.verify_all and self._is_finishing)
+        await gather(lambda changes: changes.finish(sweeps_all), self._silent_changes)
         if self._distrusts_feeds:
             await comparison.run(True)
         if self._distrusts_feeds or self._request.verify_all:
