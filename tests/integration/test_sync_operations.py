@@ -51,7 +51,7 @@ def test_check_and_top_follow_a_shard_that_loses_a_member_for_good(tmp_path: Pat
         assert check() == (False, "no-writes", {"sync-waiting"})
         shown = read_json("top", master.endpoint)
         assert shown["nodes"][0]["state"] == "deposed"
-        assert f"waits for {replica.endpoint}" in shown["warnings"][0]
+        assert f"needs an operator. Start {replica.endpoint}" in shown["warnings"][0]
         wait_until(lambda: "refuses requests: this node has restarted" in master.log, "the reason")
         master.call("FAILOVER", "ACCEPT-LOSS")
         cluster.wait_until_whole()
