@@ -26,7 +26,7 @@ SAMPLE_KEYS: Final = 10_000
 EXPIRING_HASHES: Final = ("subexpiry", "keys_with_volatile_items")
 
 
-class Comparison:
+class CopyComparison:
     """Compares contents and expiry times, and copies the keys that differ again.
 
     Methods raise Failed if a key still differs after that. With ``may_skip``, such a key is only

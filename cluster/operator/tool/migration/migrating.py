@@ -27,7 +27,7 @@ from sentrio.cluster.operator.tool.backup.preflight import find_conflicting_libr
 from sentrio.cluster.operator.tool.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.tool.migration import report
 from sentrio.cluster.operator.tool.migration.changes import CopyAgain
-from sentrio.cluster.operator.tool.migration.comparison import Comparison, check_counts
+from sentrio.cluster.operator.tool.migration.comparison import CopyComparison, check_counts
 from sentrio.cluster.operator.tool.migration.fence import Fence, check_unfenced, format_command
 from sentrio.cluster.operator.tool.migration.ledger import Ledger
 from sentrio.cluster.operator.tool.migration.mirror import Mirror
@@ -282,7 +282,7 @@ class _Migration:
             nursery.start_soon(self._show_lag, mirror)
             await mirror.catch_up()
             backoff.restart()
-            comparison = Comparison(mirror, request.skip_unsupported, display)
+            comparison = CopyComparison(mirror, request.skip_unsupported, display)
             await comparison.run(request.verify_all)
             display.good("The target is in sync, and follows the source.")
             await self._finish_on_request(mirror, comparison)
@@ -314,7 +314,7 @@ class _Migration:
             await mirror.copy_libraries()
             await self._target.survey()
 
-    async def _finish_on_request(self, mirror: Mirror, comparison: Comparison) -> None:
+    async def _finish_on_request(self, mirror: Mirror, comparison: CopyComparison) -> None:
         while True:
             word = "finish" if self._is_finishing else "cutover"
             if not self._request.cutover and not self._is_finishing:
@@ -343,7 +343,7 @@ class _Migration:
                 raise Failed(text)
             self._display.warn(text)
 
-    async def _drain_without_pause(self, mirror: Mirror, comparison: Comparison) -> None:
+    async def _drain_without_pause(self, mirror: Mirror, comparison: CopyComparison) -> None:
         """Finish as :meth:`_drain` does. Raises Unavailable if the source still gets writes."""
         before = await mirror.survey()
         await trio.sleep(QUIET_SECONDS)
@@ -353,7 +353,7 @@ class _Migration:
         await self._drain(mirror, comparison, before)
         _check_quiet(before, await mirror.survey())
 
-    async def _pause_and_drain(self, mirror: Mirror, comparison: Comparison) -> None:
+    async def _pause_and_drain(self, mirror: Mirror, comparison: CopyComparison) -> None:
         seconds = self._request.max_pause
         if self._fence.obstacle:
             raise PauseBroken(self._fence.obstacle)
@@ -374,7 +374,7 @@ class _Migration:
             raise PauseBroken(f"The target did not catch up within {seconds:g} s (--max-pause)")
 
     async def _drain(
-        self, mirror: Mirror, comparison: Comparison, sources: Sequence[ShardMaster]
+        self, mirror: Mirror, comparison: CopyComparison, sources: Sequence[ShardMaster]
     ) -> None:
         """Apply and check the last changes. ``sources`` were surveyed after the last write."""
         await mirror.survey()
