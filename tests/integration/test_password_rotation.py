@@ -172,7 +172,7 @@ def test_refusals_and_the_folder_of_a_deployment(tmp_path: Path) -> None:
             with Client(node["port"]) as client:
                 assert client("AUTH", cluster.secret) == OK
                 assert client("CONFIG", "SET", "cluster-previous-secret", new) == OK
-        assert "retire --secret" in refuse(*ADD, new=NEW)
+        assert f"retire --dir {tmp_path}/up --secret" in refuse(*ADD, new=NEW)
 
 
 def test_a_sentinel_shows_neither_values_nor_their_hashes() -> None:

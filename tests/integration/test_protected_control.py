@@ -86,7 +86,7 @@ def deployment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]
             assert client("SET", "kept", "value") == OK
         assert made.run("down").returncode == 0
         (made.folder / "secret.conf").unlink()
-        made.start()
+        made.start("--unset", "protected-control")
         yield made
     finally:
         made.run("down")
