@@ -381,6 +381,10 @@ def test_nothing_acknowledged_is_lost_by_kills(policy: str, grace: float) -> Non
                 assert sum(load.lost(client, killed - grace) for load in loads) == 0
                 assert client("DBSIZE") == FILLER + 2 * len(loads)
                 assert client("FLUSHALL") == OK
+        # An automatic rewrite would delete files while they are being checked.
+        with Client(server) as client:
+            assert client("CONFIG", "SET", "auto-aof-rewrite-percentage", 0) == OK
+            wait_until(lambda: not is_rewriting(client))
         check(server.folder)
         snapshot = server.folder / "dump.rdb"
         if snapshot.exists():
