@@ -8,20 +8,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sentrio.cluster.mode.commands.changes import ClusterCommands
-from sentrio.cluster.mode.commands.completions import CompletionCommands
-from sentrio.cluster.mode.commands.coverage import CoverageCommand
-from sentrio.cluster.mode.commands.debugging import BusDebugging
-from sentrio.cluster.mode.commands.modules import ModuleCommands
-from sentrio.cluster.mode.commands.queries import ClusterQueries
-from sentrio.cluster.mode.commands.routers import RouterRegistry
-from sentrio.cluster.mode.commands.settings import SettingsCommand
-from sentrio.cluster.mode.commands.slot_imports import SlotImportCommands
-from sentrio.cluster.mode.commands.slot_moves import SlotMoveCommands
-from sentrio.cluster.mode.commands.slot_stats import SlotStatsCommand
-from sentrio.cluster.mode.commands.slots import SlotCommands
-from sentrio.cluster.mode.commands.transactions import TransactionCommands
-from sentrio.cluster.mode.commands.waiters import WaiterRegistry
+from sentrio.cluster.managed.commands.completions import CompletionCommands
+from sentrio.cluster.managed.commands.coverage import CoverageCommand
+from sentrio.cluster.managed.commands.modules import ModuleCommands
+from sentrio.cluster.managed.commands.routers import RouterRegistry
+from sentrio.cluster.managed.commands.settings import SettingsCommand
+from sentrio.cluster.managed.commands.transactions import TransactionCommands
+from sentrio.cluster.managed.commands.waiters import WaiterRegistry
+from sentrio.cluster.member.commands.changes import ClusterCommands
+from sentrio.cluster.member.commands.debugging import BusDebugging
+from sentrio.cluster.member.commands.queries import ClusterQueries
+from sentrio.cluster.member.commands.slot_imports import SlotImportCommands
+from sentrio.cluster.member.commands.slot_moves import SlotMoveCommands
+from sentrio.cluster.member.commands.slot_stats import SlotStatsCommand
+from sentrio.cluster.member.commands.slots import SlotCommands
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component
 
@@ -40,7 +40,7 @@ def install_cluster(server: Server, node: NodeComponents) -> list[Component]:
         )
     if config.boolean("cluster-enabled"):
         # Imported here, so that nodes without cluster mode do not spend memory on these modules.
-        from sentrio.cluster.mode.composition import install_mode
+        from sentrio.cluster.member.composition import install_mode
 
         return install_mode(server, node)
     engine = server.engine

@@ -13,7 +13,7 @@ from sentrio.node.protocol.resp import Map, Reply, ReplyError
 from sentrio.node.protocol.slots import find_ranges
 from sentrio.sentinel.commands import ADMIN, SentinelCommands
 from sentrio.sentinel.instance_fields import describe_flags
-from sentrio.sentinel.machine.state import (
+from sentrio.sentinel.monitor.state import (
     FAILOVER_IN_PROGRESS,
     O_DOWN,
     S_DOWN,

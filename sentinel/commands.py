@@ -23,9 +23,9 @@ from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.resp import NO_REPLY, NULL_ARRAY, OK, Error, Reply, ReplyError, Status
 from sentrio.sentinel.config_file import BAD_PORT
 from sentrio.sentinel.instance_fields import describe, describe_router
-from sentrio.sentinel.machine.links import HELLO_CHANNEL
-from sentrio.sentinel.machine.machine import CommandRefused, is_ip
-from sentrio.sentinel.machine.state import (
+from sentrio.sentinel.monitor.links import HELLO_CHANNEL
+from sentrio.sentinel.monitor.machine import CommandRefused, is_ip
+from sentrio.sentinel.monitor.state import (
     O_DOWN,
     S_DOWN,
     Instance,

@@ -24,22 +24,22 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
 
+from sentrio.catalog.acceptor import CatalogAcceptor
 from sentrio.node.config.rewriting import Line, describe_directives, describe_statements, merge
 from sentrio.node.config.settings import DEPRECATED, STATEMENTS, ConfigFileError
 from sentrio.node.config.syntax import decode, encode, parse_lenient_integer
+from sentrio.node.consensus import codec
+from sentrio.node.consensus.votes import Vote
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.words import quote_if_needed, split_words
-from sentrio.node.replication.sync.catalog.acceptor import CatalogAcceptor
-from sentrio.node.replication.sync.machine import codec
-from sentrio.node.replication.sync.machine.messages import Vote
-from sentrio.node.replication.sync.machine.record import Record
+from sentrio.node.replication.sync.protocol.record import Record
 from sentrio.node.scrub.small_files import describe_error, read_from_disk
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.log import once_per_text
 from sentrio.node.system.replacement import read_file, replace_file
 from sentrio.sentinel.checksums import add_checksums, find_damage, remove_checksums
-from sentrio.sentinel.machine.hello import MAX_EPOCH
-from sentrio.sentinel.machine.state import (
+from sentrio.sentinel.monitor.hello import MAX_EPOCH
+from sentrio.sentinel.monitor.state import (
     DEFAULT_DOWN_AFTER_MS,
     DEFAULT_FAILOVER_TIMEOUT_MS,
     DEFAULT_PARALLEL_SYNCS,
@@ -52,8 +52,8 @@ from sentrio.sentinel.machine.state import (
     ReplicaInstance,
     SentinelState,
 )
-from sentrio.sentinel.machine.topology import MergedNode
-from sentrio.sentinel.machine.translation import parse_translation
+from sentrio.sentinel.monitor.topology import MergedNode
+from sentrio.sentinel.monitor.translation import parse_translation
 
 if TYPE_CHECKING:
     from sentrio.node.config import Config, Statement

@@ -32,8 +32,8 @@ from sentrio.node.system.save_barrier import SaveBarrier
 if TYPE_CHECKING:
     from sentrio.node.system.log import Log
     from sentrio.node.system.network import Connector
-    from sentrio.sentinel.machine.machine import ConnectionType, InstanceRequest, SentinelMachine
-    from sentrio.sentinel.machine.state import InstanceLink
+    from sentrio.sentinel.monitor.machine import ConnectionType, InstanceRequest, SentinelMachine
+    from sentrio.sentinel.monitor.state import InstanceLink
 
 CLOSED: Final = "closed"
 # The size limit for a reply. The reply to INFO is usually the longest.

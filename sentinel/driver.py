@@ -36,14 +36,14 @@ from sentrio.node.system.files import explain
 from sentrio.node.system.log import LEVELS
 from sentrio.sentinel.config_file import ConfigFile, ConfigReader
 from sentrio.sentinel.connections import OutboundConnections
-from sentrio.sentinel.machine.machine import (
+from sentrio.sentinel.monitor.machine import (
     ConnectionType,
     InstanceRequest,
     SentinelMachine,
     Timings,
     is_ip,
 )
-from sentrio.sentinel.machine.state import (
+from sentrio.sentinel.monitor.state import (
     Instance,
     InstanceAddress,
     InstanceLink,

@@ -9,7 +9,7 @@ from typing import Final
 
 from sentrio.node.config.syntax import encode
 from sentrio.node.protocol.resp import Map, Reply
-from sentrio.sentinel.machine.state import (
+from sentrio.sentinel.monitor.state import (
     COORDINATED_FAILOVER,
     FAILOVER_IN_PROGRESS,
     FAILOVER_STATE_NAMES,

@@ -26,9 +26,9 @@ from sentrio.sentinel.config_file import (
     SYNONYMS,
     is_executable,
 )
-from sentrio.sentinel.machine.machine import is_ip
-from sentrio.sentinel.machine.state import Master, MonitoredCluster, MonitorOptions
-from sentrio.sentinel.machine.translation import parse_translations
+from sentrio.sentinel.monitor.machine import is_ip
+from sentrio.sentinel.monitor.state import Master, MonitoredCluster, MonitorOptions
+from sentrio.sentinel.monitor.translation import parse_translations
 
 if TYPE_CHECKING:
     from sentrio.sentinel.driver import SentinelDriver

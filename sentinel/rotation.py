@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from sentrio.node.config.credentials import CredentialChange
     from sentrio.node.server.server import Server
     from sentrio.sentinel.driver import SentinelDriver
-    from sentrio.sentinel.machine.state import MonitorOptions
+    from sentrio.sentinel.monitor.state import MonitorOptions
 
 
 class SentinelRotation(CredentialRotation):

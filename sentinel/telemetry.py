@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from sentrio.node.telemetry.samples import Sample
-from sentrio.sentinel.machine.machine import SentinelMachine
-from sentrio.sentinel.machine.state import O_DOWN, S_DOWN
+from sentrio.sentinel.monitor.machine import SentinelMachine
+from sentrio.sentinel.monitor.state import O_DOWN, S_DOWN
 
 
 def collect_master_samples(machine: SentinelMachine) -> Iterator[Sample]:

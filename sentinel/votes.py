@@ -10,19 +10,19 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from sentrio.catalog.acceptor import CatalogAcceptor
+from sentrio.catalog.messages import CatalogRequest, CatalogResponse
 from sentrio.node.config.logins import find_control_secret
 from sentrio.node.config.syntax import decode as decode_text
+from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
-from sentrio.node.replication.sync.catalog.acceptor import CatalogAcceptor
-from sentrio.node.replication.sync.catalog.messages import CatalogRequest, CatalogResponse
-from sentrio.node.replication.sync.machine.codec import decode, encode
-from sentrio.node.replication.sync.machine.messages import Runaway, VoteRequest
-from sentrio.node.replication.sync.machine.record import Record
-from sentrio.node.replication.sync.machine.state import generate_id
+from sentrio.node.replication.sync.protocol.messages import Runaway, VoteRequest
+from sentrio.node.replication.sync.protocol.record import Record
+from sentrio.node.replication.sync.protocol.state import generate_id
 from sentrio.sentinel.commands import ADMIN, NOT_SAVED, save
 
 if TYPE_CHECKING:

@@ -77,7 +77,7 @@ class _Programs(CliGroup):
             "Send commands to a server or a cluster, at a prompt or from a script.",
         ),
         "cluster": (
-            "sentrio.cluster.operator.tool.commands",
+            "sentrio.cluster.operator.admin.commands",
             "cluster",
             "Create, inspect, repair and reshape a cluster of Sentrio or Redis nodes.",
         ),
@@ -97,7 +97,7 @@ class _Programs(CliGroup):
             "Stop the cluster that `sentrio up` runs, in the background or in a terminal.",
         ),
         "migrate": (
-            "sentrio.cluster.operator.tool.migration.command",
+            "sentrio.cluster.operator.migration.command",
             "migrate",
             "Move the data of a running Redis or Valkey deployment here, and cut over.",
         ),

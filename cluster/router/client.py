@@ -8,13 +8,13 @@ from typing import Final
 
 from mypy_extensions import mypyc_attr
 
-from sentrio.cluster.machine.transactions.steps import StepContext
 from sentrio.cluster.router.call import NO_SLOT, Call
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.pool import Pool
 from sentrio.cluster.router.upstream.request import Request, RequestGroup, Sender
+from sentrio.cluster.transactions.protocol.steps import StepContext
 from sentrio.node.acl.user import User
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import READONLY, Command

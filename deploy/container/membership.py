@@ -16,7 +16,7 @@ from itertools import combinations
 from operator import or_
 from typing import NamedTuple
 
-from sentrio.cluster.operator.tool.layout import split_slots
+from sentrio.cluster.operator.admin.layout import split_slots
 from sentrio.node.client.topology import NodeLine, View
 
 Views = Mapping[str, View]

@@ -42,4 +42,4 @@ def encode_plain(kind: int, items: list[object], protocol: int, /) -> bytes | No
     """See `encode_plain` in node/protocol/resp.py."""
 
 def key_slot(key: bytes, /) -> int:
-    """See `key_slot` in cluster/machine/slots.py."""
+    """See `key_slot` in cluster/protocol/slots.py."""

@@ -16,7 +16,7 @@ from sentrio.node.protocol.refusals import UNCONFIRMED as UNCONFIRMED_WORD
 MOVED: Final = b"-MOVED "
 TRY_AGAIN: Final = b"-TRYAGAIN "
 # The prefix of the error for a request that must wait because a replica runs a different release of
-# a module than its master (see `cluster/mode/modules/releases.py`).
+# a module than its master (see `cluster/managed/modules/releases.py`).
 MIXED_RELEASES: Final = TRY_AGAIN + b"The replica "
 CLUSTER_DOWN: Final = b"-CLUSTERDOWN "
 READ_ONLY: Final = b"-READONLY "

@@ -32,12 +32,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from sentrio.node.consensus.codec import decode
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.claim import Claim
 from sentrio.node.replication.history import ID_LENGTH
 from sentrio.node.replication.sync.introduction import ASYNC, OPTION
-from sentrio.node.replication.sync.machine.codec import decode
-from sentrio.node.replication.sync.machine.record import Record
+from sentrio.node.replication.sync.protocol.record import Record
 
 # Errors in reply to PING that do not abort the handshake. The first three are expected because AUTH
 # has not been sent yet. BEHIND comes from a restarted master that lacks data of its replicas.

@@ -9,7 +9,7 @@ from sentrio.node.engine.session import Session
 
 if TYPE_CHECKING:
     from sentrio.node.replication.full_sync import FullSync
-    from sentrio.node.replication.sync.machine.commit import Progress
+    from sentrio.node.replication.sync.protocol.commit import Progress
 
 # States of a replica, in order. A partial resync goes straight to CATCHING_UP.
 UNKNOWN: Final = 0  # the client has not sent PSYNC or SYNC yet

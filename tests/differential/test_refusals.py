@@ -58,7 +58,7 @@ EXCEPTIONS: Final = (
 
 def list_texts() -> Iterator[tuple[Path, bytes]]:
     """Yield the string constants of nodes and routers. No real server here has modules."""
-    for folder in ("node", "cluster/machine", "cluster/mode", "cluster/router"):
+    for folder in ("node", "cluster/protocol", "cluster/member", "cluster/router"):
         for path in sorted((ROOT / folder).rglob("*.py")):
             if not path.is_relative_to(ROOT / "node/modules"):
                 for node in ast.walk(ast.parse(path.read_text())):

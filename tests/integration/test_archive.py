@@ -14,22 +14,22 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.cluster.machine.transactions import messages
+from sentrio.cluster.operator.archive.following import Follower
+from sentrio.cluster.operator.archive.marking import Marker
+from sentrio.cluster.operator.archive.segments import MAX_MARK_DISTANCE_MS, SegmentName
+from sentrio.cluster.operator.archive.spool import Spool
+from sentrio.cluster.operator.archive.times import format_time, read_clock
+from sentrio.cluster.operator.backup.attempts import Unavailable
+from sentrio.cluster.operator.backup.saving import PARTIAL_SUFFIX
+from sentrio.cluster.operator.backup.servers import Servers
 from sentrio.cluster.operator.deployment.errors import find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.tool.archive.following import Follower
-from sentrio.cluster.operator.tool.archive.marking import Marker
-from sentrio.cluster.operator.tool.archive.segments import MAX_MARK_DISTANCE_MS, SegmentName
-from sentrio.cluster.operator.tool.archive.spool import Spool
-from sentrio.cluster.operator.tool.archive.times import format_time, read_clock
-from sentrio.cluster.operator.tool.backup.attempts import Unavailable
-from sentrio.cluster.operator.tool.backup.saving import PARTIAL_SUFFIX
-from sentrio.cluster.operator.tool.backup.servers import Servers
+from sentrio.cluster.transactions.protocol import messages
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot
-from sentrio.node.replication.sync.machine.commit import LEASE_MS
+from sentrio.node.replication.sync.protocol.commit import LEASE_MS
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import Cluster, Sentinels, ServerProcess, scale_timeout, wait_until
 from tests.integration.test_backup import (

@@ -12,8 +12,8 @@ from typing import Final
 import psutil
 import pytest
 
-from sentrio.cluster.operator.tool.archive.spool import MAX_WAITING_SEGMENTS, SEGMENT_BYTES
-from sentrio.cluster.operator.tool.archive.times import format_time, read_clock
+from sentrio.cluster.operator.archive.spool import MAX_WAITING_SEGMENTS, SEGMENT_BYTES
+from sentrio.cluster.operator.archive.times import format_time, read_clock
 from sentrio.testing import Cluster, ServerProcess, scale_timeout, wait_until
 from sentrio.testing.programs import SENTRIO
 from sentrio.testing.proxy import ProxiedPort, Proxy

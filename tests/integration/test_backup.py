@@ -14,13 +14,13 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.cluster.machine.transactions import messages
+from sentrio.cluster.operator.backup import saving
+from sentrio.cluster.operator.backup.attempts import Unavailable
+from sentrio.cluster.operator.backup.servers import Servers
+from sentrio.cluster.operator.backup.write_pause import WritePause
 from sentrio.cluster.operator.deployment.errors import find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.tool.backup import saving
-from sentrio.cluster.operator.tool.backup.attempts import Unavailable
-from sentrio.cluster.operator.tool.backup.servers import Servers
-from sentrio.cluster.operator.tool.backup.write_pause import WritePause
+from sentrio.cluster.transactions.protocol import messages
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from sentrio.cluster.machine import message
-from sentrio.cluster.machine.message import GossipEntry, Packet, encode
+from sentrio.cluster.protocol import message
+from sentrio.cluster.protocol.message import GossipEntry, Packet, encode
 from sentrio.testing import Cluster, ClusterNode, scale_timeout
 from sentrio.testing.cluster import summarize_topology
 from tests.support.clients.wire import Client, call

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from sentrio.cluster.machine.message import MEET, Packet, encode
+from sentrio.cluster.protocol.message import MEET, Packet, encode
 from sentrio.testing import Cluster, ClusterNode, scale_timeout, wait_until
 from tests.conftest import require_oracle
 from tests.support.clients.wire import Client, log_in

@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from sentrio.cluster.machine.transactions import messages
-from sentrio.cluster.mode.transactions.transfers import WHOLE
+from sentrio.cluster.transactions.protocol import messages
+from sentrio.cluster.transactions.shard.transfers import WHOLE
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import key_slot

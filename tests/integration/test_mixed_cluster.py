@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from sentrio.cluster.operator.tool.commands import cluster as tool
+from sentrio.cluster.operator.admin.commands import cluster as tool
 from sentrio.node.protocol.slots import SLOTS, find_ranges
 from sentrio.testing import Cluster, ClusterNode, scale_timeout
 from sentrio.testing.cluster import summarize_topology

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from sentrio.cluster.machine.transactions.participant import MAX_OPEN_MS
+from sentrio.cluster.transactions.protocol.participant import MAX_OPEN_MS
 from sentrio.testing import Cluster, ServerProcess, wait_until
 from tests.support.clients.wire import NULL_BULK, OK, Client, Error, Reply, encode
 from tests.support.deployments.clusters import OURS, make_cluster

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from sentrio.cluster.machine.message import PONG
-from sentrio.cluster.operator.tool import handover
+from sentrio.cluster.operator.admin import handover
+from sentrio.cluster.protocol.message import PONG
 from sentrio.node.client.codec import Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.testing import Cluster, ClusterNode, scale_timeout

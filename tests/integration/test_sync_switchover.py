@@ -15,9 +15,9 @@ import redis
 from redis.cluster import RedisCluster
 
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.consensus.codec import encode
 from sentrio.node.replication.sync.introduction import Introduction
-from sentrio.node.replication.sync.machine.codec import encode
-from sentrio.node.replication.sync.machine.record import InSyncMember
+from sentrio.node.replication.sync.protocol.record import InSyncMember
 from sentrio.testing import (
     NODE,
     SENTINEL,

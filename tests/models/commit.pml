@@ -12,7 +12,7 @@
  *   UNLOGGED_PREPARE    a shard confirms that it is prepared before its log has that
  *   EARLY_FORGET        the decider forgets its decision before all shards have applied it
  *
- * The code asserts the rule that each of them breaks (cluster/machine/transactions/):
+ * The code asserts the rule that each of them breaks (cluster/transactions/protocol/):
  *   - QUERY_KEEPS_LOCKS: check_absent in invariants.py
  *   - UNLOGGED_PREPARE: check_request and check_obligations
  *   - EARLY_FORGET: check_obligations, and the _assert_ methods in coordinator.py

@@ -1,5 +1,5 @@
 /*
- * One shard with synchronous replication (node/replication/sync/machine/): three nodes, their
+ * One shard with synchronous replication (node/replication/sync/protocol/): three nodes, their
  * record, and two writes. Leases and restarts are left out.
  *
  * The record is one register with an epoch, which paxos.pml shows to be a compare-and-set. A node

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 
-from sentrio.cluster.machine.state import slot_bits
+from sentrio.cluster.protocol.state import slot_bits
 from sentrio.node.protocol.slots import SLOTS
 from tests.simulation.machine_world import MachineWorld
 from tests.simulation.peer import Peer, SimulatedLink

@@ -7,7 +7,7 @@ What must hold after each step:
   a slot to it, or if another master has the same epoch. If a node wins the same epoch at that
   moment, one of the two then takes the next one.)
 - A master votes once in an epoch, even if it restarts.
-- Each node's state is consistent, as :meth:`sentrio.cluster.machine.state.State.check` asserts from
+- Each node's state is consistent, as :meth:`sentrio.cluster.protocol.state.State.check` asserts from
   time to time.
 
 What must hold within a few minutes after the last fault:
@@ -24,8 +24,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.machine.state import MASTER, REPLICA, ClusterNode, slot_bits
-from sentrio.cluster.mode.endpoints import ENDPOINT_IP
+from sentrio.cluster.member.endpoints import ENDPOINT_IP
+from sentrio.cluster.protocol.state import MASTER, REPLICA, ClusterNode, slot_bits
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_routes
 from sentrio.node.protocol.slots import SLOTS
 from tests.simulation.bus_world import BusWorld

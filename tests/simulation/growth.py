@@ -24,25 +24,25 @@ from typing import Final, NamedTuple
 
 import trio
 
-from sentrio.cluster.machine.state import random_name
-from sentrio.cluster.operator.deployment.local.plan import DOWN_AFTER_MS, NODE_TIMEOUT_MS
-from sentrio.cluster.operator.up.sentinels import FAILOVER_TIMEOUT_MS
-from sentrio.node.client.address import Address
-from sentrio.node.client.codec import Reply, Word
-from sentrio.node.client.connection import AsyncConnection
-from sentrio.node.client.login import Credentials
-from sentrio.node.protocol.ports import BUS_PORT_OFFSET
-from sentrio.node.protocol.slots import SLOTS
-from sentrio.node.replication.sync.catalog.contents import Batch, Catalog
-from sentrio.node.replication.sync.catalog.messages import CatalogRequest, CatalogResponse
-from sentrio.node.replication.sync.catalog.topology import (
+from sentrio.catalog.contents import Batch, Catalog
+from sentrio.catalog.messages import CatalogRequest, CatalogResponse
+from sentrio.catalog.topology import (
     CatalogTopology,
     NodeEntry,
     ShardEntry,
     TopologyDraft,
 )
-from sentrio.node.replication.sync.machine.codec import decode, encode
-from sentrio.node.replication.sync.machine.messages import Vote
+from sentrio.cluster.operator.deployment.local.plan import DOWN_AFTER_MS, NODE_TIMEOUT_MS
+from sentrio.cluster.operator.up.sentinels import FAILOVER_TIMEOUT_MS
+from sentrio.cluster.protocol.state import random_name
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Word
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.login import Credentials
+from sentrio.node.consensus.codec import decode, encode
+from sentrio.node.consensus.votes import Vote
+from sentrio.node.protocol.ports import BUS_PORT_OFFSET
+from sentrio.node.protocol.slots import SLOTS
 from tests.simulation.clockwork import run
 from tests.simulation.everything import CLIENTS_HOST, Helper, Node
 from tests.simulation.network import End, Network

@@ -28,12 +28,12 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from sentrio.cluster.machine.state import slot_bits
-from sentrio.cluster.mode.description import describe_nodes
+from sentrio.cluster.member.description import describe_nodes
+from sentrio.cluster.protocol.state import slot_bits
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.protocol.slots import SLOTS
-from sentrio.sentinel.machine.machine import CommandRefused, InstanceRequest
-from sentrio.sentinel.machine.state import (
+from sentrio.sentinel.monitor.machine import CommandRefused, InstanceRequest
+from sentrio.sentinel.monitor.state import (
     FAILOVER_IN_PROGRESS,
     FORCE_FAILOVER,
     S_DOWN,

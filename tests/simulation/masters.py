@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from tests.workload.platform import Broken
 
 if TYPE_CHECKING:
-    from sentrio.node.replication.sync.machine.record import Record
+    from sentrio.node.replication.sync.protocol.record import Record
     from tests.simulation.machine import Machine
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from abc import abstractmethod
 from typing import Protocol
 
-from sentrio.sentinel.machine.machine import InstanceRequest
-from sentrio.sentinel.machine.state import Instance, MonitoredCluster
+from sentrio.sentinel.monitor.machine import InstanceRequest
+from sentrio.sentinel.monitor.state import Instance, MonitoredCluster
 from tests.simulation.hosts import Host
 from tests.simulation.machine_world import MachineWorld
 from tests.simulation.timeline import Timeline

@@ -23,8 +23,8 @@ from collections import defaultdict, deque
 from functools import partial
 from typing import Final
 
-from sentrio.cluster.machine.slot_moves import SlotMove
-from sentrio.cluster.machine.state import slot_bits
+from sentrio.cluster.protocol.slot_moves import SlotMove
+from sentrio.cluster.protocol.state import slot_bits
 from sentrio.node.protocol.slots import SLOTS, find_ranges
 from tests.simulation.cluster import FORMATION, TURBULENCE, ClusterWorld
 from tests.simulation.peer import Peer

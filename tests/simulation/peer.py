@@ -10,10 +10,12 @@ import random
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.machine import ClusterDriver, Machine, Settings
-from sentrio.cluster.machine.message import FAILOVER_AUTH_ACK, decode
-from sentrio.cluster.machine.slot_moves import MigrationDriver
-from sentrio.cluster.machine.state import (
+from sentrio.cluster.member.commands.topology import TopologyEncoder
+from sentrio.cluster.member.config_file import format_state, parse_state
+from sentrio.cluster.protocol.machine import ClusterDriver, Machine, Settings
+from sentrio.cluster.protocol.message import FAILOVER_AUTH_ACK, decode
+from sentrio.cluster.protocol.slot_moves import MigrationDriver
+from sentrio.cluster.protocol.state import (
     MASTER,
     MYSELF,
     ClusterLink,
@@ -21,8 +23,6 @@ from sentrio.cluster.machine.state import (
     State,
     random_name,
 )
-from sentrio.cluster.mode.commands.topology import TopologyEncoder
-from sentrio.cluster.mode.config_file import format_state, parse_state
 from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.protocol.client_addresses import UNIFORM
 from tests.simulation.hosts import Host, Wire

@@ -22,8 +22,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from sentrio.sentinel.machine.machine import CommandRefused, InstanceRequest
-from sentrio.sentinel.machine.state import (
+from sentrio.sentinel.monitor.machine import CommandRefused, InstanceRequest
+from sentrio.sentinel.monitor.state import (
     FAILOVER_IN_PROGRESS,
     FORCE_FAILOVER,
     PROMOTED,

@@ -13,14 +13,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.slot_moves import (
+from sentrio.cluster.protocol.slot_moves import (
     FLUSHED,
     MigrationDriver,
     MoveRefused,
     SlotMove,
     TryAgain,
 )
-from sentrio.cluster.machine.state import ClusterNode, random_name, slot_bits
+from sentrio.cluster.protocol.state import ClusterNode, random_name, slot_bits
 from sentrio.node.protocol.slots import iterate_slots
 from tests.simulation.peer import Peer
 from tests.workload.platform import Broken

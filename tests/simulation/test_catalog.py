@@ -13,15 +13,15 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from sentrio.cluster.machine.catalog.client import IDLE_POLL_MS
-from sentrio.cluster.machine.state import ClusterNode
+from sentrio.catalog.messages import NodeReport
+from sentrio.catalog.topology import TopologyDraft, format_node
+from sentrio.cluster.managed.protocol.client import IDLE_POLL_MS
+from sentrio.cluster.protocol.state import ClusterNode
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import SLOTS
-from sentrio.node.replication.sync.catalog.messages import NodeReport
-from sentrio.node.replication.sync.catalog.topology import TopologyDraft, format_node
 from tests.simulation.test_exactly_once import Scene
 from tests.simulation.two_shards import (
     SLOT,

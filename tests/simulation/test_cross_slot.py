@@ -13,8 +13,8 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.cluster.machine.transactions.participant import Participant
-from sentrio.cluster.mode.transactions.component import ShardTransactions
+from sentrio.cluster.transactions.protocol.participant import Participant
+from sentrio.cluster.transactions.shard.component import ShardTransactions
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from sentrio.node.replication.sync.machine.state import SavedState
+from sentrio.node.replication.sync.protocol.state import SavedState
 from tests.simulation.everything import Simulation, simulate
 from tests.workload.damage import DamageWorkload, OneShard
 from tests.workload.platform import Broken

@@ -13,8 +13,8 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.cluster.mode import completion_log
-from sentrio.cluster.mode.completion_log import CompletionLog
+from sentrio.cluster.managed import completion_log
+from sentrio.cluster.managed.completion_log import CompletionLog
 from sentrio.cluster.router.sessions.rights import MAX_RULES_AGE_NS
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word

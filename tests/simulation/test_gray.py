@@ -6,11 +6,11 @@ import pytest
 
 from sentrio.node.replication.loss_bound import LossBound
 from sentrio.node.replication.sync.handover import DiskHandover
-from sentrio.node.replication.sync.machine.probation import Probation
+from sentrio.node.replication.sync.protocol.probation import Probation
 from sentrio.node.replication.sync.stalls import StallReports
-from sentrio.sentinel.machine import machine
-from sentrio.sentinel.machine.machine import SentinelMachine
-from sentrio.sentinel.machine.records import RecordFollower
+from sentrio.sentinel.monitor import machine
+from sentrio.sentinel.monitor.machine import SentinelMachine
+from sentrio.sentinel.monitor.records import RecordFollower
 from tests.plugins.suites import long
 from tests.simulation.gray import FAULTS, run_gray
 from tests.workload.platform import Broken

@@ -15,7 +15,7 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.cluster.machine.transactions.participant import COORDINATOR_TIMEOUT_MS
+from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import Unreachable

@@ -13,8 +13,8 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.cluster.mode.component import ClusterMode
-from sentrio.cluster.mode.migration.subscribers import MAX_SILENCE_NS
+from sentrio.cluster.member.component import ClusterMode
+from sentrio.cluster.member.migration.subscribers import MAX_SILENCE_NS
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply

@@ -8,10 +8,10 @@ from contextlib import ExitStack, closing
 import pytest
 import trio
 
-from sentrio.cluster.machine import message
-from sentrio.cluster.machine.interest import announcer, forwarder
-from sentrio.cluster.machine.interest.updates import LEASE_MS
-from sentrio.cluster.mode.component import ClusterMode
+from sentrio.cluster.member.component import ClusterMode
+from sentrio.cluster.protocol import message
+from sentrio.cluster.protocol.interest import announcer, forwarder
+from sentrio.cluster.protocol.interest.updates import LEASE_MS
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection

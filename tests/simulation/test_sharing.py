@@ -13,7 +13,7 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.cluster.machine.catalog.definitions import MAX_DEFINITION_BYTES, USER, Proposal
+from sentrio.cluster.managed.protocol.definitions import MAX_DEFINITION_BYTES, USER, Proposal
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply

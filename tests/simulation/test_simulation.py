@@ -15,13 +15,13 @@ from typing import Any
 
 import pytest
 
-from sentrio.cluster.machine.slot_moves import SlotMove, SlotMoves
-from sentrio.cluster.machine.transactions.locks import SlotLocks
-from sentrio.cluster.mode.bus_auth import BusAuthenticator
-from sentrio.cluster.operator.tool.backup.attempts import Unavailable
-from sentrio.cluster.operator.tool.backup.loader import Loader
-from sentrio.cluster.operator.tool.backup.write_pause import WritePause
+from sentrio.cluster.member.bus_auth import BusAuthenticator
+from sentrio.cluster.operator.backup.attempts import Unavailable
+from sentrio.cluster.operator.backup.loader import Loader
+from sentrio.cluster.operator.backup.write_pause import WritePause
+from sentrio.cluster.protocol.slot_moves import SlotMove, SlotMoves
 from sentrio.cluster.router.upstream.recovery import Recovery
+from sentrio.cluster.transactions.protocol.locks import SlotLocks
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.session import Session
@@ -33,11 +33,11 @@ from sentrio.node.replication.failover import WAITING, Failover
 from sentrio.node.replication.history import History
 from sentrio.node.replication.safeguard import Safeguard
 from sentrio.node.services.clients.pause import Pause
-from sentrio.sentinel.machine import selection
-from sentrio.sentinel.machine.election import LeaderElection
-from sentrio.sentinel.machine.state import Master, MonitoredCluster, ReplicaInstance
-from sentrio.sentinel.machine.takeover import ClusterPromotion
-from sentrio.sentinel.machine.topology import ReceivedView
+from sentrio.sentinel.monitor import selection
+from sentrio.sentinel.monitor.election import LeaderElection
+from sentrio.sentinel.monitor.state import Master, MonitoredCluster, ReplicaInstance
+from sentrio.sentinel.monitor.takeover import ClusterPromotion
+from sentrio.sentinel.monitor.topology import ReceivedView
 from sentrio.testing import scale_timeout
 from tests.plugins.suites import long
 from tests.simulation.everything import Simulation, run_everything, run_workload

@@ -14,9 +14,9 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.cluster.machine import slot_moves
-from sentrio.cluster.machine.replica_migration import MIGRATION_DELAY_MS
-from sentrio.cluster.machine.state import MIGRATE_TO
+from sentrio.cluster.protocol import slot_moves
+from sentrio.cluster.protocol.replica_migration import MIGRATION_DELAY_MS
+from sentrio.cluster.protocol.state import MIGRATE_TO
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Word
 from sentrio.node.client.connection import AsyncConnection

@@ -15,15 +15,15 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.machine.machine import Machine
-from sentrio.cluster.mode.component import ClusterMode
+from sentrio.cluster.member.component import ClusterMode
+from sentrio.cluster.protocol.machine import Machine
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import SLOTS, key_slot
-from sentrio.node.replication.sync.machine.record import Record
+from sentrio.node.replication.sync.protocol.record import Record
 from tests.simulation.clockwork import run
 from tests.simulation.everything import Node, Simulation
 from tests.simulation.timeline import Timeline

@@ -13,14 +13,14 @@ from sentrio.node.protocol.words import split_words
 from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS
 from sentrio.sentinel.config_file import ConfigReader, format_state
 from sentrio.sentinel.connections import STATELESS_COMMANDS
-from sentrio.sentinel.machine.links import HELLO_CHANNEL
-from sentrio.sentinel.machine.machine import (
+from sentrio.sentinel.monitor.links import HELLO_CHANNEL
+from sentrio.sentinel.monitor.machine import (
     ConnectionType,
     InstanceRequest,
     SentinelMachine,
     Timings,
 )
-from sentrio.sentinel.machine.state import Instance, InstanceLink, MonitoredCluster, SentinelState
+from sentrio.sentinel.monitor.state import Instance, InstanceLink, MonitoredCluster, SentinelState
 from tests.simulation.hosts import Host, Wire
 from tests.simulation.timeline import Planned
 

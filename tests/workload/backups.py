@@ -11,13 +11,13 @@ from typing import Any, Final
 
 import trio
 
+from sentrio.cluster.operator.backup.attempts import gather, is_transient
+from sentrio.cluster.operator.backup.instant import Snapshotter
+from sentrio.cluster.operator.backup.servers import Servers
+from sentrio.cluster.operator.backup.snapshot import Snapshot
+from sentrio.cluster.operator.backup.verification import TYPES
 from sentrio.cluster.operator.deployment.errors import Refused, find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.tool.backup.attempts import gather, is_transient
-from sentrio.cluster.operator.tool.backup.instant import Snapshotter
-from sentrio.cluster.operator.tool.backup.servers import Servers
-from sentrio.cluster.operator.tool.backup.snapshot import Snapshot
-from sentrio.cluster.operator.tool.backup.verification import TYPES
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot

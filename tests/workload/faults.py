@@ -16,7 +16,7 @@ from typing import Final, Self
 
 import trio
 
-from sentrio.cluster.machine.election import FIXED_DELAY_MS
+from sentrio.cluster.plain.election import FIXED_DELAY_MS
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import parse_view
 from sentrio.node.protocol.slots import SLOTS, key_slot

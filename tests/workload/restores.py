@@ -11,14 +11,14 @@ from typing import Final
 
 import trio
 
+from sentrio.cluster.operator.backup.attempts import is_transient
+from sentrio.cluster.operator.backup.batching import BatchBuilder, KeyFilter
+from sentrio.cluster.operator.backup.loader import Loader
+from sentrio.cluster.operator.backup.servers import Servers
+from sentrio.cluster.operator.backup.verification import TYPES
 from sentrio.cluster.operator.cli.display import EventDisplay, ProgressMeter
 from sentrio.cluster.operator.deployment.errors import Failed, find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.tool.backup.attempts import is_transient
-from sentrio.cluster.operator.tool.backup.batching import BatchBuilder, KeyFilter
-from sentrio.cluster.operator.tool.backup.loader import Loader
-from sentrio.cluster.operator.tool.backup.servers import Servers
-from sentrio.cluster.operator.tool.backup.verification import TYPES
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import SLOTS

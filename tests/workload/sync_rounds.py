@@ -18,7 +18,7 @@ from typing import ClassVar, Final
 
 import trio
 
-from sentrio.cluster.mode.recovery.steps import NO_WRITES
+from sentrio.cluster.managed.recovery.steps import NO_WRITES
 from sentrio.node.client.codec import Reply
 from tests.workload.administrator import Administrator
 from tests.workload.backups import SOURCE as BACKUP

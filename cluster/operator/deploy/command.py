@@ -16,6 +16,8 @@ import click
 import trio
 from click.core import ParameterSource
 
+from sentrio.cluster.operator.admin.names import resolve_host
+from sentrio.cluster.operator.admin.options import confirmation_options
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.cli.options import ParsedType
 from sentrio.cluster.operator.cli.run import run_command
@@ -40,8 +42,6 @@ from sentrio.cluster.operator.deploy.plan import (
 )
 from sentrio.cluster.operator.deploy.rollout import Rollout
 from sentrio.cluster.operator.deployment.errors import EXIT_DONE, Refused, run_reporting_errors
-from sentrio.cluster.operator.tool.names import resolve_host
-from sentrio.cluster.operator.tool.options import confirmation_options
 from sentrio.help import CliCommand
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import Unreachable

@@ -1,4 +1,4 @@
-"""Finds a sentinel by its announcements on a node (see `sentinel/machine/hello.py`)."""
+"""Finds a sentinel by its announcements on a node (see `sentinel/monitor/hello.py`)."""
 
 from __future__ import annotations
 

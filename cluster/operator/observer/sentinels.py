@@ -1,7 +1,7 @@
 """Finds the sentinels of the nodes, polls them, and receives their events.
 
 Sentinels announce themselves on a channel of the nodes that they monitor (see
-`sentinel/machine/hello.py`). One announcement is enough: the sentinel then names the others.
+`sentinel/monitor/hello.py`). One announcement is enough: the sentinel then names the others.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import Final
 
 import trio
 
+from sentrio.catalog.topology import MAX_MESHED_NODES
 from sentrio.cluster.operator.deployment.hello import find_sentinel
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.observer.failovers import Milestone
@@ -30,7 +31,6 @@ from sentrio.node.client.address import Address, parse_address
 from sentrio.node.client.codec import Reply, Request, Word, parse_pairs
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
-from sentrio.node.replication.sync.catalog.topology import MAX_MESHED_NODES
 
 PROBE_INTERVAL_SECONDS: Final = 5.0
 """The interval between polls of a sentinel. It can be long, since sentinels also publish events."""

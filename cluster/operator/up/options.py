@@ -11,6 +11,8 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
+from sentrio.cluster.operator.admin.layout import MIN_MASTERS
+from sentrio.cluster.operator.archive import S3_SCHEME
 from sentrio.cluster.operator.deployment.local.folder import SAVED_FIELDS, read_size
 from sentrio.cluster.operator.deployment.local.plan import (
     ANY_PORT,
@@ -19,8 +21,6 @@ from sentrio.cluster.operator.deployment.local.plan import (
     ClusterPlan,
     find_directive,
 )
-from sentrio.cluster.operator.tool.archive import S3_SCHEME
-from sentrio.cluster.operator.tool.layout import MIN_MASTERS
 from sentrio.cluster.operator.up.ports import find_ports
 from sentrio.cluster.operator.up.sentinels import read_directive
 from sentrio.node.client.address import LOOPBACK

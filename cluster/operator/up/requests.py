@@ -28,11 +28,11 @@ from typing import Any, Final
 
 import click
 
+from sentrio.cluster.operator.admin.membership import describe_member
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.local.control import Handler
 from sentrio.cluster.operator.deployment.local.folder import UP_LOG_NAME
 from sentrio.cluster.operator.deployment.renewal import renew_value
-from sentrio.cluster.operator.tool.membership import describe_member
 from sentrio.cluster.operator.up.options import check_size
 from sentrio.cluster.operator.up.processes import LOG_NAME, ManagedProcess, stop
 from sentrio.cluster.operator.up.supervisor import ClusterSupervisor

@@ -17,6 +17,7 @@ from typing import Final
 
 import trio
 
+from sentrio.cluster.operator.admin.forming import check_memory
 from sentrio.cluster.operator.cli.options import describe_folder
 from sentrio.cluster.operator.deployment.errors import (
     EXPECTED_ERRORS,
@@ -47,7 +48,6 @@ from sentrio.cluster.operator.deployment.local.plan import (
     ClusterPlan,
 )
 from sentrio.cluster.operator.deployment.node_pool import NodePool, pause_polling
-from sentrio.cluster.operator.tool.forming import check_memory
 from sentrio.cluster.operator.up.formation import form, reconcile
 from sentrio.cluster.operator.up.ports import claim_ports
 from sentrio.cluster.operator.up.processes import (

@@ -18,7 +18,7 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.machine.slot_moves import FINAL, SUCCESS, combine_ranges
+from sentrio.cluster.protocol.slot_moves import FINAL, SUCCESS, combine_ranges
 from sentrio.cluster.router.administration.placement import MasterState, choose_target
 from sentrio.cluster.router.execution.affinity import (
     MAX_GROUP_SLOTS,

@@ -1,6 +1,6 @@
 """Finds and connects to the other nodes and routers, for deployment-wide commands.
 
-Routers find each other in the nodes' registry (`cluster/mode/commands/routers.py`).
+Routers find each other in the nodes' registry (`cluster/managed/commands/routers.py`).
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from zlib import crc32
 
 import trio
 
-from sentrio.cluster.mode.commands.routers import MAX_ROUTER_SILENCE_MS
+from sentrio.cluster.managed.commands.routers import MAX_ROUTER_SILENCE_MS
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.sessions.auth_gate import has_own_password
 from sentrio.cluster.router.upstream.discovery import Discovery

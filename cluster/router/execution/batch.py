@@ -18,25 +18,6 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.machine.transactions.coordinator import (
-    AttemptFailed,
-    Coordinator,
-    KnownLocks,
-    OutcomeUnknown,
-)
-from sentrio.cluster.machine.transactions.messages import NEEDS_LINKS, QUEUED, WAIT, StepRefused
-from sentrio.cluster.machine.transactions.steps import (
-    CLAIM,
-    COMMITTING,
-    PINNED,
-    WATCH_CHECK,
-    YIELD,
-    Message,
-    Round,
-    Rounds,
-    pause,
-)
-from sentrio.cluster.machine.transactions.turns import OutOfTurn
 from sentrio.cluster.router.execution.affinity import Affinity
 from sentrio.cluster.router.execution.interleaving import Interleaving, RunningPlan
 from sentrio.cluster.router.execution.job import Job
@@ -54,6 +35,25 @@ from sentrio.cluster.router.upstream.errors import (
 from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Receiver, Request, RequestGroup
+from sentrio.cluster.transactions.protocol.coordinator import (
+    AttemptFailed,
+    Coordinator,
+    KnownLocks,
+    OutcomeUnknown,
+)
+from sentrio.cluster.transactions.protocol.messages import NEEDS_LINKS, QUEUED, WAIT, StepRefused
+from sentrio.cluster.transactions.protocol.steps import (
+    CLAIM,
+    COMMITTING,
+    PINNED,
+    WATCH_CHECK,
+    YIELD,
+    Message,
+    Round,
+    Rounds,
+    pause,
+)
+from sentrio.cluster.transactions.protocol.turns import OutOfTurn
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.slots import key_slot

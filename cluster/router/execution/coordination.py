@@ -14,7 +14,6 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from sentrio.cluster.machine.transactions.steps import Execution, Plan
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.execution.batch import BatchDriver, TransactionBatch
 from sentrio.cluster.router.execution.job import Job
@@ -25,6 +24,7 @@ from sentrio.cluster.router.planning.scripts import identify_script
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import DROPPED
 from sentrio.cluster.router.upstream.request import Callback, Request
+from sentrio.cluster.transactions.protocol.steps import Execution, Plan
 from sentrio.node.engine.command import FAST, MAY_REPLICATE, READONLY, Command
 
 MAX_JOBS: Final = 1_024  # the limit for one batch

@@ -13,11 +13,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.machine.transactions.coordinator import Coordinator
-from sentrio.cluster.machine.transactions.locks import Locks
-from sentrio.cluster.machine.transactions.steps import Finish, Plan, Rounds, reply_with
-from sentrio.cluster.machine.transactions.turns import Turns
 from sentrio.cluster.router.execution.job import Job
+from sentrio.cluster.transactions.protocol.coordinator import Coordinator
+from sentrio.cluster.transactions.protocol.locks import Locks
+from sentrio.cluster.transactions.protocol.steps import Finish, Plan, Rounds, reply_with
+from sentrio.cluster.transactions.protocol.turns import Turns
 
 # The limit for the plans (generators that each execute one request) that wait for replies at the
 # same time. Each waiting script occupies an interpreter.

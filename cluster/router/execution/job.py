@@ -5,12 +5,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from sentrio.cluster.machine.transactions.locks import Locks
-from sentrio.cluster.machine.transactions.steps import Execution, Plan, ScriptState, StepContext
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.planning.planner import find_accesses
 from sentrio.cluster.router.upstream.errors import DISCARDED
 from sentrio.cluster.router.upstream.request import SCRIPT_ERROR, Request
+from sentrio.cluster.transactions.protocol.locks import Locks
+from sentrio.cluster.transactions.protocol.steps import Execution, Plan, ScriptState, StepContext
 from sentrio.node.engine.command import Command
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.slots import key_slot

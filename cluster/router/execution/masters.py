@@ -10,13 +10,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.machine.transactions.coordinator import AttemptFailed, CoordinatorDriver
-from sentrio.cluster.machine.transactions.messages import GRANTED, LOCKED, encode_response
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import UNBOUND
 from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Receiver, Request
+from sentrio.cluster.transactions.protocol.coordinator import AttemptFailed, CoordinatorDriver
+from sentrio.cluster.transactions.protocol.messages import GRANTED, LOCKED, encode_response
 
 MAX_FORGOTTEN: Final = 256  # the limit for the IDs in one TRANSACTION_FORGET request
 # The floor for the round-trip estimate, and thus for the timeouts that are counted in round trips.

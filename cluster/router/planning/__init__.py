@@ -1,7 +1,7 @@
 """Turns a request into steps for the shards (`docs/reference/cross-slot.md`), without any I/O.
 
 A request with keys in several slots becomes a *plan*
-(:mod:`sentrio.cluster.machine.transactions.steps`), which :mod:`..execution` runs.
+(:mod:`sentrio.cluster.transactions.protocol.steps`), which :mod:`..execution` runs.
 
 - :mod:`.planner`: chooses the plan for any command. The plans for multi-key commands and scripts
   are in :mod:`.keys`, :mod:`.gathering`, :mod:`.elements` and :mod:`.scripts`.

@@ -4,8 +4,8 @@ Both follow from the command's tips, which COMMAND shows: ``request_policy`` and
 ``response_policy``.
 
 A change of settings, users or libraries goes to just one node if that node records the change in
-the shared catalog (`cluster/mode/sharing/`). The other nodes take the change from the catalog, even
-if they are down at the time.
+the shared catalog (`cluster/managed/sharing/`). The other nodes take the change from the catalog,
+even if they are down at the time.
 """
 
 # Compiled by mypyc with -O2.
@@ -15,7 +15,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from sentrio.cluster.mode.sharing.scope import is_shared
+from sentrio.cluster.managed.sharing.scope import is_shared
 from sentrio.cluster.router.call import is_local
 from sentrio.cluster.router.planning.merging import (
     Merge,

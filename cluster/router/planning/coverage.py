@@ -1,8 +1,8 @@
 """Checks that the masters' replies to DBSIZE, KEYS, RANDOMKEY or INFO cover each slot once.
 
 Each master says which slots its reply covers, and which slots it leaves to other masters
-(`cluster/mode/commands/coverage.py`). If a slot has changed its owner between two replies, either
-two masters cover it or none does. A slot is also left uncovered if its master was not asked.
+(`cluster/managed/commands/coverage.py`). If a slot has changed its owner between two replies,
+either two masters cover it or none does. A slot is also left uncovered if its master was not asked.
 """
 
 # Compiled by mypyc with -O2.

@@ -12,11 +12,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from sentrio.cluster.machine.transactions.lookahead import Lookahead
-from sentrio.cluster.machine.transactions.messages import CHECK, READ, TRIAL, WRITE
-from sentrio.cluster.machine.transactions.steps import Execution, Plan, Step, reply_with
 from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text, write_items
 from sentrio.cluster.router.planning.keys import divide, find_error, merge_replies
+from sentrio.cluster.transactions.protocol.lookahead import Lookahead
+from sentrio.cluster.transactions.protocol.messages import CHECK, READ, TRIAL, WRITE
+from sentrio.cluster.transactions.protocol.steps import Execution, Plan, Step, reply_with
 from sentrio.node.engine.command import Command
 from sentrio.node.protocol.resp import NULL_ARRAY, ReplyError, encode, encode_error
 from sentrio.node.protocol.slots import key_slot

@@ -13,7 +13,10 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Final
 
-from sentrio.cluster.machine.transactions.messages import (
+from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text
+from sentrio.cluster.router.planning import transfers
+from sentrio.cluster.router.planning.keys import find_error
+from sentrio.cluster.transactions.protocol.messages import (
     ADOPT,
     APPLY,
     CHECK,
@@ -29,7 +32,7 @@ from sentrio.cluster.machine.transactions.messages import (
     StepRefused,
     is_overwritten,
 )
-from sentrio.cluster.machine.transactions.steps import (
+from sentrio.cluster.transactions.protocol.steps import (
     Execution,
     Plan,
     Round,
@@ -37,9 +40,6 @@ from sentrio.cluster.machine.transactions.steps import (
     Step,
     reply_with,
 )
-from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text
-from sentrio.cluster.router.planning import transfers
-from sentrio.cluster.router.planning.keys import find_error
 from sentrio.node.engine.command import WRITE, Command
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.services.keys.sort import SortPattern, select_unsorted

@@ -5,14 +5,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.machine.transactions.messages import (
+from sentrio.cluster.router.encoded import read_items, read_number, write_items
+from sentrio.cluster.router.planning.merging import Merge, find_merge, take_first
+from sentrio.cluster.transactions.protocol.messages import (
     CHECK,
     READ,
     WRITE,
 )
-from sentrio.cluster.machine.transactions.steps import Execution, Finish, Plan, Step, reply_with
-from sentrio.cluster.router.encoded import read_items, read_number, write_items
-from sentrio.cluster.router.planning.merging import Merge, find_merge, take_first
+from sentrio.cluster.transactions.protocol.steps import Execution, Finish, Plan, Step, reply_with
 from sentrio.node.engine import command as commands
 from sentrio.node.engine.command import Command
 from sentrio.node.protocol.replies import ERROR

@@ -10,16 +10,16 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Final
 
-from sentrio.cluster.machine.transactions.messages import (
+from sentrio.cluster.router.encoded import NULLS, read_items, read_text
+from sentrio.cluster.router.planning.keys import find_error
+from sentrio.cluster.transactions.protocol.messages import (
     LINKED,
     READ,
     UNLINKED,
     WRITE,
     StepRefused,
 )
-from sentrio.cluster.machine.transactions.steps import Execution, Round, Rounds, Step
-from sentrio.cluster.router.encoded import NULLS, read_items, read_text
-from sentrio.cluster.router.planning.keys import find_error
+from sentrio.cluster.transactions.protocol.steps import Execution, Round, Rounds, Step
 from sentrio.node.protocol.slots import key_slot
 
 # The commands that treat their second key as a linked key of the first.

@@ -2,24 +2,24 @@
 
 Outside a transaction, the node that runs such a command calls the other shards itself. Those calls
 would not see the transaction's writes. So the router locks all shards, and relays each call as a
-step of the transaction (`cluster/mode/modules/relaying.py`).
+step of the transaction (`cluster/managed/modules/relaying.py`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Generator
 
-from sentrio.cluster.machine.transactions.coordinator import AttemptFailed
-from sentrio.cluster.machine.transactions.messages import (
+from sentrio.cluster.router.encoded import read_items, read_number, read_text
+from sentrio.cluster.router.planning.gathering import CHUNK_BYTES
+from sentrio.cluster.transactions.protocol.coordinator import AttemptFailed
+from sentrio.cluster.transactions.protocol.messages import (
     MODULE_RESUME,
     MODULE_START,
     MODULE_STORE,
     REPLIED,
     StepRefused,
 )
-from sentrio.cluster.machine.transactions.steps import Execution, Plan, Round, reply_with
-from sentrio.cluster.router.encoded import read_items, read_number, read_text
-from sentrio.cluster.router.planning.gathering import CHUNK_BYTES
+from sentrio.cluster.transactions.protocol.steps import Execution, Plan, Round, reply_with
 from sentrio.node.engine.command import ADMIN, MODULE, TOUCHES_ARBITRARY_KEYS, WRITE, Command
 from sentrio.node.protocol.packing import pack_words
 from sentrio.node.protocol.replies import ERROR

@@ -6,21 +6,21 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Final
 
-from sentrio.cluster.machine.transactions.coordinator import AttemptFailed
-from sentrio.cluster.machine.transactions.messages import CHECK, DEFER, READ, WRITE, StepRefused
-from sentrio.cluster.machine.transactions.steps import (
-    Execution,
-    Finish,
-    Plan,
-    Round,
-    reply_with,
-)
 from sentrio.cluster.router.planning import gathering, keys, links, modules
 from sentrio.cluster.router.planning.broadcasts import Broadcasts
 from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
 from sentrio.cluster.router.planning.elements import ELEMENT_PLANS
 from sentrio.cluster.router.planning.merging import Merge, take_first
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.transactions.protocol.coordinator import AttemptFailed
+from sentrio.cluster.transactions.protocol.messages import CHECK, DEFER, READ, WRITE, StepRefused
+from sentrio.cluster.transactions.protocol.steps import (
+    Execution,
+    Finish,
+    Plan,
+    Round,
+    reply_with,
+)
 from sentrio.node.engine import command as commands
 from sentrio.node.engine.arguments import arity_error
 from sentrio.node.engine.command import Command

@@ -11,17 +11,6 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.transactions.coordinator import AttemptFailed
-from sentrio.cluster.machine.transactions.messages import ADMIT, CHECK, PERMIT, StepRefused
-from sentrio.cluster.machine.transactions.steps import (
-    Execution,
-    Plan,
-    Round,
-    ScriptState,
-    Step,
-    pause,
-    reply_with,
-)
 from sentrio.cluster.router.encoded import read_items, read_number, read_text
 from sentrio.cluster.router.planning.broadcasts import Broadcasts
 from sentrio.cluster.router.planning.planner import (
@@ -41,6 +30,17 @@ from sentrio.cluster.router.planning.script_runner import (
 )
 from sentrio.cluster.router.planning.speculation import CallSite, Mispredicted, SiteKey, Speculation
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.transactions.protocol.coordinator import AttemptFailed
+from sentrio.cluster.transactions.protocol.messages import ADMIT, CHECK, PERMIT, StepRefused
+from sentrio.cluster.transactions.protocol.steps import (
+    Execution,
+    Plan,
+    Round,
+    ScriptState,
+    Step,
+    pause,
+    reply_with,
+)
 from sentrio.node.engine.arguments import script_key_count
 from sentrio.node.engine.command import MODULE, PUBSUB, READONLY, WRITE, Command
 from sentrio.node.protocol import refusals

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.machine.transactions.steps import Finish
+from sentrio.cluster.transactions.protocol.steps import Finish
 from sentrio.node.protocol.replies import ERROR
 
 MAX_SITES: Final = 4_096  # the limit for the call sites of all scripts together

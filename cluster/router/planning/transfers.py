@@ -6,18 +6,18 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Final
 
-from sentrio.cluster.machine.slots import slot_tag
-from sentrio.cluster.machine.transactions.coordinator import AttemptFailed
-from sentrio.cluster.machine.transactions.messages import (
+from sentrio.cluster.protocol.slots import slot_tag
+from sentrio.cluster.router.encoded import read_number, read_text
+from sentrio.cluster.router.planning.keys import find_error
+from sentrio.cluster.transactions.protocol.coordinator import AttemptFailed
+from sentrio.cluster.transactions.protocol.messages import (
     RECEIVE,
     RECEIVED,
     SEND,
     STAGE,
     StepRefused,
 )
-from sentrio.cluster.machine.transactions.steps import Execution, Round, Step
-from sentrio.cluster.router.encoded import read_number, read_text
-from sentrio.cluster.router.planning.keys import find_error
+from sentrio.cluster.transactions.protocol.steps import Execution, Round, Step
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.protocol.slots import key_slot
 

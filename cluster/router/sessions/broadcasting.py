@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.mode.sharing.scope import LIBRARY_CHANGES
+from sentrio.cluster.managed.sharing.scope import LIBRARY_CHANGES
 from sentrio.cluster.router.call import NO_SLOT, Call
 from sentrio.cluster.router.client import Client, Handlers
 from sentrio.cluster.router.encoded import read_items, write_items

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.mode.routing import FIRST, find_kind
+from sentrio.cluster.member.routing import FIRST, find_kind
 from sentrio.cluster.router.call import MULTI_SLOT, NO_SLOT, Call, is_local
 from sentrio.cluster.router.client import Client, Handler, Handlers
 from sentrio.cluster.router.sessions.blocking.routing import BlockingRouter

@@ -15,14 +15,6 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.transactions.steps import (
-    WATCH_CHECK,
-    Execution,
-    Finish,
-    Message,
-    Plan,
-    reply_with,
-)
 from sentrio.cluster.router.call import MULTI_SLOT, NO_SLOT, Call, find_slot
 from sentrio.cluster.router.client import Client, Handlers
 from sentrio.cluster.router.encoded import NULLS, read_items, write_items
@@ -38,6 +30,14 @@ from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests, may_sh
 from sentrio.cluster.router.sessions.unsupported import CLUSTER_COMMANDS, UNSHAREABLE, find_refusal
 from sentrio.cluster.router.upstream.dispatcher import NEEDS_TRANSACTION
 from sentrio.cluster.router.upstream.request import ABORTED, Receiver, Request, RequestGroup
+from sentrio.cluster.transactions.protocol.steps import (
+    WATCH_CHECK,
+    Execution,
+    Finish,
+    Message,
+    Plan,
+    reply_with,
+)
 from sentrio.node.engine.command import (
     ADMIN,
     NO_MANDATORY_KEYS,

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
-from sentrio.cluster.mode.sharing.scope import NOTHING
+from sentrio.cluster.managed.sharing.scope import NOTHING
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import NO_ACCESS
 from sentrio.cluster.router.upstream.node import ServerInstance, UpstreamNode

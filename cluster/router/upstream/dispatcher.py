@@ -35,7 +35,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
-from sentrio.cluster.mode.sharing.scope import NOTHING
+from sentrio.cluster.managed.sharing.scope import NOTHING
 from sentrio.cluster.router.upstream.errors import (
     CONNECTION_KEEPS_CLOSING,
     DROPPED,

@@ -12,7 +12,6 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.completions import ELSEWHERE, FOUND, UNKNOWN
 from sentrio.cluster.router.encoded import read_items, read_number, read_text
 from sentrio.cluster.router.upstream.dispatcher import MAX_CONNECTION_LOSSES, Dispatcher
 from sentrio.cluster.router.upstream.errors import (
@@ -27,6 +26,7 @@ from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.overtaking import find_overtaken, is_step, may_write
 from sentrio.cluster.router.upstream.pool import Pool, Upstream
 from sentrio.cluster.router.upstream.request import Callback, Request
+from sentrio.cluster.transactions.protocol.completions import ELSEWHERE, FOUND, UNKNOWN
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import QUEUED
 from sentrio.node.protocol.retries import DENIALS, NOT_EXECUTED

@@ -7,8 +7,8 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from sentrio.cluster.machine.transactions.steps import Execution, Plan, ScriptState
 from sentrio.cluster.router.upstream.node import UpstreamNode
+from sentrio.cluster.transactions.protocol.steps import Execution, Plan, ScriptState
 from sentrio.node.engine.promises import Promises, ReplyBatch
 from sentrio.node.engine.proxies import EXECUTED, TICKET
 from sentrio.node.engine.session import LARGE_REPLY

@@ -26,9 +26,9 @@ from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 from sentrio.node.replication.sync.availability import MAX_POSTPONEMENT_MS, Availability, SyncState
 from sentrio.node.replication.sync.handover import DiskHandover
 from sentrio.node.replication.sync.info import describe
-from sentrio.node.replication.sync.machine.machine import SyncMachine, SyncSettings
-from sentrio.node.replication.sync.machine.messages import VoteRequest, VoteResponse
-from sentrio.node.replication.sync.machine.state import SavedState, generate_id
+from sentrio.node.replication.sync.protocol.machine import SyncMachine, SyncSettings
+from sentrio.node.replication.sync.protocol.messages import VoteRequest, VoteResponse
+from sentrio.node.replication.sync.protocol.state import SavedState, generate_id
 from sentrio.node.replication.sync.replies import ReplyQueue
 from sentrio.node.replication.sync.sentinels import SentinelConnections
 from sentrio.node.replication.sync.stalls import StallReports
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from sentrio.node.replication.history import History
     from sentrio.node.replication.restart import Restart
     from sentrio.node.replication.role import Role
-    from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
+    from sentrio.node.replication.sync.protocol.in_sync_set import InSyncSet
     from sentrio.node.server.server import Server
     from sentrio.node.services.clients.pause import Pause
 

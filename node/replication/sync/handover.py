@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from sentrio.node.persistence.aof_writer import AofWriter
     from sentrio.node.replication.feed import Feed
     from sentrio.node.replication.replica import Replica
-    from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
+    from sentrio.node.replication.sync.protocol.in_sync_set import InSyncSet
 
 # An fsync counts as stalled after this long, or after `sync-replica-timeout` if that is longer.
 # Soon after, the next write to the file may block the server.

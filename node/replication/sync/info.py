@@ -8,7 +8,7 @@ from sentrio.node.replication.sync.availability import SyncState
 
 if TYPE_CHECKING:
     from sentrio.node.engine.information import Fields
-    from sentrio.node.replication.sync.machine.machine import SyncMachine
+    from sentrio.node.replication.sync.protocol.machine import SyncMachine
 
 
 def describe(machine: SyncMachine, state: SyncState, now: int) -> Fields:

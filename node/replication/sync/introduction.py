@@ -13,7 +13,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from sentrio.node.replication.sync.machine.record import InSyncMember, Record
+from sentrio.node.replication.sync.protocol.record import InSyncMember, Record
 
 OPTION: Final = b"in-sync"
 ASYNC: Final = b"ASYNC"

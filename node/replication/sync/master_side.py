@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.protocol.resp import Reply, ReplyError, Status
 from sentrio.node.replication.replica import ONLINE, Replica
 from sentrio.node.replication.sync.frames import LEASE, RECORD, encode_frame
 from sentrio.node.replication.sync.introduction import ASYNC, NOT_MASTER, STILL_MEMBER, Introduction
-from sentrio.node.replication.sync.machine.codec import decode, encode
 
 if TYPE_CHECKING:
     from sentrio.node.replication.role import Role
     from sentrio.node.replication.sync.component import SyncReplication
-    from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
+    from sentrio.node.replication.sync.protocol.in_sync_set import InSyncSet
 
 # The minimum interval between reviews of the in-sync set that acknowledgements trigger.
 MIN_REVIEW_INTERVAL_MS: Final = 20

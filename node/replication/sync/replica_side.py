@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.persistence.aof import ON
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.replication.stream import StreamError
 from sentrio.node.replication.sync.frames import LEASE, NO_LEASE, RECORD, TAKEOVER
 from sentrio.node.replication.sync.introduction import Introduction
-from sentrio.node.replication.sync.machine.codec import decode, encode
-from sentrio.node.replication.sync.machine.record import Record
+from sentrio.node.replication.sync.protocol.record import Record
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile

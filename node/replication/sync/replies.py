@@ -33,7 +33,7 @@ from sentrio.node.protocol.resp import Error, encode_error
 from sentrio.node.replication.feed import Feed
 from sentrio.node.replication.replica import ONLINE, Replica
 from sentrio.node.replication.sync.frames import DISK_FAULT, LEASE, encode_frame
-from sentrio.node.replication.sync.machine.commit import CommitPoint
+from sentrio.node.replication.sync.protocol.commit import CommitPoint
 from sentrio.node.replication.sync.refusals import UNCONFIRMED, refuse
 from sentrio.node.server.confirmer import Confirmer
 

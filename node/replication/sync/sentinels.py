@@ -16,7 +16,7 @@ from sentrio.node.client.address import parse_address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.config.logins import find_login
-from sentrio.node.replication.sync.machine.codec import decode, encode
+from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.system.network import MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS
 
 if TYPE_CHECKING:

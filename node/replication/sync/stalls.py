@@ -27,7 +27,7 @@ from sentrio.node.server.tls import DIRECTIVES as TLS_DIRECTIVES
 from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:
-    from sentrio.node.replication.sync.machine.messages import Runaway
+    from sentrio.node.replication.sync.protocol.messages import Runaway
     from sentrio.node.server.server import Server
 
 # With -P, Python imports nothing from the working directory, in which the node keeps its data.

@@ -6,8 +6,8 @@ import errno
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.config import ConfigError
-from sentrio.node.replication.sync.machine.codec import decode, encode
-from sentrio.node.replication.sync.machine.state import SavedState, generate_id
+from sentrio.node.consensus.codec import decode, encode
+from sentrio.node.replication.sync.protocol.state import SavedState, generate_id
 from sentrio.node.system.checksums import Seal
 from sentrio.node.system.files import explain
 from sentrio.node.system.log import once_per_text

@@ -5,15 +5,15 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.machine.transactions.coordinator import (
+from sentrio.cluster.transactions.protocol.coordinator import (
     AttemptFailed,
     Coordinator,
     CoordinatorDriver,
     KnownLocks,
     OutcomeUnknown,
 )
-from sentrio.cluster.machine.transactions.messages import QUEUED, READ, WRITE
-from sentrio.cluster.machine.transactions.steps import COMMITTING, Message, Rounds, StepContext
+from sentrio.cluster.transactions.protocol.messages import QUEUED, READ, WRITE
+from sentrio.cluster.transactions.protocol.steps import COMMITTING, Message, Rounds, StepContext
 from tests.simulation.cross_slot.shard import Shard
 from tests.simulation.timeline import Action
 from tests.workload.ledger import Outcome

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sentrio.cluster.machine.transactions import messages
-from sentrio.cluster.machine.transactions.locks import WHOLE_SHARD, Locks
-from sentrio.cluster.machine.transactions.messages import TransactionRequest, encode_response
-from sentrio.cluster.machine.transactions.participant import Participant, TransactionPart
+from sentrio.cluster.transactions.protocol import messages
+from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, Locks
+from sentrio.cluster.transactions.protocol.messages import TransactionRequest, encode_response
+from sentrio.cluster.transactions.protocol.participant import Participant, TransactionPart
 from tests.simulation.timeline import Action
 from tests.workload.platform import Broken
 

@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from sentrio.cluster.machine.transactions.messages import (
+from sentrio.cluster.transactions.protocol.messages import (
     DONE,
     IS_ABSENT,
     LOST,

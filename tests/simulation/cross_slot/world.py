@@ -11,7 +11,7 @@ from collections import Counter
 from graphlib import CycleError, TopologicalSorter
 from typing import Final, TextIO
 
-from sentrio.cluster.machine.transactions.participant import RETENTION_MS
+from sentrio.cluster.transactions.protocol.participant import RETENTION_MS
 from tests.simulation.cross_slot.router import Router
 from tests.simulation.cross_slot.shard import Shard
 from tests.simulation.timeline import Action, Timeline

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sentrio.node.replication.sync.machine.record import Record
+from sentrio.node.replication.sync.protocol.record import Record
 from tests.simulation.in_sync.storage import Write, is_prefix
 from tests.workload.platform import Broken
 

@@ -10,8 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from sentrio.node.replication.sync.introduction import Introduction
-from sentrio.node.replication.sync.machine.commit import Progress
-from sentrio.node.replication.sync.machine.record import Record
+from sentrio.node.replication.sync.protocol.commit import Progress
+from sentrio.node.replication.sync.protocol.record import Record
 from tests.simulation.in_sync.storage import Snapshot, Write
 from tests.simulation.in_sync.transport import Pipe
 

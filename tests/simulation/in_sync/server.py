@@ -8,10 +8,10 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
-from sentrio.node.replication.sync.machine.machine import TICK_MS, SyncMachine, SyncSettings
-from sentrio.node.replication.sync.machine.messages import VoteRequest, VoteResponse
-from sentrio.node.replication.sync.machine.state import SavedState
+from sentrio.node.replication.sync.protocol.in_sync_set import InSyncSet
+from sentrio.node.replication.sync.protocol.machine import TICK_MS, SyncMachine, SyncSettings
+from sentrio.node.replication.sync.protocol.messages import VoteRequest, VoteResponse
+from sentrio.node.replication.sync.protocol.state import SavedState
 from tests.simulation.in_sync.checker import Request
 from tests.simulation.in_sync.link import Link
 from tests.simulation.in_sync.storage import ALWAYS, NO_AOF, Disk, Snapshot, Write

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from itertools import count, product
 from random import Random
 
-from sentrio.node.replication.sync.machine.record import Record
+from sentrio.node.replication.sync.protocol.record import Record
 from tests.simulation.in_sync.checker import Checker, Request
 from tests.simulation.in_sync.server import Node, SimulatedServer
 from tests.simulation.in_sync.storage import Disk

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Final, NamedTuple
 
-from sentrio.node.replication.sync.machine.state import SavedState
+from sentrio.node.replication.sync.protocol.state import SavedState
 
 # How a node keeps its data: the policy of its append-only file, or without one.
 ALWAYS: Final = "always"

@@ -11,14 +11,15 @@ from typing import Final
 
 import pytest
 
-from sentrio.node.replication.sync.machine import invariants
-from sentrio.node.replication.sync.machine import machine as machine_module
-from sentrio.node.replication.sync.machine.acceptor import Acceptor
-from sentrio.node.replication.sync.machine.in_sync_set import InSyncSet
-from sentrio.node.replication.sync.machine.machine import SyncMachine
-from sentrio.node.replication.sync.machine.messages import Report, Vote, VoteRequest, VoteResponse
-from sentrio.node.replication.sync.machine.record import InSyncMember, Record
-from sentrio.node.replication.sync.machine.state import SavedState
+from sentrio.node.consensus.votes import Vote
+from sentrio.node.replication.sync.protocol import invariants
+from sentrio.node.replication.sync.protocol import machine as machine_module
+from sentrio.node.replication.sync.protocol.acceptor import Acceptor
+from sentrio.node.replication.sync.protocol.in_sync_set import InSyncSet
+from sentrio.node.replication.sync.protocol.machine import SyncMachine
+from sentrio.node.replication.sync.protocol.messages import Report, VoteRequest, VoteResponse
+from sentrio.node.replication.sync.protocol.record import InSyncMember, Record
+from sentrio.node.replication.sync.protocol.state import SavedState
 from tests.simulation.in_sync.server import SimulatedServer
 from tests.simulation.in_sync.world import SyncWorld
 from tests.simulation.timeline import Timeline

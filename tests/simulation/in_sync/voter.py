@@ -5,9 +5,10 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from sentrio.node.replication.sync.machine.acceptor import Acceptor
-from sentrio.node.replication.sync.machine.messages import Vote, VoteRequest
-from sentrio.node.replication.sync.machine.record import Record
+from sentrio.node.consensus.votes import Vote
+from sentrio.node.replication.sync.protocol.acceptor import Acceptor
+from sentrio.node.replication.sync.protocol.messages import VoteRequest
+from sentrio.node.replication.sync.protocol.record import Record
 
 if TYPE_CHECKING:
     from tests.simulation.in_sync.server import SimulatedServer

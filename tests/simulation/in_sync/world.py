@@ -13,7 +13,7 @@ from functools import partial
 from itertools import count
 from typing import Final
 
-from sentrio.node.replication.sync.machine.record import InSyncMember, Record
+from sentrio.node.replication.sync.protocol.record import InSyncMember, Record
 from tests.simulation.in_sync.checker import Request
 from tests.simulation.in_sync.server import SHARD, SimulatedServer
 from tests.simulation.in_sync.shard import Shard

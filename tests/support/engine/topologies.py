@@ -8,9 +8,9 @@ from __future__ import annotations
 from ipaddress import ip_address, ip_network
 from itertools import groupby
 
-from sentrio.cluster.machine.state import ClusterNode, State
-from sentrio.cluster.mode.commands.topology import TopologyEncoder
-from sentrio.cluster.mode.endpoints import ENDPOINT_HOSTNAME, ENDPOINT_IP
+from sentrio.cluster.member.commands.topology import TopologyEncoder
+from sentrio.cluster.member.endpoints import ENDPOINT_HOSTNAME, ENDPOINT_IP
+from sentrio.cluster.protocol.state import ClusterNode, State
 from sentrio.node.protocol.resp import Map, Reply, encode
 
 

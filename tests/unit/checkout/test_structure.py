@@ -20,10 +20,14 @@ import pytest
 
 from tests.support.checkout.installation import ROOT
 
-LAYERED_PACKAGES: Final = ("sentrio.cluster.mode", "sentrio.cluster.router", "sentrio.node.engine")
+LAYERED_PACKAGES: Final = (
+    "sentrio.cluster.member",
+    "sentrio.cluster.router",
+    "sentrio.node.engine",
+)
 SHARED_CLASS_NAMES: Final = {
     # The public API has the names that its users expect.
-    "ClusterNode": ["cluster/machine/state.py", "sentrio/testing/cluster_node.py"],
+    "ClusterNode": ["cluster/protocol/state.py", "sentrio/testing/cluster_node.py"],
     "Server": ["node/module_api/server.py", "node/server/server.py", "sentrio/testing/server.py"],
     # A C class has the name of the protocol that it implements.
     "StallWatch": ["node/native/stall_watch.pyi", "node/system/stall_watch.py"],

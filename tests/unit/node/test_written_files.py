@@ -8,7 +8,7 @@ from typing import Final
 
 import pytest
 
-from sentrio.cluster.mode.component import ClusterMode
+from sentrio.cluster.member.component import ClusterMode
 from sentrio.node.config import Config, SetError, make_config
 from sentrio.node.config.rewriting import rewrite_text
 from sentrio.node.engine.component import find_component

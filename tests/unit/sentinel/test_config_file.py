@@ -12,14 +12,14 @@ from sentrio.node.config import Config, ConfigFileError, make_config
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.sentinel.checksums import remove_checksums
 from sentrio.sentinel.config_file import ConfigFile, ConfigReader, format_state
-from sentrio.sentinel.machine.machine import is_ip
-from sentrio.sentinel.machine.state import (
+from sentrio.sentinel.monitor.machine import is_ip
+from sentrio.sentinel.monitor.state import (
     FAILOVER_IN_PROGRESS,
     RECONF_SLAVES,
     InstanceAddress,
     SentinelState,
 )
-from sentrio.sentinel.machine.translation import parse_translations
+from sentrio.sentinel.monitor.translation import parse_translations
 from tests.support.checkout.installation import ROOT
 from tests.support.engine.faulty import FaultyFiles
 

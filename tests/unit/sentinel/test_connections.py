@@ -14,8 +14,8 @@ from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS
 from sentrio.sentinel.connections import OutboundConnections
-from sentrio.sentinel.machine.machine import ConnectionType, InstanceRequest
-from sentrio.sentinel.machine.state import InstanceAddress, InstanceLink, Master
+from sentrio.sentinel.monitor.machine import ConnectionType, InstanceRequest
+from sentrio.sentinel.monitor.state import InstanceAddress, InstanceLink, Master
 from tests.support.engine.inprocess import FakeClock
 
 Stream = trio.StapledStream[Any, Any]

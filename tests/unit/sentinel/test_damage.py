@@ -8,16 +8,16 @@ from typing import Final
 
 import pytest
 
+from sentrio.catalog.contents import Catalog
+from sentrio.catalog.messages import CatalogRequest
 from sentrio.node.config import ConfigFileError, make_config
-from sentrio.node.replication.sync.catalog.contents import Catalog
-from sentrio.node.replication.sync.catalog.messages import CatalogRequest
-from sentrio.node.replication.sync.machine.codec import decode, encode
-from sentrio.node.replication.sync.machine.messages import VoteRequest, VoteResponse
+from sentrio.node.consensus.codec import decode, encode
+from sentrio.node.replication.sync.protocol.messages import VoteRequest, VoteResponse
 from sentrio.sentinel.checksums import MARKER, find_damage, remove_checksums
 from sentrio.sentinel.config_file import ConfigReader, format_state, read_config
-from sentrio.sentinel.machine.state import SentinelState
+from sentrio.sentinel.monitor.state import SentinelState
 from tests.support.clients.wire import OK
-from tests.unit.node.replication.sync.machine.test_paxos import BASE, REPORT
+from tests.unit.node.replication.sync.protocol.test_paxos import BASE, REPORT
 from tests.unit.sentinel.test_driver import Desk
 
 CONFIGURATION: Final = """port 26400

@@ -19,6 +19,9 @@ from typing import Final
 import trio
 from starlette.responses import RedirectResponse, Response
 
+from sentrio.cluster.operator.admin.move_options import MoveOptions
+from sentrio.cluster.operator.admin.reshaping import RebalanceRequest, rebalance
+from sentrio.cluster.operator.backup.saving import BackupRequest, back_up
 from sentrio.cluster.operator.cli.display import EventDisplay
 from sentrio.cluster.operator.console.jobs import BackgroundJob
 from sentrio.cluster.operator.console.pages.formats import format_count
@@ -31,9 +34,6 @@ from sentrio.cluster.operator.observer.actions import (
     PendingAction,
     plan_failover,
 )
-from sentrio.cluster.operator.tool.backup.saving import BackupRequest, back_up
-from sentrio.cluster.operator.tool.move_options import MoveOptions
-from sentrio.cluster.operator.tool.reshaping import RebalanceRequest, rebalance
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 

@@ -9,7 +9,7 @@ decides what it gets. A reading is only a hint.
 
 Other routers may have clients that wait for the key, too. With each reading, the router learns how
 many routers have a client that has waited longer. For a short time, it leaves one element in the
-key for each of these routers (`cluster/mode/commands/waiters.py`).
+key for each of these routers (`cluster/managed/commands/waiters.py`).
 
 Nodes do not report changes of consumer groups, or that the slot of a missing key has moved away. So
 a reading is also repeated when it is a second old, at a bounded rate.

@@ -16,7 +16,7 @@ from sentrio.node.services.clients.pause import PAUSE_WRITE, Pause
 from sentrio.node.services.keys.expiration import Expiration
 from tests.support.clients.wire import NULL_BULK, OK, PONG, Argument, Error
 from tests.support.engine.inprocess import LocalClient, LocalServer, follow_log, read_log
-from tests.unit.cluster.mode.test_routing import LocalNode
+from tests.unit.cluster.member.test_routing import LocalNode
 
 # A script is suspended here, since it looks at the real clock, which is far ahead of the test's.
 SPIN = " for i = 1, 30000 do end "

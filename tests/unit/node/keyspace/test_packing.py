@@ -12,7 +12,7 @@ from typing import cast
 
 import pytest
 
-from sentrio.cluster.mode.slot_keys import SlotIndex
+from sentrio.cluster.member.slot_keys import SlotIndex
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import make_table
 from sentrio.node.keyspace.keyspace import Keyspace

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING
 
-from sentrio.cluster.mode.slot_keys import SlotIndex
+from sentrio.cluster.member.slot_keys import SlotIndex
 from sentrio.node.keyspace.data_type import MAX_ELEMENTS_PER_REQUEST
 from sentrio.node.keyspace.database import Database
 from sentrio.node.persistence.aof_parser import AofParser

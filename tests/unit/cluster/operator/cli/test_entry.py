@@ -8,8 +8,8 @@ from typing import Any
 import click
 import pytest
 
+from sentrio.cluster.operator.admin.commands import cluster
 from sentrio.cluster.operator.cli.entry import choose_entries
-from sentrio.cluster.operator.tool.commands import cluster
 from sentrio.cluster.router.directives import read_seeds
 from sentrio.node.client.address import Address
 from sentrio.node.config import make_config

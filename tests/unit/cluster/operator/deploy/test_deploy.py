@@ -18,6 +18,8 @@ from cryptography import x509
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
+from sentrio.cluster.operator.admin.layout import plan_layout
+from sentrio.cluster.operator.admin.placement import PlacedNode
 from sentrio.cluster.operator.deploy.command import deploy
 from sentrio.cluster.operator.deploy.folder import read_plan, write_folder
 from sentrio.cluster.operator.deploy.plan import (
@@ -31,11 +33,9 @@ from sentrio.cluster.operator.deploy.plan import (
 )
 from sentrio.cluster.operator.deploy.services import CONFIG_FOLDER, list_services
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.tool.layout import plan_layout
-from sentrio.cluster.operator.tool.placement import PlacedNode
 from sentrio.node.config import make_config
 from tests.conftest import require_program
-from tests.unit.cluster.operator.tool.test_placement import apply_plan, list_domains
+from tests.unit.cluster.operator.admin.test_placement import apply_plan, list_domains
 
 HOSTS: Final = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
 

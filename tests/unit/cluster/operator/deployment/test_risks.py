@@ -10,12 +10,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from sentrio.cluster.operator.admin.commands import RISKS
 from sentrio.cluster.operator.deployment.balance import plan_evacuation, plan_promotions
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.inventory import Inventory, ServerFacts
 from sentrio.cluster.operator.deployment.risks import RULES, diagnose_risks
 from sentrio.cluster.operator.deployment.topology import Topology
-from sentrio.cluster.operator.tool.commands import RISKS
 from sentrio.node.client.address import Address
 from tests.unit.cluster.operator.deployment.drawn import Node, topology
 

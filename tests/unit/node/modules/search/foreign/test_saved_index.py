@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from sentrio.cluster.operator.tool.backup.verification import TRANSLATIONS
+from sentrio.cluster.operator.backup.verification import TRANSLATIONS
 from sentrio.modules import SavedFields
 from sentrio.node.modules.search.catalog import decode_statements
 from sentrio.node.modules.search.foreign.saved_index import SavedIndex, read_index

@@ -1,0 +1,1 @@
+"""A managed cluster, in which the sentinels' catalog decides."""

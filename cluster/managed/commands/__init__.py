@@ -1,0 +1,1 @@
+"""The CLUSTER subcommands that only a managed cluster has."""

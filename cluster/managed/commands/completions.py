@@ -1,0 +1,71 @@
+"""CLUSTER COMPLETIONS, with which a router finds out which of its requests were executed."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
+from sentrio.node.engine.command import Group
+from sentrio.node.engine.component import Component
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
+from sentrio.node.engine.session import Session
+from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
+
+if TYPE_CHECKING:
+    from sentrio.cluster.managed.completion_log import CompletionLog
+    from sentrio.node.engine.engine import Engine
+
+GROUP: Final = Group("cluster")
+
+
+class CompletionCommands(Component):
+    """Implements CLUSTER COMPLETIONS. ``log`` is None without cluster mode."""
+
+    def __init__(self, engine: Engine, log: CompletionLog | None) -> None:
+        super().__init__(engine)
+        self._log = log
+
+    def groups(self) -> Sequence[Group]:
+        return (GROUP,)
+
+    @GROUP.command(
+        "cluster|completions",
+        -3,
+        "noscript loading stale skip_monitor skip_slowlog no_multi allow_busy",
+        since="8.8.0",
+        complexity="O(N) where N is the number of replies that it concerns.",
+        summary="Lets a router find out which of its requests were executed before a failure.",
+        doc_flags=("syscmd",),
+    )
+    def completions(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Execute OPEN, ``ACK count [KEEP index ...]``, ``FETCH stream index`` or ``CLAIM ticket``.
+
+        Any user who may run a data command may also run this command
+        (:mod:`sentrio.node.acl.selector`).
+        """
+        log = self._log
+        if log is None:
+            raise ReplyError(CLUSTER_DISABLED)
+        word = argv[2].upper()
+        if word == b"ACK" and (len(argv) == 4 or (len(argv) > 5 and argv[4].upper() == b"KEEP")):
+            if ctx.stream is None:
+                raise ReplyError(b"ERR This connection is not recorded. Send OPEN first.")
+            log.acknowledge(ctx.stream, integer(argv[3]))
+            for index in argv[5:]:
+                ctx.stream.keep(integer(index))
+            return OK
+        if word == b"OPEN" and len(argv) == 3:
+            if log.is_open(ctx):
+                raise ReplyError(b"ERR This connection is a stream already. Open another one.")
+            log.open(ctx)
+            return NO_REPLY
+        if word == b"FETCH" and len(argv) == 5:
+            try:
+                return log.fetch(ctx, argv[3], integer(argv[4]))
+            except ValueError:
+                raise ReplyError(b"ERR Invalid stream ID. Use the reply to OPEN.") from None
+        offloader = self.engine.offloading.offloader
+        if word == b"CLAIM" and len(argv) == 4 and offloader is not None:
+            return offloader.claim(ctx, argv, argv[3])
+        raise ReplyError(SYNTAX_ERROR)

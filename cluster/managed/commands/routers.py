@@ -1,0 +1,122 @@
+"""The routers of the cluster, so that tools and other routers can find them through any node.
+
+A router announces itself to each node every few seconds. A dead router's entry is removed only when
+another router announces itself at least :data:`RETENTION_MS` later. So a cluster whose only router
+has died keeps listing it as down, while routers that were replaced disappear.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.member.commands.family import ClusterFamily
+from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET
+from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer
+from sentrio.node.engine.command import Group
+from sentrio.node.protocol.ports import MAX_PORT
+from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
+
+if TYPE_CHECKING:
+    from sentrio.cluster.member.component import ClusterMode
+    from sentrio.node.engine.engine import Engine
+    from sentrio.node.engine.session import Session
+
+GROUP: Final = Group("cluster")
+
+# A router counts as down after this much silence, which is three missed announcements.
+MAX_ROUTER_SILENCE_MS: Final = 15_000
+RETENTION_MS: Final = 10 * 60 * 1000
+# Beyond this number, the router that has been silent longest is dropped.
+MAX_ROUTERS: Final = 1_000
+
+
+class RouterRegistry(ClusterFamily):
+    """CLUSTER ROUTERS and CLUSTER ROUTER_ANNOUNCE."""
+
+    def __init__(self, engine: Engine, cluster: ClusterMode | None) -> None:
+        super().__init__(engine, cluster)
+        # Maps a router's address to the time of its last announcement (in milliseconds) and the ID
+        # of its connection. The most recent announcement comes last.
+        self._routers: dict[bytes, tuple[int, int]] = {}
+
+    def groups(self) -> Sequence[Group]:
+        return (GROUP,)
+
+    @GROUP.command(
+        "cluster|routers",
+        -2,
+        "admin noscript loading stale",
+        since="7.4.0",
+        complexity="O(N) where N is the number of routers",
+        summary="Lists or forgets the cluster's routers. Only Sentrio has this command.",
+        syntax="[forget=<FORGET [address]>]",
+    )
+    def routers(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return a map for each router: `address`, `state` (`ok` or `down`) and `silent-ms`.
+
+        FORGET removes one router or all, until they announce themselves again.
+        """
+        action = argv[2].lower() if len(argv) > 2 else b""
+        if action == b"forget" and len(argv) <= 4:
+            # Applications may not forget routers, because a later change of the cluster secret
+            # would skip a forgotten router.
+            if ctx.is_application:
+                raise ReplyError(NEEDS_CLUSTER_SECRET % b"CLUSTER ROUTERS FORGET")
+            for address in argv[3:] or list(self._routers):
+                self._routers.pop(address, None)
+            return OK
+        if len(argv) > 2:
+            raise ReplyError(SYNTAX_ERROR)
+        return self._describe_all()
+
+    # Announcing is a separate subcommand, so that ACLs can allow CLUSTER ROUTERS without it. It is
+    # sensitive, because other routers send their clients' passwords to the announced address.
+    @GROUP.command(
+        "cluster|router_announce",
+        4,
+        "admin noscript loading stale",
+        since="7.4.0",
+        complexity="O(N) where N is the number of routers",
+        summary="Adds a router, and lists all. Only Sentrio has this command.",
+        syntax="host port:integer",
+        doc_flags=("syscmd",),
+    )
+    def announce(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Register a router, and reply like CLUSTER ROUTERS.
+
+        An empty host stands for the address that the connection comes from.
+        """
+        self._announce(ctx, argv[2], bounded_integer(argv[3], 1, MAX_PORT))
+        return self._describe_all()
+
+    def _describe_all(self) -> Reply:
+        return [self._describe(address) for address in sorted(self._routers)]
+
+    def _announce(self, ctx: Session, host: bytes, port: int) -> None:
+        peer = ctx.socket.address.rpartition(b":")[0].strip(b"[]")
+        if not host or (_is_loopback(host) and not _is_loopback(peer)):
+            host = peer
+        address = (b"[%b]:%d" if b":" in host else b"%b:%d") % (host, port)
+        now = self._mode.now()
+        others = [
+            (name, entry)
+            for name, entry in self._routers.items()
+            if name != address and now - entry[0] < RETENTION_MS
+        ]
+        self._routers = dict([*others, (address, (now, ctx.id))][-MAX_ROUTERS:])
+
+    def _describe(self, address: bytes) -> Reply:
+        announced_at, session_id = self._routers[address]
+        silent_ms = self._mode.now() - announced_at
+        is_up = session_id in self.engine.sessions and silent_ms <= MAX_ROUTER_SILENCE_MS
+        state = b"ok" if is_up else b"down"
+        return Map([b"address", address, b"state", state, b"silent-ms", silent_ms])
+
+
+def _is_loopback(host: bytes) -> bool:
+    try:
+        return ip_address(host.decode()).is_loopback
+    except ValueError:
+        return host == b"localhost"

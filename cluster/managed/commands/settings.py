@@ -1,0 +1,58 @@
+"""CLUSTER SETTINGS."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.managed.protocol.definitions import DIRECTIVE, LIBRARY, USER, Proposal
+from sentrio.cluster.member.commands.family import ClusterFamily
+from sentrio.node.engine.arguments import SYNTAX_ERROR
+from sentrio.node.engine.command import Group
+from sentrio.node.protocol.resp import OK, Reply, ReplyError
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.session import Session
+
+GROUP: Final = Group("cluster")
+
+
+class SettingsCommand(ClusterFamily):
+    """Lists or removes the directives, users and libraries stored in the sentinels' catalog.
+
+    :mod:`sentrio.cluster.managed.sharing` stores them there, so that all nodes get them.
+    """
+
+    def groups(self) -> Sequence[Group]:
+        return (GROUP,)
+
+    @GROUP.command(
+        "cluster|settings",
+        -2,
+        "admin noscript loading stale",
+        since="7.4.0",
+        complexity="O(N) where N is the number of shared settings",
+        summary="Lists or forgets what was set through routers. Only Sentrio has this command.",
+        syntax="[FORGET]",
+    )
+    def settings(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return the kind, name and Unix time in milliseconds of each setting, oldest first.
+
+        After FORGET the settings stay in effect, but nodes that restart or join no longer get them.
+        """
+        sharing = self._mode.sharing
+        definitions = sharing.definitions
+        entries = sorted(definitions.select(DIRECTIVE, USER, LIBRARY).items(), key=lambda e: e[1])
+        if len(argv) == 2:
+            return [[kind.encode(), name, entry.time_ms] for (kind, name), entry in entries]
+        if len(argv) > 3 or argv[2].lower() != b"forget":
+            raise ReplyError(SYNTAX_ERROR)
+        if not entries:
+            return OK
+        if not self._mode.changes.prepare(ctx):
+            return self._postpone(ctx, argv)
+        proposals = {Proposal(key, entry.stamp, None, entry.stamp) for key, entry in entries}
+        sharing.propose(sorted(proposals))
+        return self._mode.changes.await_change(
+            ctx, argv, lambda: proposals.isdisjoint(definitions.proposals)
+        )

@@ -1,0 +1,172 @@
+"""The commands with which routers and nodes run transactions over several slots.
+
+:mod:`sentrio.cluster.transactions.protocol.messages` describes their formats. Redis has none of
+these commands.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.member.commands.family import ClusterFamily, parse_slot
+from sentrio.cluster.transactions.protocol.messages import (
+    TransactionRequest,
+)
+from sentrio.node.engine.arguments import arity_error
+from sentrio.node.engine.command import WRITE, Group
+from sentrio.node.engine.proxies import CLUSTER_DISABLED
+from sentrio.node.engine.session import Session
+from sentrio.node.protocol.resp import OK, Encoded, Reply, ReplyError
+
+if TYPE_CHECKING:
+    from sentrio.cluster.managed.open_slots import OpenSlots
+    from sentrio.cluster.managed.recovery.steps import RecoverySteps
+    from sentrio.cluster.member.component import ClusterMode
+    from sentrio.node.engine.engine import Engine
+
+GROUP: Final = Group("cluster")
+
+FLAGS: Final = "admin noscript no_multi skip_monitor skip_slowlog"
+SYNTAX: Final = (
+    "id:string mode=<TRY | WAIT | MORE> shared:string exclusive:string "
+    "ending=<KEEP | RELEASE | PREPARE | COMMIT> slots:string [step:string [step:string ...]]"
+)
+# The coordinator of a transaction across shards needs all rights, because it acts for other users
+# and chooses which of its operations get ACL checks. A request that only takes shared locks, as a
+# backup does, needs only permission for the command.
+NEEDS_ALL_RIGHTS: Final = b"NOPERM Only a user with all rights may coordinate transactions"
+
+
+class TransactionCommands(ClusterFamily):
+    """CLUSTER TRANSACTION and the other CLUSTER TRANSACTION_* subcommands."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        cluster: ClusterMode | None,
+        open_slots: OpenSlots | None = None,
+        recovery: RecoverySteps | None = None,
+    ) -> None:
+        super().__init__(engine, cluster)
+        self._open_slots = open_slots
+        self._recovery = recovery
+
+    def groups(self) -> Sequence[Group]:
+        return (GROUP,)
+
+    @GROUP.command(
+        "cluster|transaction",
+        -8,
+        f"write {FLAGS}",
+        since="7.4.0",
+        complexity="That of its steps.",
+        summary="Executes a shard's part of a transaction over several slots, for a router.",
+        syntax=SYNTAX,
+        categories="-write",
+        doc_flags=("syscmd",),
+    )
+    @GROUP.command(
+        "cluster|transaction_ro",
+        -8,
+        f"readonly {FLAGS}",
+        since="7.4.0",
+        complexity="That of its steps.",
+        summary="The same as CLUSTER TRANSACTION, for requests that log nothing.",
+        syntax=SYNTAX,
+        categories="-read",
+        doc_flags=("syscmd",),
+    )
+    def transaction(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Run a coordinator's request. Return a status, the fencing token, and the steps' replies.
+
+        A step is one operation of the transaction. The token changes when another shard may have
+        been told that a transaction will never commit.
+        """
+        transactions = self._mode.transactions
+        assert ctx.running is not None
+        try:
+            request = TransactionRequest(argv)
+            if not ctx.user.unlimited and not request.only_locks:
+                raise ReplyError(NEEDS_ALL_RIGHTS)
+            if not ctx.running.flags & WRITE and request.may_log:
+                raise ValueError("it needs CLUSTER TRANSACTION")
+            obstacle = b""
+            if self._mode.state.migrating and self._open_slots is not None:
+                obstacle = self._open_slots.note_request(request.locks)
+            return Encoded(transactions.receive(ctx, request, obstacle))
+        except (ValueError, IndexError) as error:
+            raise _refuse_malformed(error) from None
+
+    @GROUP.command(
+        "cluster|transaction_forget",
+        -2,
+        f"loading stale allow_busy {FLAGS}",
+        since="7.4.0",
+        complexity="O(N) for N transactions.",
+        summary="Tells the deciding shard that transactions are complete, and that a router lives.",
+        syntax="[id:string [id:string ...]]",
+        doc_flags=("syscmd",),
+    )
+    def forget(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Let this shard drop its commit decisions, since all shards have committed these IDs."""
+        participant = self._mode.transactions.participant
+        if not ctx.user.unlimited:
+            raise ReplyError(NEEDS_ALL_RIGHTS)
+        for txid in argv[2:]:
+            participant.forget(txid)
+        return OK
+
+    # The command is not flagged as a write, so that a shard that refuses writes can still take part
+    # in the rollback if it has nothing to undo.
+    @GROUP.command(
+        "cluster|transaction_recovery",
+        -3,
+        f"readonly {FLAGS}",
+        since="7.4.0",
+        complexity="O(N) for N bytes of the append-only file, in the background.",
+        summary="Takes part in the rollback of transactions that a power cut has left incomplete.",
+        syntax="step:string [argument:string [argument:string ...]]",
+        categories="-read",
+        doc_flags=("syscmd",),
+    )
+    def recover(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Execute one step of the rollback (:mod:`sentrio.cluster.managed.recovery.messages`)."""
+        if self._recovery is None:
+            raise ReplyError(CLUSTER_DISABLED)
+        try:
+            return self._recovery.execute(ctx, argv[2].upper(), argv[3:])
+        except (ValueError, IndexError) as error:
+            raise _refuse_malformed(error) from None
+
+    # This is an admin command, because a query aborts the transaction if it is still open, and
+    # changes the fencing token, which can make other transactions retry. The user that nodes log in
+    # as may always send it (`node/acl/selector.py`).
+    @GROUP.command(
+        "cluster|transaction_status",
+        -4,
+        f"readonly {FLAGS}",
+        since="7.4.0",
+        complexity="O(N) for N transactions.",
+        summary="Tells another node how transactions have ended, and aborts undecided ones.",
+        syntax="data=(slot id:string) [data=(slot id:string) ...]",
+        categories="-read",
+        doc_flags=("syscmd",),
+    )
+    def status(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return the state of each transaction, given as pairs of a slot and a transaction ID.
+
+        This node answers only for the slots that it owns.
+        """
+        transactions = self._mode.transactions
+        if len(argv) % 2:
+            raise arity_error(b"cluster|transaction_status")
+        slots = [parse_slot(word) for word in argv[2::2]]
+        return [
+            transactions.answer(slot, txid).encode()
+            for slot, txid in zip(slots, argv[3::2], strict=True)
+        ]
+
+
+def _refuse_malformed(error: Exception) -> ReplyError:
+    return ReplyError(f"ERR The transaction's request is malformed: {error}".encode())

@@ -1,0 +1,327 @@
+"""Connects the completion records with the server.
+
+A completion record is the stored reply to a write, and a *stream* is a router's connection whose
+replies are recorded. Only the recorded master of a shard with synchronous replication keeps such
+records. A stream lasts for one term of that master: when the node's role changes, the stream's
+requests are refused, and the router opens a new stream.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from hashlib import sha256
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.managed.protocol.shard_slots import DataContinuity
+from sentrio.cluster.transactions.protocol.completions import (
+    ELSEWHERE,
+    FOUND,
+    LATER,
+    REQUESTS,
+    TAKEOVER,
+    UNKNOWN,
+    CompletionTable,
+    encode_add,
+    encode_begin,
+    encode_close,
+    encode_drop,
+    encode_open,
+    read_serial,
+)
+from sentrio.node.acl.selector import COMPLETIONS as COMMAND_NAME
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.information import Fields, Section
+from sentrio.node.engine.recording import NOT_KEPT, RecordedStream, tag_stream
+from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
+from sentrio.node.engine.session import GATE_STREAM, Session
+from sentrio.node.keyspace.logged_state import encode_entry
+from sentrio.node.protocol.refusals import RUNAWAY_REQUEST
+from sentrio.node.protocol.resp import encode_error
+
+if TYPE_CHECKING:
+    from sentrio.cluster.managed.shard_log import ShardLog
+    from sentrio.cluster.member.context import ClusterContext
+    from sentrio.node.acl.user import Denial
+    from sentrio.node.engine.engine import Engine
+    from sentrio.node.protocol.resp import Reply
+
+COMPLETIONS: Final = b"sentrio-completions"
+# How long the recorded replies of a closed router connection are kept.
+RETENTION_NS: Final = 600_000_000_000
+MAX_DROPS_PER_TICK: Final = 1000
+
+
+class CompletionLog(Component):
+    """Records the replies to routers' writes, so that routers can fetch them after a failure.
+
+    This is the driver of :class:`CompletionTable`, which it registers as a :class:`LoggedState`.
+    """
+
+    def __init__(self, engine: Engine, cluster: ClusterContext, shard_log: ShardLog) -> None:
+        super().__init__(engine)
+        self.table = CompletionTable()
+        self._state = cluster.state
+        self._shard_log = shard_log
+        self._sync = sync = cluster.sync
+        self._is_serving = False
+        self._is_enabled = sync.is_enabled
+        self._streams: dict[Session, RecordedStream] = {}
+        self._closed_sessions: list[Session] = []  # their streams are released in the next tick
+        # The streams (router connections) that have a name.
+        self._by_name: dict[bytes, RecordedStream] = {}
+        # When this master saw each stream (router connection) close, by stream name, oldest first.
+        self._closed_ns: dict[bytes, int] = {}
+        # Changes of the table of recorded replies that cannot be logged yet, because of a pause or
+        # a script. The table does not depend on their order.
+        self._unlogged: list[bytes] = []
+        # The streams (router connections) whose latest acknowledgement of replies is not logged
+        # yet.
+        self._acknowledged: dict[RecordedStream, None] = {}
+        self._serial = 0
+        # Streams (router connections) with serial numbers up to this one were opened at earlier
+        # masters.
+        self._inherited_serial = 0
+        self._secrets = 0
+        # The key from which the secret parts of stream IDs are made. It is derived from the state
+        # of the server's random generator, so it is reproducible in a seeded simulation, and leaves
+        # that generator's sequence unchanged.
+        self._key = sha256(repr(self.engine.keyspace.random.getstate()).encode()).digest()
+        self.engine.keyspace.logged_states[COMPLETIONS] = self
+        self.engine.recorder.make_entry = self._make_entry
+        self.engine.observers.denials.append(self._note_denial)
+        sync.on_take_over.append(self._begin)
+        sync.on_event.append(self._check_role)
+
+    # Saving, loading and logging the table of recorded replies.
+
+    def dump(self) -> bytes:
+        return self.table.encode()
+
+    def restore(self, entry: bytes) -> None:
+        if not self._is_serving:
+            self.table.clear()
+            self.replay(entry)
+
+    def replay(self, entry: bytes) -> None:
+        if self._is_serving:
+            return  # a serving master replays its own log only for DEBUG LOADAOF
+        try:
+            self.table.apply(entry)
+        except ValueError as error:
+            self.table.clear()
+            self.engine.log.warning(f"The completion records are malformed, and ignored: {error}")
+
+    def _log(self, entry: bytes) -> None:
+        self.table.apply(entry)
+        self.engine.propagation.log_entry(COMPLETIONS, entry)
+
+    def _make_entry(self, stream: RecordedStream) -> list[bytes]:
+        last = stream.last_index
+        records = stream.take_records()
+        self._acknowledged.pop(stream, None)
+        self.table.add(stream.name, stream.floor, last, records)
+        entry = encode_add(stream.name, stream.floor, last, records)
+        if requests := self.engine.command_log.describe_held():
+            entry = b"%b %b\n%b" % (REQUESTS, requests, entry)
+        return encode_entry(COMPLETIONS, entry)
+
+    def _log_waiting(self) -> None:
+        """Log the pending table entries, unless a pause or a script forbids changes to the log."""
+        if self._unlogged and not self.engine.keyspace.expiry_inhibitors:
+            lines, self._unlogged = self._unlogged, []
+            self._log(b"".join(lines))
+
+    def _make_secret(self) -> bytes:
+        self._secrets += 1
+        return sha256(b"%b%d" % (self._key, self._secrets)).hexdigest()[:20].encode()
+
+    # Changes of this node's role.
+
+    def _begin(self) -> None:
+        self._end_streams()
+        self._is_serving = True
+        if self.table.epoch and self._shard_log.data_continuity() is DataContinuity.COMPLETE:
+            self._log(TAKEOVER)
+        else:
+            self._log(encode_begin(self._make_secret()))
+        self._serial = self._inherited_serial = self.table.serial
+        self._closed_ns = dict.fromkeys(self.table.closed, self.engine.ended_ns)
+
+    def _check_role(self) -> None:
+        sync = self._sync
+        if sync.is_enabled != self._is_enabled or (self._is_serving and sync.in_sync is None):
+            self._is_enabled = sync.is_enabled
+            self._is_serving = self._is_serving and sync.in_sync is not None
+            self._end_streams()
+            if not sync.is_enabled:
+                self.table.clear()
+
+    def _end_streams(self) -> None:
+        self._unlogged = []
+        self._acknowledged = {}
+        self._closed_ns = {}
+        for session, stream in self._streams.items():
+            stream.is_ended = True
+            session.stream = stream
+            session.set_gate(GATE_STREAM, True)
+
+    # Streams: the router connections whose replies are recorded.
+
+    def open(self, session: Session) -> None:
+        """Make a router's connection a *stream*, whose replies are recorded, and send its ID.
+
+        The stream's first reply is the one after the ID.
+
+        Without synchronous replication, the ID is empty. A node that is not its shard's master
+        according to the sentinels replies null, and refuses all data requests on that connection. A
+        user who cannot write also gets an empty ID. Such a user needs no records, and could
+        otherwise fill the table and the log by opening streams.
+        """
+        name = stream_id = b""
+        is_recording = self._is_serving and self.table.epoch != b""
+        if is_recording and session.user.may_write:
+            self._serial += 1
+            name = b"%d-%b" % (self._serial, self._make_secret())
+            shard = self._shard_log.shard_id().encode()
+            stream_id = b":".join((shard, self.table.epoch, name))
+            self._unlogged.append(encode_open(name))
+            self._log_waiting()
+        stream = RecordedStream(session, name)
+        stream.is_ended = self._sync.is_enabled and not is_recording
+        stream.is_read_only = is_recording and not name
+        self.engine.reply(session, None if stream.is_ended else stream_id)
+        if name:
+            self._by_name[name] = stream
+        self._add(stream)
+
+    def _add(self, stream: RecordedStream) -> None:
+        session = stream.session
+        self._streams[session] = stream
+        if stream.name or stream.is_ended or stream.is_read_only:
+            session.stream = stream
+            session.set_gate(GATE_STREAM, True)
+
+    def _note_denial(self, session: Session, denial: Denial, context: bytes) -> None:
+        """Make a router's connection read-only if its user was denied CLUSTER COMPLETIONS.
+
+        Otherwise the router could write without its replies being recorded once the user gains
+        rights.
+        """
+        is_router = denial.subject == COMMAND_NAME and session.is_proxy
+        if is_router and not session.user.may_write and not self.is_open(session):
+            stream = RecordedStream(session, b"")
+            stream.is_read_only = True
+            self._add(stream)
+
+    def is_open(self, session: Session) -> bool:
+        """Return whether a connection is already a stream (see :meth:`open`)."""
+        return session in self._streams
+
+    def acknowledge(self, stream: RecordedStream, count: int) -> None:
+        """Forget the first ``count`` recorded replies of a connection. The router has them."""
+        stream.acknowledge(count)
+        records = self.table.open.get(stream.name)
+        if records is not None and records.chunks and not stream.is_ended:
+            self._acknowledged[stream] = None
+
+    def session_closed(self, session: Session) -> None:
+        stream = self._streams.pop(session, None)
+        if stream is not None:
+            self._closed_sessions.append(session)
+        if stream is None or not stream.name:
+            return
+        del self._by_name[stream.name]
+        if self._is_serving and not stream.is_ended:
+            # The remaining recorded replies are for requests that logged nothing. Only this master
+            # needs them, so they are added to the table without being logged.
+            self.table.add(stream.name, stream.floor, stream.last_index, stream.encode_records())
+            self._unlogged.append(encode_close(stream.name))
+            self._closed_ns[stream.name] = self.engine.ended_ns
+
+    def fetch(self, session: Session, stream_id: bytes, start: int) -> Reply:
+        """Close a router's earlier connection, and return its recorded replies from ``start`` on.
+
+        The result is ``[FOUND, floor, index, reply, ...]``. Replies with an index below ``floor``
+        may have been dropped. If the replies are not available, the result is ``[UNKNOWN]``,
+        ``[ELSEWHERE]`` or ``[LATER]``. Raises ValueError.
+        """
+        shard, epoch, name = stream_id.split(b":")
+        sync = self._sync
+        myself = self._state.myself
+        if shard.decode("latin-1") not in (self._shard_log.shard_id(), myself.shard):
+            return [ELSEWHERE]
+        if not sync.is_enabled and myself.is_master:
+            return [UNKNOWN]
+        if not self._is_serving or self.engine.suspension.is_active:
+            return [LATER]
+        # Returning a stored reply acknowledges its write to the client, so the write must be stored
+        # on enough nodes. Writes that were inherited from an earlier master already are.
+        is_inherited = read_serial(name) <= self._inherited_serial
+        is_safe = is_inherited or self._shard_log.is_writable()
+        if not is_safe and sync.availability.is_postponing:
+            return [LATER]
+        stream = self._by_name.get(name)
+        if stream is not None and stream.session is not session and stream.session.close:
+            stream.session.close()
+        found = self.table.find(epoch, name)
+        if found is None:
+            return [UNKNOWN]
+        session.marks.next |= ACCESS_WRITE if is_safe and not is_inherited else ACCESS_READ
+        floor, replies = found
+        for runaway in sync.stalls.runaways.values():
+            # A request that hung its master has no recorded reply, since it had no effect. Report
+            # an error for the request. Otherwise the router would resend it, and hang this master
+            # too.
+            if runaway.stream == tag_stream(name) and runaway.index >= floor:
+                replies = {runaway.index: encode_error(RUNAWAY_REQUEST)} | replies
+        items: list[Reply] = [FOUND, floor]
+        for index, wire in replies.items():
+            if index >= start:
+                items += [index, wire if is_safe else NOT_KEPT]
+        return items
+
+    # Periodic work.
+
+    def tick(self, now_ns: int) -> None:
+        # A session and its stream refer to each other. The cycle cannot be broken when the session
+        # closes, because a request that is still running must be recorded. No request runs during a
+        # tick, so the cycle is broken here.
+        while self._closed_sessions:
+            session = self._closed_sessions.pop()
+            session.stream = None
+            session.set_gate(GATE_STREAM, False)
+        if not self._is_serving or self.engine.keyspace.expiry_inhibitors:
+            return
+        for stream in self._acknowledged:
+            self._unlogged.append(encode_add(stream.name, stream.floor, stream.last_index, b""))
+        self._acknowledged = {}
+        for _ in range(min(len(self._closed_ns), MAX_DROPS_PER_TICK)):
+            name = next(iter(self._closed_ns))
+            is_evicted = name not in self.table.closed and name not in self.table.open
+            if not is_evicted and now_ns - self._closed_ns[name] < RETENTION_NS:
+                break
+            del self._closed_ns[name]
+            self._unlogged.append(encode_drop(name))
+        self._log_waiting()
+
+    def idle_time(self) -> float:
+        return MAX_IDLE_SECONDS
+
+    # INFO.
+
+    def sections(self) -> Sequence[Section]:
+        return (Section("Replication", self._collect),)
+
+    def reset_statistics(self) -> None:
+        self.table.evictions = 0
+
+    def _collect(self) -> Fields:
+        if not self._sync.is_enabled:
+            return []
+        table = self.table
+        unacknowledged = sum(stream.memory for stream in self._by_name.values())
+        return [
+            ("sync_completion_streams", len(table.open) + len(table.closed)),
+            ("sync_completion_bytes", table.size + unacknowledged),
+            ("sync_completion_evictions", table.evictions),
+        ]

@@ -1,0 +1,176 @@
+"""The catalog entries for settings, users, function libraries and indexes.
+
+The key of such a *definition* is ``<kind>/<name>``, and its value is ``<stamp> <content>``, with
+name and content in Base64. The *stamp* distinguishes two changes with the same content, and says
+when a change was made. Its low 32 bits identify the proposer, and its high bits are Unix
+milliseconds.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from sentrio.catalog.contents import Changes
+
+DIRECTIVE: Final = "directive"  # the content is the value of CONFIG GET
+USER: Final = "user"  # the content is the line of ACL LIST, or empty for a deleted user
+LIBRARY: Final = "library"  # the content is the code, or empty for a deleted library
+# A single entry without a name. Its content is the current revision (snapshot) of the modules'
+# metadata.
+MODULES: Final = "modules"
+KINDS: Final = (DIRECTIVE, USER, LIBRARY, MODULES)
+
+PROPOSER_BITS: Final = 32
+ENTRY_OVERHEAD_BYTES: Final = 64
+MAX_DEFINITION_BYTES: Final = 5 * 1024 * 1024
+"""The limit for the total size of all definitions. A sentinel writes them all to disk each time it
+votes, so a higher limit would delay failovers.
+"""
+# How many entries for deleted users and libraries are kept. The oldest are dropped first.
+MAX_TOMBSTONES: Final = 1_000
+
+Key = tuple[str, bytes]
+"""The kind and the name of a definition."""
+
+
+class Definition(NamedTuple):
+    """The value of a definition's entry in the catalog."""
+
+    stamp: int
+    content: bytes
+
+    @property
+    def time_ms(self) -> int:
+        """When the change was made, in Unix milliseconds."""
+        return self.stamp >> PROPOSER_BITS
+
+
+class Proposal(NamedTuple):
+    """A change of a definition that this node proposes. A ``content`` of None removes the entry.
+
+    The proposal is dropped if the entry has a stamp above ``max_stamp``. Setting ``max_stamp`` to
+    the stamp of the entry that the change was based on makes the proposal a compare-and-set.
+    """
+
+    key: Key
+    stamp: int
+    content: bytes | None
+    max_stamp: int
+
+
+class Definitions:
+    """A node's copy of the definitions, and the changes to them that the node proposes.
+
+    ``version`` is incremented whenever the entries or the proposals change.
+
+    >>> definitions = Definitions()
+    >>> definitions.propose([Proposal((USER, b"app"), 7, b"on", max_stamp=0)])
+    >>> changes = definitions.list_changes()
+    >>> changes
+    {'user/YXBw': '7 b24='}
+    >>> definitions.apply(changes)
+    >>> definitions.entries, definitions.proposals
+    ({('user', b'app'): Definition(stamp=7, content=b'on')}, [])
+    """
+
+    def __init__(self) -> None:
+        self.entries: dict[Key, Definition] = {}
+        self.proposals: list[Proposal] = []
+        self.size = 0  # the bytes of all entries
+        self.version = 0
+
+    def find_stamp(self, key: Key) -> int:
+        """Return an entry's stamp, which identifies its last change, or 0 if it is missing."""
+        entry = self.entries.get(key)
+        return 0 if entry is None else entry.stamp
+
+    def select(self, *kinds: str) -> dict[Key, Definition]:
+        """Return the entries of these kinds."""
+        return {key: entry for key, entry in self.entries.items() if key[0] in kinds}
+
+    def propose(self, proposals: Iterable[Proposal]) -> None:
+        """Add proposals. Each stays pending until the catalog accepts it or it becomes obsolete.
+
+        A proposal is a change of a directive, a user, a function library or the modules' metadata.
+        """
+        self.proposals = list(filter(self._is_open, [*self.proposals, *proposals]))
+        self.version += 1
+
+    def apply(self, changes: Changes) -> None:
+        """Apply catalog changes to the definitions. A malformed value counts as a deletion.
+
+        The definitions are the directives, users, function libraries and module metadata that the
+        sentinels store in the cluster's catalog.
+        """
+        has_changed = False
+        for text, value in changes.items():
+            key = _parse_key(text)
+            if key is None:
+                continue
+            has_changed = True
+            if old := self.entries.pop(key, None):
+                self.size -= measure(key, old.content)
+            if new := _parse_value(value or ""):
+                self.entries[key] = new
+                self.size += measure(key, new.content)
+        if has_changed:
+            self.propose(())
+
+    def clear(self, *, is_moving: bool) -> None:
+        """Forget all entries. With ``is_moving``, propose them to the cluster's next catalog."""
+        known = [Proposal(key, *entry, entry.stamp) for key, entry in self.entries.items()]
+        self.proposals = known + self.proposals if is_moving else []
+        self.entries, self.size = {}, 0
+        self.version += 1
+
+    def list_changes(self) -> Changes:
+        """Return the catalog changes that carry out the latest proposal for each key.
+
+        If there are proposals, the changes also remove the oldest entries for deleted users and
+        libraries, so that ``MAX_TOMBSTONES`` of the existing ones remain.
+        """
+        changes: Changes = {}
+        if self.proposals:
+            tombstones = [
+                key for key, entry in self.select(USER, LIBRARY).items() if not entry.content
+            ]
+            tombstones.sort(key=self.find_stamp)
+            changes = dict.fromkeys(map(_format_key, tombstones[:-MAX_TOMBSTONES]))
+        for key, stamp, content, _ in sorted(self.proposals, key=lambda each: each.stamp):
+            value = None if content is None else f"{stamp} {b64encode(content).decode()}"
+            changes[_format_key(key)] = value
+        return changes
+
+    def _is_open(self, proposal: Proposal) -> bool:
+        entry = self.entries.get(proposal.key)
+        if entry is None:
+            return proposal.content is not None
+        is_decided = entry.stamp == proposal.stamp and proposal.content is not None
+        return not is_decided and entry.stamp <= proposal.max_stamp
+
+
+def measure(key: Key, content: bytes) -> int:
+    """Return the bytes that an entry counts towards :data:`MAX_DEFINITION_BYTES`."""
+    return ENTRY_OVERHEAD_BYTES + len(key[1]) + len(content)
+
+
+def _format_key(key: Key) -> str:
+    return f"{key[0]}/{b64encode(key[1]).decode()}"
+
+
+def _parse_key(text: str) -> Key | None:
+    kind, _, name = text.partition("/")
+    try:
+        return (kind, b64decode(name, validate=True)) if kind in KINDS else None
+    except ValueError:
+        return None
+
+
+def _parse_value(text: str) -> Definition | None:
+    stamp, _, content = text.partition(" ")
+    try:
+        return Definition(int(stamp), b64decode(content, validate=True))
+    except ValueError:
+        return None

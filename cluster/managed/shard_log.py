@@ -1,0 +1,246 @@
+"""Connects a shard's slot table with its log and the sentinels.
+
+The state machine is :mod:`sentrio.cluster.managed.protocol.shard_slots`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.catalog.messages import CatalogRequest, CatalogResponse
+from sentrio.cluster.managed.protocol.shard_slots import (
+    DataContinuity,
+    Membership,
+    ShardDriver,
+    ShardSlots,
+)
+from sentrio.cluster.managed.protocol.slot_table import apply_entry
+from sentrio.cluster.member.tasks import TaskComponent
+from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
+from sentrio.node.protocol.resp import ReplyError
+from sentrio.node.replication.sync.availability import SyncState
+from sentrio.node.replication.sync.component import CONNECTION_DIRECTIVES
+from sentrio.node.replication.sync.confirmation import await_commit
+from sentrio.node.replication.sync.sentinels import SentinelConnections
+from sentrio.node.server.waiting import wait_for_script
+
+if TYPE_CHECKING:
+    from sentrio.cluster.member.context import ClusterContext
+    from sentrio.node.composition import NodeComponents
+    from sentrio.node.engine.session import Session
+    from sentrio.node.server.server import Server
+
+SLOT_TABLE: Final = b"sentrio-slots"
+NOT_RECORDED: Final = (
+    b"TRYAGAIN This node is not the recorded master of its shard. See sync_state in INFO."
+)
+
+
+class ShardLog(TaskComponent, ShardDriver):
+    """Connects :class:`ShardSlots` with synchronous replication and the sentinels.
+
+    It also stores the shard's :class:`SlotTable` in the replicated log, as a :class:`LoggedState`.
+    """
+
+    def __init__(self, server: Server, cluster: ClusterContext, node: NodeComponents) -> None:
+        super().__init__(server.engine)
+        self._server = server
+        self._cluster = cluster
+        self._sync = sync = node.replication.sync
+        self._confirmed_offset = -1
+        # Called after the cluster state machine has processed a sentinel's catalog response.
+        self.on_catalog_response: list[Callable[[], None]] = []
+        self._sentinels = SentinelConnections(
+            server, "SYNC-CATALOG", CatalogResponse, self._receive
+        )
+        server.config.on_change(CONNECTION_DIRECTIVES, self._sentinels.close)
+        self.engine.keyspace.logged_states[SLOT_TABLE] = self
+        sync.on_take_over.append(self._begin)
+        sync.on_event.append(self._check_role)
+        sync.bindings.append(lambda: self._shard.is_bound)
+
+    @property
+    def _shard(self) -> ShardSlots:
+        return self._cluster.machine.shard
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._sentinels.run)
+            await super().run()
+
+    # Saving and loading the slot table.
+
+    def replay(self, entry: bytes) -> None:
+        try:
+            self._shard.table = apply_entry(self._shard.table, entry)
+        except ValueError as error:
+            self._shard.table = None
+            self._server.log.warning(f"The slot table is malformed, and is ignored: {error}")
+
+    def restore(self, entry: bytes) -> None:
+        self._shard.table = None
+        if self._sync.is_enabled:
+            self._cluster.machine.slot_moves.forget_observed()
+        if entry and not self._shard.is_serving:
+            self.replay(entry)
+        self._shard.record()
+
+    def dump(self) -> bytes:
+        table = self._shard.table
+        return b"" if table is None else table.encode()
+
+    def _begin(self) -> None:
+        cluster = self._cluster
+        cluster.machine.now = cluster.now()
+        if self._shard.is_serving:
+            self._shard.end()
+        self._confirmed_offset = -1
+        self._shard.begin()
+        cluster.settle()
+
+    def _check_role(self) -> None:
+        if self._shard.is_serving and self._sync.in_sync is None:
+            self._shard.end()
+            self._server.end_idling()
+            if not self._sync.is_enabled:
+                self._shard.table = None
+
+    # Helpers for command handlers.
+
+    def check_master(self) -> None:
+        """Raise ReplyError if this node is a master, but not the one recorded by the sentinels."""
+        if self._cluster.machine.myself.is_master and self._shard.is_frozen:
+            raise ReplyError(NOT_RECORDED)
+
+    def record_change(self, session: Session) -> None:
+        """Log a command's change of the slots, and hold its reply until that is committed."""
+        self._cluster.describe_shard()
+        if self._shard.is_serving:
+            self._shard.record()
+            session.marks.next |= ACCESS_WRITE
+
+    def confirm_keys(self, session: Session, slot: int) -> None:
+        """Hold a reply about a migrating slot's keys until the log is committed, as for a read.
+
+        Tools reassign a slot when they find it empty, so the deletion of its keys must be committed
+        first. Raises ReplyError.
+        """
+        if slot in self._cluster.state.migrating:
+            self.check_master()
+            if self._shard.is_serving:
+                session.marks.next |= ACCESS_READ
+
+    # The ShardDriver interface, which the state machine calls.
+
+    def membership(self) -> Membership:
+        sync = self._sync
+        machine = sync.machine
+        if not sync.is_enabled:
+            return Membership.NONE
+        if machine is None:
+            return Membership.MEMBER  # assume so until `sync-state-file` has been read
+        if machine.in_sync is not None:
+            return Membership.MASTER
+        if machine.record is None or not machine.has_members:
+            return Membership.NONE
+        is_listed = machine.record.find_node(machine.state.node) is not None
+        return Membership.MEMBER if is_listed else Membership.OUTSIDE
+
+    def shard_id(self) -> str:
+        machine = self._sync.machine
+        if not self._sync.is_enabled or machine is None or machine.record is None:
+            return ""
+        return machine.record.shard
+
+    def master_epoch(self) -> int:
+        machine = self._sync.machine
+        if not self._sync.is_enabled or machine is None or machine.in_sync is None:
+            return 0
+        return machine.in_sync.record.master_epoch
+
+    def list_sentinels(self) -> tuple[str, ...]:
+        machine = self._sync.machine
+        if machine is not None and machine.settings.is_enabled and self._sync.is_enabled:
+            return machine.settings.sentinels
+        return tuple(self.engine.config.values("sync-sentinels")) if self._sync.is_enabled else ()
+
+    def send_to_sentinel(self, sentinel: str, request: CatalogRequest) -> None:
+        self._sentinels.send(sentinel, request)
+
+    def _receive(self, sentinel: str, response: CatalogResponse) -> None:
+        cluster = self._cluster
+        self._run_event(lambda: cluster.machine.catalog.receive(sentinel, response, cluster.now()))
+        for notify in self.on_catalog_response:
+            notify()
+
+    def voters(self) -> tuple[str, ...]:
+        machine = self._sync.machine
+        assert machine is not None
+        assert machine.record is not None
+        return machine.record.voters
+
+    def trusts_sentinels(self) -> bool:
+        machine = self._sync.active_machine
+        return machine is not None and (
+            machine.record is None or machine.has_quorum(self._sync.now())
+        )
+
+    def data_continuity(self) -> DataContinuity:
+        machine = self._sync.machine
+        assert machine is not None
+        assert machine.record is not None
+        old = machine.replaced
+        if old is None or not old.members:
+            return DataContinuity.FIRST
+        return DataContinuity.COMPLETE if old.loss == machine.record.loss else DataContinuity.LOSSY
+
+    def append(self, entry: bytes) -> None:
+        self.engine.propagation.log_entry(SLOT_TABLE, entry)
+
+    def confirm(self, then: Callable[[], None], *, is_durable: bool = False) -> None:
+        self.spawn(self._confirm, self._sync.in_sync, then, is_durable)
+
+    async def _confirm(self, in_sync: object, then: Callable[[], None], is_durable: bool) -> None:
+        sync = self._sync
+        await wait_for_script(self.engine)
+        self._shard.record()
+        if is_durable and self.has_aof():
+            sync.sync_aof()
+        # This offset may be beyond the one that `await_commit` waits for, because it includes any
+        # pings and Pub/Sub messages logged after the last write. Those need no commit.
+        _, offset = sync.position()
+        if await await_commit(sync):
+            await wait_for_script(self.engine)
+            if sync.in_sync is in_sync:
+                self._confirmed_offset = max(self._confirmed_offset, offset)
+                self._run_event(then)
+
+    def confirmed_offset(self) -> int:
+        return self._confirmed_offset
+
+    def _run_event(self, event: Callable[[], None]) -> None:
+        self.engine.refresh()
+        self._cluster.machine.now = self._cluster.now()
+        event()
+        self._cluster.settle()
+
+    def is_writable(self) -> bool:
+        return self._sync.machine is not None and self._sync.machine.is_writable
+
+    def has_aof(self) -> bool:
+        return self._sync.machine is not None and self._sync.machine.settings.has_aof
+
+    def is_stalled(self) -> bool:
+        return self._sync.availability.state is SyncState.STALLED
+
+    def poll_record(self) -> None:
+        self._sync.poll_soon()
+
+    def is_redundant(self) -> bool:
+        machine = self._sync.machine
+        if machine is None or machine.record is None:
+            return False
+        return machine.is_linked and len(machine.record.members) > 2

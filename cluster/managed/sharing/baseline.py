@@ -1,0 +1,133 @@
+"""Detects which shared settings the operator has edited in a node's own configuration.
+
+A node that restarts gets the directives and users that are in the catalog. But a value that has
+since been edited in the node's file or command line is newer, and must stay. To tell the two cases
+apart, the node records a checksum of its configured value for each shared setting. Only checksums
+are stored, so the file contains no passwords.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.managed.protocol.definitions import DIRECTIVE, USER, Key
+from sentrio.node.scrub.small_files import add_sealed_file
+from sentrio.node.system.checksums import COMMENT_SEAL
+from sentrio.node.system.files import explain
+from sentrio.node.system.replacement import read_file, replace_file
+from sentrio.node.system.set_aside import set_aside
+
+if TYPE_CHECKING:
+    from sentrio.node.scrub.component import Scrub
+    from sentrio.node.server.server import Server
+
+SUFFIX: Final = ".settings"  # appended to `cluster-config-file`
+CHECKSUM_DIGITS: Final = 8
+MIN_REPLICAS: Final = DIRECTIVE, b"min-replicas-to-write"
+
+
+class Baseline:
+    """Checksums of a node's configured settings, which reveal edits between two runs.
+
+    The object must be created before any setting changes.
+    """
+
+    def __init__(self, server: Server, salt: str) -> None:
+        self._server = server
+        self._salt = salt
+        self._path = server.config.path("cluster-config-file") + SUFFIX
+        # The values at startup, and the values last written to the configuration files. The command
+        # line overrides a rewritten file, so the next start may see either.
+        self._started = self._read_values(DIRECTIVE) | self._read_values(USER)
+        self._saved = dict(self._started)
+        # The last seen stamp (version) of each entry in the sentinels' catalog.
+        self._stamps: dict[Key, int] = {}
+        # The stamps (versions) of the catalog entries that a local edit overrides.
+        self._overridden: dict[Key, int] = {}
+        self._is_dirty = False
+        self._was_damaged = False
+        self._has_file = False  # whether this process has read or written the file
+
+    @property
+    def has_restrictions(self) -> bool:
+        """Whether the catalog may restrict clients, by ACL users or by `min-replicas-to-write`."""
+        has_users = any(kind == USER for kind, _ in self._stamps)
+        return self._was_damaged or has_users or MIN_REPLICAS in self._stamps
+
+    def load(self) -> dict[Key, int]:
+        """Read the checksum file, and return the catalog entries that local edits override.
+
+        The catalog holds the cluster-wide settings on the sentinels. Each entry is returned with
+        its stamp, which identifies the overridden version.
+        """
+        server = self._server
+        try:
+            content = COMMENT_SEAL.check(read_file(self._path, server.files))
+            for kind, name, stamp, was_edited, *checksums in json.loads(content):
+                key = kind, name.encode("latin-1")
+                self._stamps[key] = int(stamp)
+                if was_edited or self._checksum(self._started, key) not in checksums:
+                    self._overridden[key] = int(stamp)
+            self._has_file = True
+        except FileNotFoundError:
+            pass
+        except (OSError, ValueError, TypeError, AttributeError) as error:
+            server.log.damage(
+                f"{self._path} is damaged: {error}",
+                "The cluster's shared settings override any edits of this node's configuration "
+                "since its last run.",
+            )
+            set_aside(self._path, server.files, server.clock.wall(), server.log.warning)
+            self._was_damaged = True
+        return dict(self._overridden)
+
+    def add_to(self, scrub: Scrub) -> None:
+        """Register the file with the background integrity check, which verifies its checksum."""
+        add_sealed_file(scrub, self._path, COMMENT_SEAL, self._rewrite, lambda: self._has_file)
+
+    def _rewrite(self) -> None:
+        self._is_dirty = True
+        self.save()
+
+    def record(self, stamps: dict[Key, int]) -> None:
+        """Record the stamps (versions) of the directives and users in the sentinels' catalog."""
+        if stamps != self._stamps:
+            self._stamps = stamps
+            self._is_dirty = True
+
+    def note_saved(self, kind: str) -> None:
+        """Note that the node's current directives or users (``kind``) were saved to its files."""
+        others = {key: value for key, value in self._saved.items() if key[0] != kind}
+        self._saved = others | self._read_values(kind)
+        self._is_dirty |= bool(self._stamps)
+        self.save()
+
+    def save(self) -> None:
+        """Write the stamps (versions) and checksums to the file if they have changed."""
+        if not self._is_dirty:
+            return
+        self._is_dirty = False
+        rows = [
+            [key[0], key[1].decode("latin-1"), stamp, self._overridden.get(key) == stamp]
+            + [self._checksum(values, key) for values in (self._started, self._saved)]
+            for key, stamp in self._stamps.items()
+        ]
+        try:
+            content = COMMENT_SEAL.add(json.dumps(rows).encode())
+            replace_file(self._path, content, 0o600, self._server.files)
+            self._has_file = True
+        except OSError as error:
+            self._server.log.warning(f"Cannot write {self._path}: {explain(error)}")
+
+    def _read_values(self, kind: str) -> dict[Key, object]:
+        if kind == USER:
+            users = self._server.engine.users.named
+            return {(USER, name): user.describe() for name, user in users.items()}
+        values = self._server.config.snapshot
+        return {(DIRECTIVE, name.encode()): value for name, value in values.items()}
+
+    def _checksum(self, values: dict[Key, object], key: Key) -> str:
+        text = f"{self._salt} {values.get(key)!r}"
+        return hashlib.sha256(text.encode()).hexdigest()[:CHECKSUM_DIGITS]

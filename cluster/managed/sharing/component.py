@@ -1,0 +1,179 @@
+"""A node's access to the catalog's definitions (:mod:`..machine.catalog.definitions`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+
+from sentrio.cluster.managed.protocol.definitions import (
+    MAX_DEFINITION_BYTES,
+    PROPOSER_BITS,
+    Definitions,
+    Key,
+    Proposal,
+)
+from sentrio.cluster.managed.sharing.scope import EVERYTHING, NO_PASSWORDS, NOTHING
+from sentrio.cluster.member.tasks import TaskComponent
+from sentrio.node.engine.component import MAX_IDLE_SECONDS
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.resp import ReplyError
+from sentrio.node.replication.sync.confirmation import await_commit
+
+if TYPE_CHECKING:
+    from sentrio.cluster.managed.catalog_changes import CatalogChanges
+    from sentrio.cluster.member.context import ClusterContext
+    from sentrio.cluster.transactions.shard.component import ShardTransactions
+    from sentrio.node.engine.session import Session
+    from sentrio.node.server.server import Server
+
+
+class Sharing(TaskComponent):
+    """Proposes definitions to the catalog, and has this node apply the catalog's definitions.
+
+    Definitions are directives, users, function libraries and the metadata of modules. Each callback
+    in ``followers`` applies some kinds of them, and proposes the changes that this node has logged.
+    A callback returns whether it has work left, and if so is called again at the next tick.
+    """
+
+    def __init__(
+        self,
+        server: Server,
+        cluster: ClusterContext,
+        changes: CatalogChanges,
+        transactions: ShardTransactions,
+    ) -> None:
+        super().__init__(server.engine)
+        self.followers: list[Callable[[], bool]] = []
+        self._server = server
+        self._cluster = cluster
+        self._changes = changes
+        self._transactions = transactions
+        self._proposer = int(server.run_id, 16) % (1 << PROPOSER_BITS)
+        self._last_ms = 0  # the time in the latest stamp (version) that this node has made
+        self._is_behind = False  # whether a callback in `followers` has work left
+        self._uncommitted: set[Proposal] = set()
+        self._has_warned = False
+
+    @property
+    def definitions(self) -> Definitions:
+        return self._cluster.machine.catalog.definitions
+
+    @property
+    def scope(self) -> str:
+        """What this node shares via the sentinels' catalog: NOTHING, NO_PASSWORDS or EVERYTHING."""
+        catalog = self._cluster.machine.catalog
+        if not (catalog.is_enabled and catalog.is_binding and self.is_trusted):
+            return NOTHING
+        view = catalog.view
+        others = [] if view.is_exclusive else self._cluster.state.others()
+        if not all(node.in_handshake or view.takes_part(node) for node in others):
+            return NOTHING
+        return NO_PASSWORDS if catalog.is_open else EVERYTHING
+
+    @property
+    def is_trusted(self) -> bool:
+        """Whether the sentinels' catalog is at least as well protected as this node.
+
+        This matters because anyone who can write to the catalog can create users.
+        """
+        default = self.engine.users.default
+        return not self._cluster.machine.catalog.is_open or (default.is_open and default.unlimited)
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether this node has changes that the sentinels' catalog lacks, or vice versa."""
+        self.review()
+        return self._is_behind or bool(self.definitions.proposals)
+
+    @property
+    def may_log(self) -> bool:
+        """Whether this node is a master that may change its shard's data now."""
+        is_master = self._cluster.state.myself.is_master and not self._server.loading
+        return is_master and self._transactions.may_log()
+
+    # Applying the catalog's definitions (directives, users, libraries and module metadata).
+
+    def tick(self, now_ns: int) -> None:
+        self.review()
+
+    def idle_time(self) -> float:
+        return 0.0 if self._is_behind else MAX_IDLE_SECONDS
+
+    def review(self) -> None:
+        """Apply the catalog's settings, users, libraries and module metadata, if that is safe.
+
+        The callbacks in ``followers`` do the work.
+        """
+        if not self._cluster.machine.catalog.epoch:
+            self._is_behind = False
+        elif not self.is_trusted:
+            self._is_behind = False
+            self._warn()
+        elif not self.engine.propagation.in_unit:
+            if not self.engine.suspension.defer_if_active(self.review):
+                self._is_behind = any([follow() for follow in self.followers])  # noqa: C419
+
+    def _warn(self) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            self.engine.log.warning(
+                "This node takes no settings, users and functions from the catalog, because it has "
+                "a password and a sentinel has none. Give all sentinels a password."
+            )
+
+    # Proposing changes to the catalog.
+
+    def prepare(self, session: Session, argv: list[bytes], growth: int) -> bool:
+        """Return True if a router's change may run now. Otherwise postpone it and return False.
+
+        ``growth`` is how many bytes the change adds to the sentinels' catalog of shared settings.
+        Raises ReplyError.
+        """
+        self.check_room(growth)
+        if self._changes.prepare(session):
+            return True
+        assert session.running is not None
+        self.engine.blocking.postpone(session, session.running, argv)
+        return False
+
+    def check_room(self, size: int) -> None:
+        """Raise ReplyError unless the sentinels' catalog has room for ``size`` more bytes."""
+        if size > 0 and self.definitions.size + size > MAX_DEFINITION_BYTES:
+            raise ReplyError(refusals.CATALOG_IS_FULL)
+
+    def make_stamp(self, key: Key) -> int:
+        """Return a stamp later than the entry's current one and all that this node has issued.
+
+        A stamp orders changes. It combines a time in milliseconds with the proposer's ID.
+        """
+        known_ms = max(self._last_ms, self.definitions.find_stamp(key) >> PROPOSER_BITS)
+        self._last_ms = max(known_ms + 1, self.engine.keyspace.now)
+        return self._last_ms << PROPOSER_BITS | self._proposer
+
+    def has_made(self, stamp: int) -> bool:
+        """Return whether this node issued the stamp (see :meth:`make_stamp`)."""
+        return stamp % (1 << PROPOSER_BITS) == self._proposer
+
+    def propose(self, proposals: Sequence[Proposal]) -> None:
+        """Propose changes to the sentinels' catalog.
+
+        They stay in ``definitions.proposals`` until the sentinels have decided on them.
+        """
+        self.definitions.propose(proposals)
+        self._cluster.settle()
+
+    def propose_logged(self, proposals: Sequence[Proposal]) -> None:
+        """Propose changes that this master has logged, once they are committed.
+
+        If the master is replaced before the commit, it proposes nothing. Proposals that are already
+        pending are skipped.
+        """
+        known = {*self._uncommitted, *self.definitions.proposals}
+        new = [each for each in proposals if each not in known]
+        if new and self.spawn(self._propose_committed, new):
+            self._uncommitted.update(new)
+
+    async def _propose_committed(self, proposals: list[Proposal]) -> None:
+        if await await_commit(self._cluster.sync):
+            self.propose(proposals)
+        self._uncommitted.difference_update(proposals)

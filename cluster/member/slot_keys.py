@@ -1,0 +1,320 @@
+"""The keys of each slot, as an index of the database.
+
+Counting a slot's keys takes constant time. Listing and removing them takes time in proportion to
+their number.
+"""
+
+# Compiled by mypyc.
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import cache
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.protocol.state import State, slot_bits
+from sentrio.node.keyspace.database import Database
+from sentrio.node.keyspace.key_index import KeyIndex
+from sentrio.node.keyspace.key_table import entry_memory
+from sentrio.node.keyspace.keyspace import STAGED_PREFIX
+from sentrio.node.protocol.slots import SLOTS, find_ranges, iterate_slots, key_slot
+
+if TYPE_CHECKING:
+    from sentrio.node.native.key_table import Entry
+
+# The index's memory in bytes for each entry, and for the list of each nonempty slot.
+ENTRY_BYTES: Final = 9
+LIST_BYTES: Final = 88
+
+ZERO: Final = ord("0")
+ONE: Final = ord("1")
+
+
+@cache
+def unused_slots() -> list[list[Entry] | None]:
+    """Return the table of empty slots that all empty indexes share. It must not be changed."""
+    return [None] * SLOTS
+
+
+class HiddenSlots:
+    """Slots whose keys clients do not see yet, because they are being imported as a whole."""
+
+    __slots__ = ("bits", "_flags")
+
+    def __init__(self) -> None:
+        self.bits = 0
+        self._flags = bytearray(SLOTS)
+
+    def add(self, slots: int) -> None:
+        """Hide the slots in this bit mask."""
+        self.bits |= slots
+        self._mark(slots, b"\1")
+
+    def discard(self, slots: int) -> None:
+        """Unhide the slots in this bit mask."""
+        self.bits &= ~slots
+        self._mark(slots, b"\0")
+
+    def _mark(self, slots: int, flag: bytes) -> None:
+        for first, last in find_ranges(slots):
+            self._flags[first : last + 1] = flag * (last + 1 - first)
+
+    def __contains__(self, slot: int) -> bool:
+        return self._flags[slot] != 0
+
+
+class ForeignSlots:
+    """The slots that another shard owns, and that this node is not importing.
+
+    Keys that this node still has in these slots are left out of listings such as SCAN, as in Redis
+    since 8.4.
+    """
+
+    __slots__ = ("_state", "_own", "_within_own")
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        # A cache: the last bit mask that contained only this shard's slots, and the shard's slot
+        # bitmap at that time. Every SCAN calls select(). Without the cache, the arithmetic on
+        # 16,384 bits would take longer than the scan itself.
+        self._within_own = 0
+        self._own = b""
+
+    def select(self, slots: int) -> int:
+        """Return the subset of the bit mask ``slots`` that is foreign."""
+        state = self._state
+        own = (state.myself.master or state.myself).slots
+        if own == self._own and slots == self._within_own:
+            return 0
+        rest = slots & ~slot_bits(own)
+        if not rest:
+            self._within_own, self._own = slots, own
+            return 0
+        for slot in state.importing:
+            rest &= ~(1 << slot)
+        owned = 0
+        for node in state.nodes.values():
+            if node.slot_count:
+                owned |= slot_bits(node.slots)
+        return rest & owned
+
+
+def _select_none(slots: int) -> int:
+    return 0
+
+
+class SlotIndex(KeyIndex):
+    """The entries of a database, in one list per slot.
+
+    Each entry stores its position in its list, so removal is O(1). The order within a slot is
+    arbitrary, and stable until a key is added or removed. ``scan_id``, set by the first
+    CLUSTERSCAN, identifies the cursors issued by this index.
+    """
+
+    __slots__ = (
+        "scan_id",
+        "_hidden_slots",
+        "_select_foreign",
+        "_slots",
+        "_digits",
+        "_used",
+        "_drained",
+        "_staged",
+    )
+
+    def __init__(
+        self,
+        hidden_slots: HiddenSlots | None = None,
+        select_foreign: Callable[[int], int] = _select_none,
+    ) -> None:
+        """``select_foreign`` filters a bit mask of slots to those that other shards serve."""
+        super().__init__()
+        self.scan_id = b""
+        # The indexes of all databases share this object.
+        self._hidden_slots = HiddenSlots() if hidden_slots is None else hidden_slots
+        self._select_foreign = select_foreign
+        # None for a slot that has no keys. Indexes without any keys share one list.
+        self._slots: list[list[Entry] | None] = unused_slots()
+        # ASCII digits of a binary number whose bit n is set if slot n has keys. used() parses these
+        # digits, because that is faster than checking 16,384 lists. The speed matters because
+        # used() runs while clients wait for a slot handover.
+        self._digits = bytearray()
+        self._used = 0  # `_digits` as an integer, or -1 if it must be parsed again
+        self._drained = 0  # slots below this one have been freed by drain()
+        self._staged: dict[bytes, None] = {}  # the keys that begin with STAGED_PREFIX
+
+    def add(self, entry: Entry) -> int:
+        key = entry.key
+        if key.startswith(STAGED_PREFIX):
+            self._staged[key] = None
+        slot = key_slot(key)
+        entries = self._slots[slot]
+        grown = ENTRY_BYTES
+        if entries is None:
+            entries = []
+            if not self._digits:
+                self._slots = [None] * SLOTS
+                self._digits = bytearray(b"0" * SLOTS)
+            self._slots[slot] = entries
+            self._digits[~slot] = ONE
+            self._used = -1
+            grown += LIST_BYTES
+        entry.index_position = len(entries)
+        entries.append(entry)
+        self.memory += grown
+        return grown
+
+    def discard(self, entry: Entry) -> int:
+        key = entry.key
+        if self._staged:
+            self._staged.pop(key, None)
+        slot = key_slot(key)
+        entries = self._slots[slot]
+        assert entries is not None
+        last = entries.pop()
+        if last is not entry:
+            entries[entry.index_position] = last
+            last.index_position = entry.index_position
+        grown = -ENTRY_BYTES
+        if not entries:
+            self._slots[slot] = None
+            self._digits[~slot] = ZERO
+            self._used = -1
+            grown -= LIST_BYTES
+        self.memory += grown
+        return grown
+
+    def is_hidden(self, key: bytes) -> bool:
+        return self._hidden_slots.bits != 0 and key_slot(key) in self._hidden_slots
+
+    @property
+    def has_hidden_keys(self) -> bool:
+        return self._hidden_slots.bits != 0
+
+    @property
+    def hidden_count(self) -> int:
+        return self.count_all(iterate_slots(self._hidden_slots.bits))
+
+    def count_unlisted(self) -> int:
+        return self.count_all(iterate_slots(self._find_unlisted()))
+
+    def sample_unlisted(self, limit: int) -> list[bytes]:
+        slots = list(iterate_slots(self._find_unlisted()))
+        step = 1 + self.count_all(slots) // (limit + 1)
+        keys: list[bytes] = []
+        start = 0
+        for slot in slots:
+            entries = self.entries(slot)
+            keys += [entry.key for entry in entries[start::step]]
+            start = (start - len(entries)) % step
+        return keys
+
+    def list_staged(self) -> list[bytes]:
+        return [key for key in self._staged if not self.is_hidden(key)]
+
+    def select_listed(self, keys: list[bytes]) -> list[bytes]:
+        slots = self._find_unlisted()
+        if not slots:
+            return keys
+        bitmap = slots.to_bytes(SLOTS // 8, "little")
+        return [key for key in keys if not bitmap[(slot := key_slot(key)) >> 3] >> (slot & 7) & 1]
+
+    def _find_unlisted(self) -> int:
+        """Return the nonempty slots whose keys commands such as SCAN must leave out.
+
+        Another node lists these keys: the slots are still being imported, or belong to another
+        shard. A slot's former owner and its replicas have such keys until they have deleted them.
+        """
+        used = self.used()
+        return used & self._hidden_slots.bits | self._select_foreign(used)
+
+    def entry_lists(self) -> list[list[Entry] | None]:
+        return self._slots
+
+    def new_empty(self) -> SlotIndex:
+        return SlotIndex(self._hidden_slots, self._select_foreign)
+
+    def drain(self, budget: int) -> bool:
+        """Free the index slot by slot, and a large slot in batches."""
+        while budget > 0 and self._drained < SLOTS:
+            entries = self._slots[self._drained]
+            if entries is not None:
+                size = len(entries)
+                del entries[-budget:]
+                self.memory -= (size - len(entries)) * ENTRY_BYTES
+                budget -= size - len(entries)
+                if entries:
+                    return False
+                self._slots[self._drained] = None
+                self._digits[~self._drained] = ZERO
+                self._used = -1
+                self.memory -= LIST_BYTES
+            self._drained += 1
+        return self._drained == SLOTS
+
+    # Queries.
+
+    def count(self, slot: int) -> int:
+        """Return the number of keys in a slot, expired ones included."""
+        entries = self._slots[slot]
+        return 0 if entries is None else len(entries)
+
+    def count_all(self, slots: Iterable[int]) -> int:
+        """Return the number of keys in several slots, expired ones included."""
+        total = 0
+        for slot in slots:
+            total += self.count(slot)
+        return total
+
+    def keys(self, slot: int, limit: int) -> list[bytes]:
+        """Return up to ``limit`` keys of a slot, expired ones included."""
+        entries = self._slots[slot]
+        return [] if entries is None else [entry.key for entry in entries[:limit]]
+
+    def entries(self, slot: int) -> list[Entry]:
+        """Return the entries of a slot. The list must not be changed."""
+        return self._slots[slot] or []
+
+    def scan(self, slot: int, position: int, limit: int) -> tuple[list[bytes], int]:
+        """Return up to ``limit`` keys of a slot below ``position``, and the next position.
+
+        A scan begins at the slot's :meth:`count` or above, and ends at 0. Keys only ever move to
+        lower positions, so every key that exists throughout the scan is returned, possibly twice.
+        """
+        entries = self._slots[slot]
+        if entries is None:
+            return [], 0
+        end = min(position, len(entries))
+        begin = max(0, end - limit)
+        return [entry.key for entry in entries[begin:end]], begin
+
+    def allocated_size(self, slot: int, max_samples: int) -> int:
+        """Return how many bytes the keys of a slot take, with their values.
+
+        The result is an estimate if the slot has more than ``max_samples`` keys.
+        """
+        entries = self._slots[slot]
+        if entries is None:
+            return 0
+        samples = entries[:: 1 + (len(entries) - 1) // max_samples]
+        size = sum([entry_memory(entry) for entry in samples])
+        return size * len(entries) // len(samples)
+
+    def next_used(self, slot: int, end: int) -> int:
+        """Return the first nonempty slot in ``range(slot, end)``, or ``end`` if there is none."""
+        slots = self._slots
+        while slot < end and slots[slot] is None:
+            slot += 1
+        return slot
+
+    def used(self) -> int:
+        """Return the bit mask of the nonempty slots."""
+        if self._used < 0:
+            self._used = int(bytes(self._digits), 2)
+        return self._used
+
+
+def slot_index(db: Database) -> SlotIndex:
+    """Return the index of a database in cluster mode. A flush or a full resync replaces it."""
+    index = db.key_index
+    assert isinstance(index, SlotIndex)
+    return index

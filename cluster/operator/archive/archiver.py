@@ -1,0 +1,595 @@
+"""`backup --follow`: archives a cluster or a single server until it is stopped."""
+
+from __future__ import annotations
+
+import io
+import math
+import signal
+import tempfile
+from collections import defaultdict, deque
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import IO, Any, Final, NamedTuple, TypeVar
+
+import trio
+
+from sentrio.cluster.operator.archive.clock import MajorityClock
+from sentrio.cluster.operator.archive.following import Follower
+from sentrio.cluster.operator.archive.inventory import SegmentInventory, is_expired
+from sentrio.cluster.operator.archive.marking import Marker, ShardPosition
+from sentrio.cluster.operator.archive.readback import verify_tracks, verify_upload
+from sentrio.cluster.operator.archive.segments import (
+    LOG_FOLDER,
+    MARK_INTERVAL_MS,
+    SNAPSHOT_FOLDER,
+    Mark,
+    ShardMark,
+    Track,
+    decode_index,
+)
+from sentrio.cluster.operator.archive.spool import Spool, SpoolFull
+from sentrio.cluster.operator.archive.store import Store, StoreError, open_store
+from sentrio.cluster.operator.archive.times import format_time, read_clock
+from sentrio.cluster.operator.backup.attempts import Unavailable, gather
+from sentrio.cluster.operator.backup.servers import Servers, ShardMaster
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.clocks import CLOCK_REMEDY, ClockSample, sample_clock
+from sentrio.cluster.operator.deployment.errors import (
+    EXPECTED_ERRORS,
+    Failed,
+    Refused,
+    find_failure,
+)
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.node.client.address import Address
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info
+from sentrio.node.protocol.slots import format_slots
+
+T = TypeVar("T")
+
+MARK_LEAD_MS: Final = 100
+"""How long before each whole second a mark (a restore point) is set. People usually restore to a
+whole second, and a restore uses the last mark before that time.
+"""
+MAX_PENDING_MARKS: Final = 300  # how many restore points may wait for the streams to catch up
+RETRY_SECONDS: Final = 0.2
+STORE_RETRY_SECONDS: Final = 1.0
+SURVEY_INTERVAL_SECONDS: Final = 5.0
+STOP_TIMEOUT_SECONDS: Final = 5.0  # how long the last uploads may take when the archiver stops
+MAX_TRACK_SECONDS: Final = 6 * 3600
+MIN_TRACK_BYTES: Final = 256 << 20
+"""A shard gets a new snapshot once the replication stream since its last snapshot exceeds both this
+size and twice the size of that snapshot.
+"""
+MAX_PRUNE_INTERVAL_SECONDS: Final = 3600
+WARNING_INTERVAL_SECONDS: Final = 60  # the minimum time between two warnings of the same kind
+# The initial backoff before the archiver starts over. It is long because starting over may make all
+# masters fork for new snapshots.
+RESTART_SECONDS: Final = 10
+SNAPSHOT_RETRY_SECONDS: Final = 1  # the initial backoff after a failed snapshot
+MAX_HOLDOFF_SECONDS: Final = 600
+
+
+class CannotContinue(Failed):
+    """The collected data cannot be added to the archive, so the archiver has to start over."""
+
+
+class Holdoff:
+    """Exponential backoff. ``until`` is the earliest time of the next attempt.
+
+    The delay doubles with each failure, and is reset after a long period without failures.
+    """
+
+    def __init__(self, first_seconds: float) -> None:
+        self.until = -math.inf
+        self._first_seconds = self._seconds = first_seconds
+
+    def note_failure(self, now: float) -> None:
+        """Set ``until`` to ``now`` plus the current delay in seconds, and double the delay."""
+        if now - self.until > 2 * MAX_HOLDOFF_SECONDS:
+            self._seconds = self._first_seconds
+        self.until = now + self._seconds
+        self._seconds = min(2 * self._seconds, MAX_HOLDOFF_SECONDS)
+
+
+@dataclass(frozen=True, slots=True)
+class FollowRequest:
+    """The options of `backup --follow`. Times are in seconds."""
+
+    location: str
+    retention: float
+    max_pause: float
+
+
+class _Instant(NamedTuple):
+    """A pending mark (restore point): the replication ``positions`` of ``masters`` at ``time``.
+
+    ``newest`` maps each master to its newest :class:`Follower` that has stored a snapshot and is
+    receiving the stream. ``read_at`` is the same instant by the monotonic clock.
+    """
+
+    time: int
+    positions: list[ShardPosition]
+    masters: list[ShardMaster]
+    newest: dict[tuple[Address, str], Follower]
+    read_at: float
+
+
+async def follow(pool: NodePool, request: FollowRequest, display: Display) -> dict[str, Any]:
+    """Archive until SIGTERM or SIGINT, and return the JSON document.
+
+    Raises Refused and Unreachable at the start. Later errors are shown as warnings, and the
+    archiver keeps running.
+    """
+    store = open_store(request.location)
+    servers = await Servers.connect(pool)
+    if not servers.entry.is_sentrio:
+        raise Refused(
+            f"{pool.entry} runs {servers.entry.product}, which would take an archiver for a "
+            "replica. Take backups without --follow."
+        )
+    if servers.entry.is_replica and not servers.is_cluster:
+        raise Refused(f"{pool.entry} is a replica. Name its master.")
+    archiver = Archiver(servers, store, request, display)
+    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(archiver.run)
+            await anext(signals)
+            nursery.cancel_scope.cancel()
+    newest = format_time(archiver.archived) if archiver.archived else None
+    display.say(f"Stopped. The archive ends at {newest}." if newest else "Stopped.")
+    return {"archive": request.location, "newest": newest}
+
+
+class Archiver:
+    """Keeps an archive current.
+
+    ``archived`` is the time of the newest restore point that was stored and read back, or 0.
+    """
+
+    def __init__(
+        self, servers: Servers, store: Store, request: FollowRequest, display: Display
+    ) -> None:
+        self.archived = 0
+        self._archived_at = 0.0  # the same instant by the monotonic clock
+        # Both times of each restore point that has not been uploaded yet, oldest first.
+        self._unstored: deque[tuple[int, float]] = deque()
+        self._is_verified = False  # whether the objects of earlier runs have been read back
+        self._may_resume = True  # false if some of those objects are damaged
+        self._clock = MajorityClock()
+        self._servers = servers
+        self._pool = servers.pool
+        self._store = store
+        self._request = request
+        self._display = display
+        self._masters: list[ShardMaster] = []
+        self._nodes: list[str] = []  # the node IDs of the cluster that ``_masters`` belong to
+        self._followers: list[Follower] = []  # oldest first
+        self._turn = trio.Lock()
+        # The backoff after failed snapshots, by master and by the `may_resume` argument of
+        # `_start_follower`. So if a snapshot fails that only replaces an older one, a master that
+        # has no :class:`Follower` at all still gets one without delay.
+        self._holdoffs: dict[tuple[tuple[Address, str], bool], Holdoff] = defaultdict(
+            lambda: Holdoff(SNAPSHOT_RETRY_SECONDS)
+        )
+        self._needs_survey = trio.Event()
+        self._is_current = False  # whether a restore point was stored since the last warning
+        self._warned_at: dict[str, float] = {}
+
+    async def run(self) -> None:
+        """Archive until cancelled."""
+        holdoff = Holdoff(RESTART_SECONDS)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._survey)
+            while True:
+                try:
+                    await self._archive()
+                except Exception as raised:
+                    error = find_failure(raised)
+                    if isinstance(error, CannotContinue):
+                        self.archived, self._is_current = 0, False
+                        self._needs_survey.set()
+                        self._warn("archive", str(error))
+                    elif isinstance(error, SpoolFull | OSError):
+                        self._warn(
+                            "spool",
+                            "Discarding what is not stored yet, so the archive will have a gap. "
+                            f"The spool in {tempfile.gettempdir()} (TMPDIR) has failed: {error}",
+                        )
+                    else:
+                        raise
+                holdoff.note_failure(trio.current_time())
+                await trio.sleep_until(holdoff.until)
+
+    async def _archive(self) -> None:
+        while not self._masters:  # noqa: ASYNC110
+            await trio.sleep(RETRY_SECONDS)
+        # Shield the uploads, so that they continue briefly after the other tasks are cancelled.
+        uploads = trio.CancelScope(shield=True)
+        with closing(await self._insist(self._open_spool)) as spool:
+            spool.nodes = self._nodes
+            self._unstored.clear()
+            inherited = list(spool.tracks)
+            self._is_verified = not inherited
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._supervise, spool, nursery)
+                nursery.start_soon(self._mark, spool)
+                nursery.start_soon(self._upload, spool, uploads)
+                try:
+                    if inherited:
+                        await self._verify_inherited(inherited, spool.first_sequence)
+                    await self._prune(spool)
+                finally:
+                    uploads.deadline = trio.current_time() + STOP_TIMEOUT_SECONDS
+
+    # Reading and writing the store.
+
+    async def _open_spool(self) -> Spool:
+        """Return a :class:`Spool` (upload buffer) that continues after the archive's last segment.
+
+        If possible, the spool also resumes the replication streams (:class:`Track`) in that
+        segment, so that no new snapshots are needed.
+        """
+        inventory, snapshots = await self._list()
+        newest = max(inventory.ends.values(), default=None)
+        if newest is None:
+            return Spool(1, [], [])
+        content = io.BytesIO()
+        await self._store.get(str(newest), content)
+        try:
+            index = decode_index(content.getvalue())
+            self._check_identity(index.nodes)
+            lineage = [*index.ancestors, (newest.run, newest.sequence)]
+            if missing := inventory.find_missing(newest.base, lineage):
+                raise ValueError(f"{missing} is missing")
+            if not self._may_resume:
+                raise ValueError("an object that it needs cannot be read")
+        except ValueError as error:
+            self._warn("damage", f"Taking new snapshots. {newest} cannot be continued: {error}")
+            return Spool(newest.sequence + 1, [], [])
+        tracks = [track for track in index.tracks if track.sha256 and track.name in snapshots]
+        return Spool(newest.sequence + 1, lineage, tracks)
+
+    async def _verify_inherited(self, tracks: list[Track], end: int) -> None:
+        """Read back what earlier runs have stored of ``tracks``. Raises CannotContinue."""
+        try:
+            await verify_tracks(self._store, tracks, end)
+        except* StoreError as errors:
+            self._may_resume = False
+            raise CannotContinue(f"Starting again. {find_failure(errors)}") from None
+        self._is_verified = True
+
+    def _check_identity(self, nodes: list[str]) -> None:
+        """Raise CannotContinue if the archive's node IDs, ``nodes``, belong to other servers."""
+        if nodes != self._nodes and set(nodes).isdisjoint(self._nodes):
+            raise CannotContinue(
+                f"Not archiving: {self._store.location} is the archive of other servers. It can "
+                "still be restored. Give these servers another destination, or move it away."
+            )
+
+    async def _list(self) -> tuple[SegmentInventory, set[str]]:
+        """Return a summary of the log segments in the store, and the names of its snapshots."""
+        inventory = await self._store.scan(LOG_FOLDER, SegmentInventory)
+        return inventory, await self._store.scan(SNAPSHOT_FOLDER, set)
+
+    async def _upload(self, spool: Spool, scope: trio.CancelScope) -> None:
+        """Keep uploading the spool's log segments.
+
+        Once ``scope`` has a deadline, the archiver is stopping. Then upload the rest and return.
+        """
+        due = trio.current_time()
+        with scope:
+            while True:
+                await self._upload_waiting(spool)
+                is_ending = scope.deadline < math.inf
+                if spool.has_marks and (is_ending or trio.current_time() >= due):
+                    due = trio.current_time() + self._store.upload_interval
+                    spool.seal()
+                elif is_ending:
+                    return
+                else:
+                    await trio.sleep(RETRY_SECONDS)
+
+    async def _upload_waiting(self, spool: Spool) -> None:
+        while spool.waiting:
+            name, file = spool.waiting[0]
+            await self._put(str(name), file)
+            spool.waiting.popleft().file.close()
+            if name.sequence == 1:
+                # A restore also needs the listing, which a new store has not shown to work yet.
+                await self._insist(partial(self._audit, spool))
+            if name.last:
+                self._note_stored(name.last)
+
+    def _note_stored(self, time: int) -> None:
+        while self._unstored[0][0] != time:
+            self._unstored.popleft()
+        if self._is_verified:
+            self.archived, self._archived_at = self._unstored[0]
+            self._may_resume = True
+            if not self._is_current:
+                self._is_current = True
+                self._needs_survey.set()  # `_survey` reports the archive's age to the nodes
+                self._display.good(f"{self._store.location} has {format_time(time)}.")
+
+    async def _put(self, name: str, file: IO[bytes]) -> None:
+        """Store a file again and again, until it can be read back."""
+        holdoff = Holdoff(STORE_RETRY_SECONDS)
+        while True:
+            await self._insist(partial(self._store.put, name, file))
+            try:
+                return await verify_upload(self._store, name, file)
+            except StoreError as error:
+                self._warn("readback", f"{error}. Nothing is archived until it can be read back.")
+            holdoff.note_failure(trio.current_time())
+            await trio.sleep_until(holdoff.until)
+
+    async def _insist(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        while True:
+            try:
+                return await attempt()
+            except StoreError as error:
+                self._warn("store", str(error))
+            await trio.sleep(STORE_RETRY_SECONDS)
+
+    async def _prune(self, spool: Spool) -> None:
+        """Periodically delete expired objects, and check that no object still in use is missing."""
+        retention = self._request.retention
+        pruned = 0
+        # Earlier runs of the archiver may have written segments up to this sequence number,
+        # inclusive: the last upload of a killed run may have the same number as this run's first
+        # upload. A higher number from another run means that a second archiver is writing.
+        foreign = spool.first_sequence
+        while True:
+            with self._tolerate("retention"):
+                inventory = await self._audit(spool)
+                ends = [end.sequence for run, end in inventory.ends.items() if run != spool.run]
+                if max(ends, default=0) > foreign:
+                    foreign = max(ends)
+                    self._warn(
+                        "rival",
+                        f"Another archiver has written to {self._store.location}. Stop it, or "
+                        "give it a destination of its own.",
+                    )
+                floor = inventory.find_floor(round(retention * 1000))
+                if floor != pruned:
+                    # Delete segments first, so that no time appears restorable without its
+                    # snapshots.
+                    for folder in (LOG_FOLDER, SNAPSHOT_FOLDER):
+                        await self._store.delete(folder, partial(is_expired, floor))
+                    pruned = floor
+            await trio.sleep(min(retention / 4, MAX_PRUNE_INTERVAL_SECONDS))
+
+    async def _audit(self, spool: Spool) -> SegmentInventory:
+        """Return a summary of the segments in the store.
+
+        Raises CannotContinue if the snapshot or a segment of a current :class:`Track` is missing.
+        """
+        # Note what to expect before listing, since a listing may miss objects that are stored after
+        # it has begun.
+        tracks, lineage = [track for track in spool.tracks if track.sha256], spool.stored_lineage
+        inventory, snapshots = await self._list()
+        for track in tracks:
+            is_stored = track.name in snapshots
+            missing = inventory.find_missing(track.sequence, lineage) if is_stored else track.name
+            if missing:
+                raise CannotContinue(
+                    f"Starting again, because {missing} has disappeared from "
+                    f"{self._store.location}. The times that need it cannot be restored. Let "
+                    "nothing but the archiver delete objects there."
+                )
+        return inventory
+
+    # Following the masters.
+
+    async def _survey(self) -> None:
+        """Keep the list of masters current, and tell all nodes how old the archive is."""
+        while True:
+            self._needs_survey = trio.Event()
+            with self._tolerate("servers"):
+                masters = await self._servers.find_masters()
+                await self._compare_clocks()
+                # A node that has lost its files is briefly a cluster of its own, without slots.
+                if any(master.slots for master in masters):
+                    self._masters = masters
+                    self._nodes = sorted(self._servers.ids) if self._servers.is_cluster else []
+                elif not self._masters:
+                    raise Unavailable(f"The cluster of {self._pool.entry} has no slots yet")
+            with trio.move_on_after(STORE_RETRY_SECONDS):
+                await gather(self._report, self._servers.reachable)
+            await trio.sleep(RETRY_SECONDS)
+            with trio.move_on_after(SURVEY_INTERVAL_SECONDS):
+                await self._needs_survey.wait()
+
+    def _adopt_masters(self, spool: Spool) -> list[ShardMaster]:
+        """Return the masters, and record their cluster's node IDs in the spool.
+
+        Raises CannotContinue if the archive belongs to another cluster.
+        """
+        self._check_identity(spool.nodes)
+        spool.nodes = self._nodes
+        return self._masters
+
+    async def _compare_clocks(self) -> None:
+        samples: list[ClockSample] = []
+
+        async def ask(address: Address) -> None:
+            with suppress(Unreachable, ErrorReply):
+                asked_at = trio.current_time()
+                info = parse_info(await self._pool.call(address, "INFO", "server"))
+                if sample := sample_clock(info, asked_at, trio.current_time() - asked_at):
+                    samples.append(sample)
+
+        with trio.move_on_after(STORE_RETRY_SECONDS):
+            await gather(ask, self._servers.reachable)
+        self._clock.update(samples)
+        if skew := abs(self._clock.skew_ms) // 1000:
+            self._warn("clock", f"This host's clock is {skew} s off the nodes'. {CLOCK_REMEDY}")
+
+    async def _report(self, address: Address) -> None:
+        age = round(1000 * (trio.current_time() - self._archived_at)) if self.archived else -1
+        request = ("REPLCONF", "archive-age", age, "archiver-skew", self._clock.skew_ms)
+        with suppress(Unreachable):
+            await self._pool.pipeline(address, [request])
+
+    async def _supervise(self, spool: Spool, nursery: trio.Nursery) -> None:
+        """Keep one :class:`Follower` running for each master, and renew old tracks one at a time.
+
+        To renew a track (a snapshot and the stream after it), a second follower takes a new
+        snapshot of the master. Masters without slots are followed too, because a master cannot fork
+        for a snapshot once it is importing slots.
+        """
+        while True:
+            masters = {_identify(master): master for master in self._adopt_masters(spool)}
+            for follower in self._followers:
+                if _identify(follower.master) not in masters:
+                    follower.scope.cancel()
+            # Start no follower (a task that copies a master's data) until the cancelled ones have
+            # ended, since a new master may have to continue one of their tracks (a shard's snapshot
+            # and the replication stream after it).
+            if not any(follower.scope.cancel_called for follower in self._followers):
+                followed = [_identify(follower.master) for follower in self._followers]
+                for key in masters.keys() - followed:
+                    self._start_follower(spool, nursery, masters[key], may_resume=True)
+                for each in [each for each in self._followers if self._is_due(each.track)]:
+                    if len(self._followers) == len(masters) == len(set(followed)):
+                        self._start_follower(spool, nursery, each.master, may_resume=False)
+            await trio.sleep(RETRY_SECONDS)
+
+    def _is_due(self, track: Track | None) -> bool:
+        """Return whether a :class:`Track` is old or long enough to need a new snapshot."""
+        if track is None or not track.sha256:
+            return False
+        # A snapshot from the future is renewed too, or a wrong clock could keep it forever.
+        seconds = abs(read_clock() - track.began) / 1000
+        is_long = track.end - track.start > max(MIN_TRACK_BYTES, 2 * track.size)
+        return is_long or seconds > min(MAX_TRACK_SECONDS, self._request.retention / 2)
+
+    def _start_follower(
+        self, spool: Spool, nursery: trio.Nursery, master: ShardMaster, *, may_resume: bool
+    ) -> None:
+        """Start copying ``master`` to the archive, unless in backoff after a failed snapshot."""
+        holdoff = self._holdoffs[_identify(master), may_resume]
+        if trio.current_time() < holdoff.until:
+            return
+        # Followers share a lock, so that they take snapshots one at a time. A follower that only
+        # replaces an older snapshot gets its own lock. If it held the shared lock, it could delay a
+        # shard that has no snapshot at all, and so prolong a gap in the archive.
+        turn = self._turn if may_resume else trio.Lock()
+        follower = Follower(self._pool, master, spool, self._put, turn)
+
+        async def run() -> None:
+            try:
+                with self._tolerate(f"stream of {master.name}"):
+                    await follower.run(lambda: self._list_unfollowed(spool) if may_resume else [])
+                if follower.lacks_snapshot:
+                    # Back off, because each attempt forks the master.
+                    holdoff.note_failure(trio.current_time())
+                    if follower.track is not None:
+                        spool.end_track(follower.track)
+            finally:
+                self._followers.remove(follower)
+
+        self._followers.append(follower)
+        nursery.start_soon(run)
+
+    def _list_unfollowed(self, spool: Spool) -> list[Track]:
+        followed = {each.track.name for each in self._followers if each.track is not None}
+        return [track for track in spool.tracks if track.name not in followed]
+
+    # Setting marks.
+
+    async def _mark(self, spool: Spool) -> None:
+        """Set a mark (restore point) every second, even while the replication streams lag."""
+        marker = Marker(self._pool, self._request.max_pause, self._clock.read)
+        sender, receiver = trio.open_memory_channel[_Instant](MAX_PENDING_MARKS)
+
+        async def add_marks() -> None:
+            async for instant in receiver:
+                with self._tolerate("marks"):
+                    await self._add_mark(spool, instant)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(add_marks)
+            while True:
+                delay = RETRY_SECONDS
+                with self._tolerate("marks"):
+                    if instant := await self._read_instant(spool, marker):
+                        await sender.send(instant)
+                        elapsed = (self._clock.read() + MARK_LEAD_MS) % MARK_INTERVAL_MS
+                        delay = (MARK_INTERVAL_MS - elapsed) / 1000
+                await trio.sleep(delay)
+
+    async def _read_instant(self, spool: Spool, marker: Marker) -> _Instant | None:
+        """Read the masters' current replication offsets and slots for a mark (restore point).
+
+        Return None if a master that owns or imports slots has no :attr:`Follower.usable_track` yet.
+        """
+        newest = {_identify(each.master): each for each in self._followers if each.usable_track}
+        masters = [each for each in self._adopt_masters(spool) if each.slots | each.importing]
+        if any(_identify(master) not in newest for master in masters):
+            return None
+        return _Instant(*await marker.read(masters), masters, newest, trio.current_time())
+
+    async def _add_mark(self, spool: Spool, instant: _Instant) -> None:
+        """Add a mark (restore point) once the replication streams have reached its offsets.
+
+        Then stop each :class:`Follower` whose master has a newer one, and end each :class:`Track`
+        that no longer has a follower.
+        """
+        time, positions, masters, newest, read_at = instant
+        shards = []
+        for master, position in zip(masters, positions, strict=True):
+            follower = newest[_identify(master)]
+            track = follower.usable_track
+            if track is None or track.history != position.history:
+                raise Unavailable(f"{master.name} has begun a new history")
+            await follower.wait_for(position.offset)
+            slots, importing = format_slots(position.slots), format_slots(position.importing)
+            shards.append(
+                ShardMark(track.name, position.offset, slots, importing, position.memory_limit)
+            )
+        # Drop the mark if a master's :class:`Follower` has ended meanwhile. The next follower may
+        # have resumed the stream at an earlier offset, and so replaced the data that the mark
+        # refers to.
+        if not all(newest[_identify(master)].usable_track for master in masters):
+            return
+        self._unstored.append((time, read_at))
+        spool.add_mark(Mark(time, shards))
+        for follower in self._followers:
+            successor = newest.get(_identify(follower.master), follower)
+            if successor in self._followers[self._followers.index(follower) + 1 :]:
+                follower.scope.cancel()
+        for track in self._list_unfollowed(spool):
+            spool.end_track(track)
+
+    # Handling errors.
+
+    @contextmanager
+    def _tolerate(self, kind: str) -> Iterator[None]:
+        """Turn errors of the servers and the store into warnings, instead of raising them."""
+        try:
+            yield
+        except Exception as raised:
+            error = find_failure(raised)
+            if isinstance(error, SpoolFull | CannotContinue) or not isinstance(
+                error, (*EXPECTED_ERRORS, ErrorReply)
+            ):
+                raise
+            self._needs_survey.set()
+            text = f"{error.origin}: {error.text}" if isinstance(error, ErrorReply) else str(error)
+            self._warn(kind, text)
+
+    def _warn(self, kind: str, text: str) -> None:
+        now = trio.current_time()
+        if now - self._warned_at.get(kind, -math.inf) >= WARNING_INTERVAL_SECONDS:
+            self._warned_at[kind] = now
+            self._is_current = False
+            self._display.warn(f"{format_time(read_clock())} {text}")
+
+
+def _identify(master: ShardMaster) -> tuple[Address, str]:
+    return master.address, master.node_id

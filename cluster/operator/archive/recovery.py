@@ -1,0 +1,250 @@
+"""`restore --to`: turns one instant of an archive into an ordinary backup."""
+
+from __future__ import annotations
+
+import gc
+import hashlib
+import io
+import json
+import tempfile
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import ExitStack, asynccontextmanager
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from sentrio.cluster.operator.archive.replay import replay_track
+from sentrio.cluster.operator.archive.segments import (
+    LOG_FOLDER,
+    MAX_MARK_DISTANCE_MS,
+    Mark,
+    SegmentIndex,
+    SegmentListing,
+    SegmentName,
+    ShardMark,
+    Track,
+    decode_index,
+    iterate_chunks,
+)
+from sentrio.cluster.operator.archive.store import Store, open_store
+from sentrio.cluster.operator.archive.times import format_time, read_clock
+from sentrio.cluster.operator.backup.attempts import gather
+from sentrio.cluster.operator.backup.manifest import (
+    MANIFEST_NAME,
+    SHARD_NAME,
+    FileEntry,
+    Manifest,
+    ManifestEntry,
+)
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.node.protocol.slots import parse_slots
+from sentrio.node.rdb.omissions import Omissions
+
+CONCURRENT_SEGMENTS: Final = 8
+POLL_INTERVAL_SECONDS: Final = 0.5
+MAX_RANGES_SHOWN: Final = 20
+
+
+@asynccontextmanager
+async def rebuild_backup(
+    location: str,
+    time: int | None,
+    occurrence: int,
+    modules: Sequence[str],
+    may_skip: bool,
+    display: Display,
+) -> AsyncIterator[tuple[Path, list[str]]]:
+    """Yield a temporary folder with a backup of the last mark (restore point) up to ``time``.
+
+    ``time`` is in Unix milliseconds, and None chooses the newest mark. ``modules`` are loaded as by
+    `loadmodule`. With ``may_skip``, the data of other modules are left out, and their descriptions
+    are yielded with the folder. Raises Refused if the archive lacks that time, is damaged, or has
+    data that may not be skipped. Can also raise Failed.
+
+    If the clocks have shown ``time`` more than once, ``occurrence`` must choose one, from 1.
+    """
+    store = open_store(location)
+    listing, found = await _find_segments(store, time)
+    if occurrence > len(found) or (len(found) > 1 and not occurrence):
+        raise Refused(
+            f"That time occurs {len(found)} times in {location}; times repeat when the clocks are "
+            f"set back. Append #1 to it for the first occurrence, or #{len(found)} for the last."
+        )
+    segment = found[occurrence - 1]
+    _, index = await _read_segment(store, segment)
+    mark = [each for each in index.marks if time is None or each.time <= time][-1]
+    tracks = {track.name: track for track in index.tracks}
+    try:
+        start = min(tracks[shard.track].sequence for shard in mark.shards)
+        lineage = listing.list_lineage(segment, index, start)
+    except ValueError as error:
+        end = format_time(listing.list_ranges()[-1][1])
+        raise Refused(
+            f"{location} is incomplete: {error}. Choose another time, up to {end}."
+        ) from None
+    display.say(f"Rebuilding the data of {format_time(mark.time)} from {location}.")
+    with tempfile.TemporaryDirectory(prefix="sentrio-restore-") as name:
+        folder = Path(name)
+        omissions = Omissions()
+        try:
+            await _join_streams(store, lineage, mark, tracks, folder)
+            shards = [
+                await _rebuild_shard(
+                    store,
+                    shard,
+                    tracks[shard.track],
+                    folder,
+                    number,
+                    modules,
+                    omissions,
+                    bool(index.nodes),
+                )
+                for number, shard in enumerate(mark.shards, 1)
+                if shard.slots or shard.importing
+            ]
+            manifest = Manifest(format_time(mark.time), shards, None)
+            (folder / MANIFEST_NAME).write_text(json.dumps(manifest.as_json()))
+        except* OSError as errors:
+            raise Failed(
+                f"Cannot write to {folder}: {errors.exceptions[0]}. Set TMPDIR to a folder with "
+                "room for the data and the log."
+            ) from None
+        if omissions and not may_skip:
+            raise Refused(
+                f"The archive has {'; '.join(omissions.describe())}. Name each module of the "
+                "archived servers with --loadmodule, or pass --skip-unsupported to leave all this "
+                "out."
+            )
+        for line in omissions.describe():
+            display.warn(f"Skipping {line}.")
+        yield folder, omissions.describe()
+
+
+async def _find_segments(
+    store: Store, time: int | None
+) -> tuple[SegmentListing, list[SegmentName]]:
+    """Return a listing of the archive's log segments, and the segments that cover ``time``.
+
+    If ``time`` is very recent, wait briefly for a running archiver to store that segment.
+    """
+    timeout = 2 * (round(store.upload_interval * 1000) + MAX_MARK_DISTANCE_MS)
+    is_repeated = False
+    while True:
+        listing = await store.scan(LOG_FOLDER, SegmentListing)
+        ranges = listing.list_ranges()
+        latest = listing.find_newest()
+        if not ranges or latest is None:
+            raise Refused(
+                f"{store.location} has no time that can be restored. `sentrio cluster backup "
+                "--follow` writes an archive."
+            )
+        newest = latest.last
+        if time is None:
+            # The caller refuses an incomplete segment. List once more before that, since a listing
+            # may miss objects that were stored after it began.
+            if listing.is_complete(latest) or is_repeated:
+                return listing, [latest]
+            is_repeated = True
+        elif found := listing.find(time):
+            return listing, found
+        elif not newest < time <= read_clock() < newest + timeout:
+            shown = [f"{format_time(a)} to {format_time(b)}" for a, b in ranges]
+            if len(shown) > MAX_RANGES_SHOWN:
+                nearest = min(range(len(ranges)), key=lambda at: abs(ranges[at][1] - time))
+                near = shown[max(1, nearest - MAX_RANGES_SHOWN // 2) : -1][: MAX_RANGES_SHOWN - 2]
+                shown = [shown[0], "...", *near, "...", shown[-1]]
+            raise Refused(
+                f"{store.location} does not cover {format_time(time)}. It covers "
+                f"{', '.join(shown)}."
+            )
+        await trio.sleep(POLL_INTERVAL_SECONDS)
+
+
+async def _read_segment(store: Store, name: SegmentName) -> tuple[bytes, SegmentIndex]:
+    file = io.BytesIO()
+    await store.get(str(name), file)
+    content = file.getvalue()
+    try:
+        return content, decode_index(content)
+    except ValueError as error:
+        raise _refuse_damage(store, str(name), str(error)) from None
+
+
+async def _join_streams(
+    store: Store,
+    lineage: Sequence[SegmentName],
+    mark: Mark,
+    tracks: Mapping[str, Track],
+    folder: Path,
+) -> None:
+    """Write each shard's replication stream to a file, up to its offset in ``mark``."""
+    with ExitStack() as stack:
+        files = {
+            shard.track: stack.enter_context(_stream_path(folder, shard.track).open("wb"))
+            for shard in mark.shards
+        }
+        for at in range(0, len(lineage), CONCURRENT_SEGMENTS):
+            names = lineage[at : at + CONCURRENT_SEGMENTS]
+            for content, index in await gather(lambda name: _read_segment(store, name), names):
+                for chunk, data in iterate_chunks(content, index):
+                    if file := files.get(chunk.track):
+                        position = chunk.offset - tracks[chunk.track].start
+                        if position > file.tell():
+                            raise _refuse_damage(store, chunk.track, "its stream has a hole")
+                        file.seek(position)
+                        file.write(data)
+        for shard in mark.shards:
+            length = shard.offset - tracks[shard.track].start
+            if length > files[shard.track].tell():
+                raise _refuse_damage(store, shard.track, "its stream ends early")
+            files[shard.track].truncate(length)
+
+
+async def _rebuild_shard(
+    store: Store,
+    shard: ShardMark,
+    track: Track,
+    folder: Path,
+    number: int,
+    modules: Sequence[str],
+    omissions: Omissions,
+    is_sharded: bool,
+) -> ManifestEntry:
+    snapshot, stream = folder / "snapshot", _stream_path(folder, track.name)
+    with snapshot.open("wb") as file:
+        await store.get(track.name, file)
+    if _describe(snapshot).sha256 != track.sha256:
+        raise _refuse_damage(store, track.name, "its checksum does not match")
+    result = folder / SHARD_NAME.format(number)
+    with result.open("wb") as file:
+        keys = await replay_track(
+            snapshot, stream, file, track.databases, modules, omissions, is_sharded
+        )
+    # Free the server object that `replay_track` created. It holds a whole shard's data, and
+    # reference cycles keep it alive until a collection.
+    gc.collect()
+    snapshot.unlink()
+    stream.unlink()
+    slots, importing = parse_slots(shard.slots), parse_slots(shard.importing)
+    return ManifestEntry(
+        _describe(result), slots, importing, keys, track.name, "Sentrio", shard.memory_limit
+    )
+
+
+def _stream_path(folder: Path, track: str) -> Path:
+    return folder / f"{Path(track).stem}.stream"
+
+
+def _describe(path: Path) -> FileEntry:
+    with path.open("rb") as file:
+        digest = hashlib.file_digest(file, "sha256").hexdigest()
+        return FileEntry(path.name, file.tell(), digest)
+
+
+def _refuse_damage(store: Store, name: str, fault: str) -> Refused:
+    return Refused(
+        f"{name} in {store.location} cannot be used: {fault}. Use another copy of the archive, or "
+        "choose a time that does not need it."
+    )

@@ -1,0 +1,179 @@
+"""Buffers replication streams and restore points in temporary files until they are uploaded.
+
+The masters therefore never wait for the store, and an outage of the store costs the archiver no
+memory. The files have no names, so they vanish with the process.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+import tempfile
+from collections import deque
+from typing import IO, Final, NamedTuple
+
+from sentrio.cluster.operator.archive.segments import (
+    FORMAT,
+    MAX_MARK_DISTANCE_MS,
+    SNAPSHOT_FOLDER,
+    Chunk,
+    Mark,
+    SegmentIndex,
+    SegmentName,
+    Track,
+    encode_trailer,
+)
+from sentrio.cluster.operator.archive.times import read_clock
+from sentrio.cluster.operator.deployment.errors import Failed
+
+SEGMENT_BYTES: Final = 8 << 20
+MAX_SEGMENT_MARKS: Final = 300
+MAX_WAITING_SEGMENTS: Final = 128
+"""The maximum number of segments waiting for upload: about a gigabyte of writes, or ten hours of a
+quiet cluster.
+"""
+MAX_RESERVE_BYTES: Final = 2 << 30
+"""Snapshots leave this much of TMPDIR's disk free, or a tenth of the disk if that is less. Nodes
+may need the space.
+"""
+
+
+class SpoolFull(Failed):
+    """Too many segments are waiting to be uploaded, or the disk that holds them is nearly full."""
+
+
+def has_room(share: float = 1.0) -> bool:
+    """Return whether TMPDIR has at least ``share`` times the reserved space free.
+
+    The reserved space is MAX_RESERVE_BYTES, or a tenth of the disk if that is less. Raises OSError.
+    """
+    usage = shutil.disk_usage(tempfile.gettempdir())
+    return usage.free >= share * min(MAX_RESERVE_BYTES, usage.total // 10)
+
+
+class Sealed(NamedTuple):
+    """A complete segment, and the temporary file with its content."""
+
+    name: SegmentName
+    file: IO[bytes]
+
+
+class Spool:
+    """Buffers segments in temporary files until they are uploaded.
+
+    One segment is open for writing. ``waiting`` has the sealed segments, oldest first. ``tracks``
+    has each replication stream (:class:`Track`) that is being copied or may be resumed. ``nodes``
+    are the node IDs to record in each segment. The methods raise OSError and SpoolFull, after which
+    the spool must be closed.
+    """
+
+    def __init__(
+        self, sequence: int, ancestors: list[tuple[str, int]], tracks: list[Track]
+    ) -> None:
+        self.tracks = tracks
+        self.nodes: list[str] = []
+        self.waiting: deque[Sealed] = deque()
+        self.run = os.urandom(4).hex()
+        self.first_sequence = sequence
+        self._sequence = sequence
+        self._ancestors = ancestors
+        self._open()
+
+    def _open(self) -> None:
+        self._file = tempfile.TemporaryFile()  # noqa: SIM115
+        self._digest = hashlib.sha256()
+        self._size = 0
+        self._is_damaged = False  # a write has failed, so the chunks do not describe the file
+        self._chunks: list[Chunk] = []
+        self._marks: list[Mark] = []
+
+    @property
+    def has_marks(self) -> bool:
+        """Whether the open segment has any restore points."""
+        return bool(self._marks)
+
+    @property
+    def stored_lineage(self) -> list[tuple[str, int]]:
+        """The archiver runs whose segments are needed, each with its last uploaded sequence."""
+        return [*self._ancestors, (self.run, self._sequence - len(self.waiting) - 1)]
+
+    def begin_track(self, history: str, offset: int, databases: int) -> Track:
+        """Add and return a :class:`Track` whose snapshot is at this replication ID and offset."""
+        name = f"{SNAPSHOT_FOLDER}/{self._sequence:012d}-{os.urandom(6).hex()}.rdb"
+        track = Track(
+            name, self._sequence, history, offset, offset, offset, read_clock(), databases
+        )
+        self.tracks.append(track)
+        return track
+
+    def end_track(self, track: Track) -> None:
+        """Remove a :class:`Track`.
+
+        If a restore point in the open segment refers to the track, that segment is sealed first.
+        """
+        if any(shard.track == track.name for mark in self._marks for shard in mark.shards):
+            self.seal()
+        self.tracks.remove(track)
+
+    def append(self, track: Track, data: bytes) -> None:
+        """Append ``data`` to the replication stream of a :class:`Track`."""
+        last = self._chunks[-1] if self._chunks else None
+        if last and last.track == track.name and last.offset + last.size == track.end:
+            last.size += len(data)
+        else:
+            self._chunks.append(Chunk(track.name, track.end, len(data)))
+        track.end += len(data)
+        self._write(data)
+        if self._size >= SEGMENT_BYTES:
+            self.seal()
+
+    def add_mark(self, mark: Mark) -> None:
+        """Add a restore point. The streams must already have been appended up to its offsets."""
+        if self._marks:
+            is_gapless = 0 <= mark.time - self._marks[-1].time <= MAX_MARK_DISTANCE_MS
+            if not is_gapless or len(self._marks) >= MAX_SEGMENT_MARKS:
+                self.seal()
+        self._marks.append(mark)
+        offsets = {shard.track: shard.offset for shard in mark.shards}
+        for track in self.tracks:
+            track.marked = offsets.get(track.name, track.marked)
+
+    def seal(self) -> None:
+        """Complete the open segment, and open the next."""
+        if self._is_damaged:
+            raise OSError("an earlier write has failed")
+        if len(self.waiting) >= MAX_WAITING_SEGMENTS:
+            raise SpoolFull(f"{len(self.waiting)} segments are waiting for the store")
+        # Snapshots fail once only the reserved disk space (see :func:`has_room`) is free. Segments
+        # may use half of that reserve, so that they do not fail too when a large snapshot has
+        # filled the disk.
+        if self.waiting and not has_room(0.5):
+            raise SpoolFull("its disk is nearly full")
+        base = min((track.sequence for track in self.tracks), default=self._sequence)
+        self._ancestors = [(run, last) for run, last in self._ancestors if last >= base]
+        marks = self._marks
+        index = SegmentIndex(FORMAT, self._ancestors, self.tracks, self._chunks, marks, self.nodes)
+        self._write(encode_trailer(index))
+        self._write(self._digest.digest())
+        first, last = (marks[0].time, marks[-1].time) if marks else (0, 0)
+        name = SegmentName(self._sequence, self.run, base, first, last)
+        self.waiting.append(Sealed(name, self._file))
+        self._sequence += 1
+        self._open()
+
+    def close(self) -> None:
+        """Discard all segments that have not been uploaded yet."""
+        while self.waiting:
+            self.waiting.pop().file.close()
+        self._file.close()
+
+    def _write(self, data: bytes) -> None:
+        try:
+            self._file.write(data)
+            self._file.flush()
+        except OSError:
+            self._is_damaged = True
+            raise
+        self._digest.update(data)
+        self._size += len(data)

@@ -1,0 +1,205 @@
+"""Where an archive is kept: in a folder, or in an S3-compatible object store.
+
+An object is written once, and is either complete or absent. All I/O runs in threads, so a store
+that hangs never delays the archiver while it has paused the cluster's writes.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import hashlib
+import os
+import shutil
+import tempfile
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+from typing import IO, Any, Final, TypeVar
+
+import trio
+
+from sentrio.cluster.operator.archive import S3_SCHEME
+from sentrio.cluster.operator.backup.saving import FOLDER_MODE, PARTIAL_SUFFIX
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.node.system.files import SYSTEM_FILES
+
+T = TypeVar("T")
+
+PART_BYTES: Final = 8 << 20
+"""How much of an object is transferred in one request."""
+MAX_PARTS: Final = 9_000  # S3 allows 10,000
+DELETE_BATCH: Final = 1000
+REQUEST_TIMEOUT: Final = dt.timedelta(seconds=60)
+
+
+class StoreError(Failed):
+    """The store has failed or refused a request. A later attempt may succeed."""
+
+
+class Store(ABC):
+    """The objects under ``location``, named "folder/file". All methods raise StoreError.
+
+    ``upload_interval`` is the seconds between two uploads while there are few writes to archive.
+    """
+
+    upload_interval: float
+    _errors: tuple[type[Exception], ...] = (OSError,)
+
+    def __init__(self, location: str) -> None:
+        self.location = location
+
+    async def scan(self, folder: str, collect: Callable[[Iterator[str]], T]) -> T:
+        """Call ``collect`` in a thread with a folder's object names, and return its result.
+
+        The names come in no particular order.
+        """
+        return await self._run(f"list {folder}", lambda: collect(self._list(folder)))
+
+    async def put(self, name: str, file: IO[bytes]) -> None:
+        """Store the whole content of an open file durably."""
+        file.seek(0)
+        await self._run(f"write {name}", lambda: self._put(name, file))
+
+    async def get(self, name: str, file: IO[bytes]) -> None:
+        """Write an object's content to an open file."""
+        await self._run(f"read {name}", lambda: self._get(name, file.write))
+
+    async def hash(self, name: str) -> str:
+        """Read an object as :meth:`get` does, and return its SHA-256 in hexadecimal."""
+        digest = hashlib.sha256()
+        await self._run(f"read {name}", lambda: self._get(name, digest.update))
+        return digest.hexdigest()
+
+    async def delete(self, folder: str, is_chosen: Callable[[str], bool]) -> None:
+        """Delete the objects in ``folder`` for whose names ``is_chosen`` returns true."""
+
+        def work() -> None:
+            names = filter(is_chosen, self._list(folder))
+            while batch := list(islice(names, DELETE_BATCH)):
+                self._delete(batch)
+
+        await self._run(f"delete from {folder}", work)
+
+    async def _run(self, action: str, work: Callable[[], T]) -> T:
+        try:
+            return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
+        except self._errors as error:
+            reason = getattr(error, "strerror", None) or str(error).partition("\n")[0]
+            raise StoreError(f"Cannot {action} in {self.location}: {reason}") from None
+
+    @abstractmethod
+    def _list(self, folder: str) -> Iterator[str]: ...
+
+    @abstractmethod
+    def _put(self, name: str, file: IO[bytes]) -> None: ...
+
+    @abstractmethod
+    def _get(self, name: str, write: Callable[[Any], object]) -> None: ...
+
+    @abstractmethod
+    def _delete(self, names: Sequence[str]) -> None: ...
+
+
+class FolderStore(Store):
+    """A store in a local folder.
+
+    The obstore library's local store is not used, because files must be fsynced and readable only
+    by their owner.
+    """
+
+    upload_interval = 0.5
+
+    def __init__(self, location: str) -> None:
+        super().__init__(location)
+        self._root = Path(location)
+
+    def _list(self, folder: str) -> Iterator[str]:
+        with suppress(FileNotFoundError), os.scandir(self._root / folder) as entries:
+            for entry in entries:
+                yield f"{folder}/{entry.name}"
+
+    def _put(self, name: str, file: IO[bytes]) -> None:
+        path = self._root / name
+        if not path.parent.exists():
+            self._root.mkdir(FOLDER_MODE, parents=True, exist_ok=True)
+            path.parent.mkdir(FOLDER_MODE, exist_ok=True)
+            SYSTEM_FILES.sync_folder(str(self._root))
+        # The temporary file's name begins with the object's name, so that pruning also deletes
+        # temporary files left by a crash.
+        descriptor, partial = tempfile.mkstemp(PARTIAL_SUFFIX, path.name, path.parent)
+        try:
+            with os.fdopen(descriptor, "wb") as copy:
+                shutil.copyfileobj(file, copy)
+                copy.flush()
+                SYSTEM_FILES.fsync(descriptor)
+            Path(partial).replace(path)
+        finally:
+            Path(partial).unlink(missing_ok=True)
+        SYSTEM_FILES.sync_folder(str(path.parent))
+
+    def _get(self, name: str, write: Callable[[Any], object]) -> None:
+        with (self._root / name).open("rb") as source:
+            while data := source.read(PART_BYTES):
+                write(data)
+
+    def _delete(self, names: Sequence[str]) -> None:
+        for name in names:
+            (self._root / name).unlink(missing_ok=True)
+
+
+class S3Store(Store):
+    """A store under a prefix in an S3 bucket, configured by the AWS_* environment variables."""
+
+    upload_interval = 5.0  # Providers charge for each request.
+
+    def __init__(self, location: str) -> None:
+        from obstore import exceptions, store
+
+        super().__init__(location)
+        self._errors = (OSError, exceptions.BaseError)
+        endpoint = os.environ.get("AWS_ENDPOINT_URL", os.environ.get("AWS_ENDPOINT", ""))
+        try:
+            self._bucket = store.S3Store.from_url(
+                location,
+                client_options={
+                    "allow_http": endpoint.startswith("http://"),
+                    "timeout": REQUEST_TIMEOUT,
+                },
+                retry_config={"max_retries": 3},
+            )
+        except (ValueError, exceptions.BaseError) as error:
+            reason = str(error).partition("\n")[0]
+            raise Refused(f"Cannot use {location}: {reason}. Write s3://BUCKET/PREFIX.") from None
+
+    def _list(self, folder: str) -> Iterator[str]:
+        return (each["path"] for batch in self._bucket.list(folder) for each in batch)
+
+    def _put(self, name: str, file: IO[bytes]) -> None:
+        part = max(PART_BYTES, os.fstat(file.fileno()).st_size // MAX_PARTS)
+        self._bucket.put(name, file, chunk_size=part, max_concurrency=2)
+
+    def _get(self, name: str, write: Callable[[Any], object]) -> None:
+        # The timeout applies to a whole response, so fetch a large object with several range
+        # requests.
+        first = self._bucket.get(name, options={"range": (0, PART_BYTES)})
+        size = first.meta["size"]
+        write(first.bytes())
+        for start in range(PART_BYTES, size, PART_BYTES):
+            write(self._bucket.get_range(name, start=start, end=min(size, start + PART_BYTES)))
+
+    def _delete(self, names: Sequence[str]) -> None:
+        self._bucket.delete(names)
+
+
+def open_store(location: str) -> Store:
+    """Return the store at a path or an s3:// URL, without contacting it. Raises Refused."""
+    if location.startswith(S3_SCHEME):
+        return S3Store(location)
+    if "://" in location:
+        raise Refused(
+            f"{location} is neither a folder nor an {S3_SCHEME} URL. Name the address of an "
+            "S3-compatible store in AWS_ENDPOINT_URL."
+        )
+    return FolderStore(location)

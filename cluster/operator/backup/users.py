@@ -1,0 +1,154 @@
+"""Saves and restores ACL users as the lines of ACL LIST, which contain only password hashes.
+
+A restore creates the users that the target lacks, and never changes an existing user. So it cannot
+lock out the operator, or the replicas, sentinels and routers that log in with the target's own
+passwords.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import closing, suppress
+from typing import TypeAlias
+
+from sentrio.cluster.operator.backup.attempts import gather, is_transient
+from sentrio.cluster.operator.backup.servers import Servers, ShardMaster
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Request
+from sentrio.node.client.errors import ErrorReply, Unreachable
+
+Users: TypeAlias = dict[bytes, list[bytes]]
+"""The rules of each user, by name."""
+
+
+def parse_users(lines: Iterable[bytes]) -> Users:
+    """Parse the lines of ACL LIST. Drop Valkey's default rule `alldbs`, which Redis refuses.
+
+    >>> parse_users([b"user shop on ~shop:* alldbs +get"])
+    {b'shop': [b'on', b'~shop:*', b'+get']}
+    """
+    return {
+        name: [rule for rule in rules if rule != b"alldbs"]
+        for _, name, *rules in (line.split(b" ") for line in lines)
+    }
+
+
+def format_users(users: Users) -> bytes:
+    """Return the content of an `aclfile` with these users."""
+    return b"".join(b" ".join([b"user", name, *rules]) + b"\n" for name, rules in users.items())
+
+
+async def list_users(pool: NodePool, address: Address) -> Users:
+    """Return a server's users.
+
+    Raises Refused if the server rejects ACL LIST, and ErrorReply or Unreachable for a transient
+    failure.
+    """
+    try:
+        return parse_users(await pool.call(address, "ACL", "LIST"))
+    except ErrorReply as error:
+        if is_transient(error):
+            raise
+        raise Refused(
+            f"{address} does not list its users: {error.text}. Give the user the right +acl|list, "
+            "or use --no-users."
+        ) from None
+
+
+async def collect_users(pool: NodePool, masters: Sequence[ShardMaster], display: Display) -> Users:
+    """Return the users of all masters. If a user's rules differ, the first master wins."""
+    users: Users = {}
+    differing = set()
+    for own in await gather(lambda master: list_users(pool, master.address), masters):
+        differing |= {name for name, rules in own.items() if users.setdefault(name, rules) != rules}
+    if differing:
+        display.warn(
+            f"The masters have different rules for the users {_format_names(differing)}. "
+            "The backup has those of the first shard that knows the user."
+        )
+    return users
+
+
+async def restore_users(
+    servers: Servers, master: ShardMaster, users: Users, display: Display
+) -> int:
+    """Create the missing users on all servers. Return how many users ``master`` lacked.
+
+    Raises Failed, Refused, ErrorReply and Unreachable.
+    """
+    pool = servers.pool
+    present = await list_users(pool, master.address)
+    if kept := [name for name in users if present.get(name, users[name]) != users[name]]:
+        display.warn(
+            f"These users already exist, and keep their current passwords and rules, which differ "
+            f"from the backup's: {_format_names(kept)}."
+        )
+    missing = {name: rules for name, rules in users.items() if name not in present}
+    is_shared = False
+    if missing and master.is_sentrio and servers.is_cluster:
+        is_shared = await _share(pool, master.address, missing)
+    # Include the users that this master already has with the same rules, because an earlier attempt
+    # may have created them here but not on the other servers.
+    wanted = {name: rules for name, rules in users.items() if name not in kept}
+    absent = list(servers.absent)
+    for address in servers.reachable if wanted.keys() - {b"default"} else []:
+        try:
+            await _create(pool, address, wanted)
+            if (fault := await _save(pool, address)) and not is_shared:
+                display.warn(f"{address} has the users in memory only: {fault}")
+        except Unreachable:
+            if address == master.address:
+                raise
+            absent.append(str(address))
+    if missing and absent:
+        display.warn(f"Check the users on {', '.join(absent)}, which did not answer.")
+    return len(missing)
+
+
+def _make_request(name: bytes, rules: list[bytes]) -> Request:
+    return ["ACL", "SETUSER", name, *rules]
+
+
+async def _share(pool: NodePool, address: Address, users: Users) -> bool:
+    """Add users to the cluster-wide settings, as a router does. Return whether all were stored.
+
+    An error reply only makes this return False, because :func:`_create` runs next and reports any
+    user that is refused.
+    """
+    with closing(pool.open(address, pool.timeout)) as connection, suppress(ErrorReply):
+        await connection.call("HELLO", 2, "PROXY")
+        for name, rules in users.items():
+            await connection.call(*_make_request(name, rules))
+        rows = await connection.call("CLUSTER", "SETTINGS")
+        return users.keys() <= {name for kind, name, _ in rows if kind == b"user"}
+    return False
+
+
+async def _create(pool: NodePool, address: Address, users: Users) -> None:
+    present = await list_users(pool, address)
+    for name in users.keys() - present.keys():
+        try:
+            await pool.call(address, *_make_request(name, users[name]))
+        except ErrorReply as error:
+            if is_transient(error):
+                raise
+            raise Failed(
+                f"The keys are restored, but {address} refuses the user {_format_names([name])}: "
+                f"{error.text}. Create that user yourself and run the command again, or add "
+                "--no-users."
+            ) from None
+
+
+async def _save(pool: NodePool, address: Address) -> str:
+    """Save a server's users to its `aclfile`, or else its config file. Return any error text."""
+    (reply,) = await pool.pipeline(address, [["ACL", "SAVE"]])
+    if isinstance(reply, ErrorReply) and "not configured" in reply.text:
+        (reply,) = await pool.pipeline(address, [["CONFIG", "REWRITE"]])
+    return reply.text if isinstance(reply, ErrorReply) else ""
+
+
+def _format_names(names: Iterable[bytes]) -> str:
+    return ", ".join(sorted(name.decode(errors="replace") for name in names))

@@ -1,0 +1,923 @@
+"""Atomic slot migration: slots with all their keys change their owner at once.
+
+The source (an *export*) and the target (an *import*) talk over one connection, by the protocol of
+Valkey 9. Each message is a request, ``CLUSTER SYNCSLOTS`` and the word below::
+
+    source: ESTABLISH SOURCE id NAME name SLOTSRANGE first last ...     target: +OK
+    source: ACK, then commands that create the keys, SNAPSHOT-EOF, and the writes since
+    target: REQUEST-PAUSE       send the rest, and postpone clients' writes to these slots
+    source: PAUSED              the rest has been sent
+    target: REQUEST-FAILOVER    this node has everything: may it take the slots?
+    source: FAILOVER-GRANTED
+    target: takes the slots in a new epoch, announces that on the cluster bus, and disconnects
+
+Both send an ACK each second. If anything goes wrong before FAILOVER-GRANTED, the source keeps the
+slots, and the target deletes what it has received. After that message, the target alone decides,
+and must do so within ``GRANT_TIMEOUT_MS``. The source postpones writes for at least twice as long.
+It continues to serve the slots, in a new epoch, once it knows that the target has not taken them.
+So no write is accepted by both.
+
+A target's replicas, and its append-only file, get ESTABLISH and all commands as well. FINISH tells
+them the result. If the target fails, restarts or becomes a replica before that, the move fails.
+
+Between two shards with synchronous replication, the sentinels' catalog decides the outcome instead
+of timeouts (:mod:`.shard_slots`). Each side sends ``CAPA in-sync <shard> <epoch> <catalog>`` before
+REQUEST-FAILOVER and FAILOVER-GRANTED. Before it grants the slots, the source stops serving them and
+commits that change to its log. The target commits their keys, and then has the catalog transfer
+them, unless the source's entry has a later *fence* than the grant's epoch. A source that has waited
+too long, or its successor, sets such a fence, and then reads the outcome from the catalog.
+"""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from typing import TYPE_CHECKING, Final
+
+from sentrio.cluster.managed.protocol import slot_invariants
+from sentrio.cluster.protocol.checking import CHECKS_INVARIANTS
+from sentrio.cluster.protocol.message import PING
+from sentrio.cluster.protocol.state import FAIL, PFAIL, ClusterNode, random_name, slot_bits
+
+if TYPE_CHECKING:
+    from sentrio.catalog.topology import CatalogTopology, ShardEntry
+    from sentrio.cluster.protocol.machine import Machine
+
+# States of an export (the source's side of a slot migration), in order.
+CONNECTING: Final = "connecting"
+WAITING_TO_SNAPSHOT: Final = "waiting-to-snapshot"
+SNAPSHOTTING: Final = "snapshotting"
+REPLICATING: Final = "replicating"
+WAITING_TO_PAUSE: Final = "waiting-to-pause"
+PAUSED: Final = "failover-paused"
+GRANTED: Final = "failover-granted"
+# States of an import (the target's side of a slot migration), in order. REQUESTED is followed by
+# GRANTED, as for an export (the source's side).
+WAITING_FOR_ACK: Final = "waiting-for-ack"
+RECEIVING: Final = "receiving-snapshot"
+WAITING_FOR_PAUSED: Final = "waiting-for-paused"
+REQUESTED: Final = "failover-requested"
+CLEANING: Final = "cleaning-up"  # the keys of a failed import are being deleted
+OBSERVED: Final = "occurring-on-primary"  # an import as seen by a replica, or in a loading file
+# Final states of exports and imports.
+SUCCESS: Final = "success"
+FAILED: Final = "failed"
+CANCELLED: Final = "cancelled"
+FINAL: Final = (SUCCESS, FAILED, CANCELLED)
+EXPORT_STEPS: Final = (
+    *(CONNECTING, WAITING_TO_SNAPSHOT, SNAPSHOTTING, REPLICATING, WAITING_TO_PAUSE),
+    *(PAUSED, GRANTED, SUCCESS),
+)
+IMPORT_STEPS: Final = (WAITING_FOR_ACK, RECEIVING, WAITING_FOR_PAUSED, REQUESTED, GRANTED, SUCCESS)
+
+RESTARTED: Final = "The {0} has restarted, and its replicas may have keys that it lacks"
+FAILING_OVER: Final = "A failover of the {0} has begun"
+CUT_OFF: Final = "The target was cut off from the cluster. Try again when its state is ok"
+NOT_CLAIMED: Final = "The target has not claimed the slots in time"
+FLUSHED: Final = "Data was flushed"
+LOST: Final = (
+    "Connection lost to {0}. Check CLUSTER GETSLOTMIGRATIONS on the {0} node for more information."
+)
+
+GRANT_TIMEOUT_MS: Final = 5_000
+"""How long a target waits for FAILOVER-GRANTED, and a paused source for REQUEST-FAILOVER."""
+ACK_INTERVAL_MS: Final = 1_000
+REVOCATION_DELAY_MS: Final = 2_000
+"""How long a source with synchronous replication waits for the target before it revokes a grant."""
+MAX_GRANT_PAUSE_MS: Final = 3_000
+"""How long a source postpones requests for granted slots before it starts to refuse them."""
+IN_SYNC: Final = "in-sync"
+NOT_WRITABLE: Final = "The {0} cannot commit the change. See sync_state in its INFO"
+UNDECIDED: Final = "Waiting for a majority of the sentinels, which decides who owns the slots"
+NOT_LISTED: Final = (
+    "The sentinels' catalog does not list both shards. See cluster_catalog_* in their CLUSTER INFO"
+)
+
+
+class SlotMove:
+    """One slot migration, as its source or its target sees it.
+
+    ``ranges`` are inclusive (first, last) pairs. Times are Unix milliseconds. ``state`` is one of
+    this module's state constants, such as ``CONNECTING``. CLUSTER GETSLOTMIGRATIONS shows its
+    value.
+    """
+
+    def __init__(
+        self, name: str, is_export: bool, ranges: list[tuple[int, int]], source: str, target: str
+    ) -> None:
+        self.name = name  # 40 hexadecimal digits, the same on all nodes
+        self.is_export = is_export
+        self.ranges = ranges
+        self.slots = combine_ranges(ranges)  # `ranges` as bits
+        self.source = source  # `source` and `target` are node names
+        self.target = target
+        self.state = CONNECTING if is_export else WAITING_FOR_ACK
+        self.message = ""  # why the move has failed
+        self.created = 0
+        self.updated = 0  # when the state last changed
+        self.last_received_at = 0  # when the other side last sent something
+        self.acked_at = 0  # when this side last sent an ACK
+        # When the source pinged the target to learn whether it has taken the slots, after the
+        # permission to take them had expired. 0: not yet.
+        self.probed_at = 0
+        self.paused_at = 0  # when the source began to postpone writes; 0: it has not
+        self.final_state = FAILED  # what follows CLEANING: FAILED or CANCELLED
+        self.subscribers = 0  # for an import: how many subscriptions routers had at the source
+        # The remaining fields are used only with synchronous replication.
+        self.peer_shard = ""  # the other side's shard; "" if the catalog does not decide the move
+        self.peer_catalog = ""
+        self.grant_epoch = 0  # the source's catalog epoch when it sent FAILOVER-GRANTED
+        self.grant_offset = 0  # this node's replication offset when the move became GRANTED
+        self.is_prepared = False  # the target has committed all keys
+        self.is_requested = False  # the target has sent REQUEST-FAILOVER
+        self.is_lost = False  # the connection has closed after FAILOVER-GRANTED
+
+    @property
+    def has_ended(self) -> bool:
+        return self.state in FINAL
+
+    @property
+    def text(self) -> str:
+        """The slots as ``1-5 7-7``, as GETSLOTMIGRATIONS shows them."""
+        return " ".join([f"{first}-{last}" for first, last in self.ranges])
+
+    @property
+    def request(self) -> list[str]:
+        """The words after CLUSTER SYNCSLOTS that ask the target to import the slots."""
+        bounds = [str(bound) for pair in self.ranges for bound in pair]
+        return ["ESTABLISH", "SOURCE", self.source, "NAME", self.name, "SLOTSRANGE", *bounds]
+
+    @property
+    def title(self) -> str:
+        """A description for log lines."""
+        kind, other = ("export", self.target) if self.is_export else ("import", self.source)
+        role = "target" if self.is_export else "source"
+        return (
+            f"{{name: {self.name}, operation: {kind}, {role}_node_id: {other}, slots: {self.text}}}"
+        )
+
+
+def is_grant_valid(move: SlotMove, topology: CatalogTopology) -> bool:
+    """Return whether the catalog lets the target take the slots that the source has granted.
+
+    The catalog is the sentinels' table of slot owners. In it, the source's shard must still own the
+    slots, and must not have revoked the grant by setting its ``fence`` to a later epoch.
+    """
+    source = topology.shards.get(move.peer_shard)
+    return (
+        source is not None and source.fence <= move.grant_epoch and not move.slots & ~source.slots
+    )
+
+
+class MoveRefused(Exception):
+    """The move cannot begin. The message is meant for the other node or for the operator."""
+
+
+class TryAgain(Exception):
+    """The import must wait until old keys in its slots have been deleted."""
+
+
+class MigrationDriver:
+    """The interface of slot migrations to their environment: a server, or a simulation."""
+
+    def connect(self, move: SlotMove, target: ClusterNode) -> None:
+        """Connect to the target and send :attr:`SlotMove.request`.
+
+        Calls :meth:`SlotMoves.accepted` if the target agrees, otherwise :meth:`SlotMoves.fail`.
+        """
+
+    def disconnect(self, move: SlotMove) -> None:
+        """Close the move's connection without reporting an event."""
+
+    def send_message(self, move: SlotMove, *words: str) -> None:
+        """Send a message after all data that was queued before."""
+
+    def begin_snapshot(self, move: SlotMove) -> None:
+        """Send the keys as soon as possible, then their changes.
+
+        Calls :meth:`SlotMoves.snapshot_begun` when it has begun, :meth:`SlotMoves.snapshot_sent`
+        before the changes, or :meth:`SlotMoves.fail`.
+        """
+
+    def is_caught_up(self, move: SlotMove) -> bool:
+        """Return whether the backlog of unsent data is small enough to pause writes."""
+        return True
+
+    def pause(self, slots: int) -> None:
+        """Pause writes to ``slots``, as bits, and to no other slots. 0 ends the pause."""
+
+    def withhold(self, granted: int, refused: int) -> None:
+        """Postpone all requests for the ``granted`` slots, and refuse those for ``refused``.
+
+        Both are sets of slots, as bits. Unlike :meth:`pause`, this also applies to reads.
+        """
+
+    def is_empty(self, move: SlotMove) -> bool:
+        """Return whether the slots have no leftover keys from when this node last owned them.
+
+        If they do, start deleting the keys. The source retries afterwards.
+        """
+        return True
+
+    def prepare(self, move: SlotMove) -> None:
+        """Check that the disk has room to save the slots' new owner.
+
+        Calls :meth:`SlotMoves.prepared` if it does, otherwise :meth:`SlotMoves.fail`.
+        """
+
+    def hide_keys(self, move: SlotMove) -> None:
+        """Hide the keys of the slots that are being imported from clients."""
+
+    def unhide_keys(self, move: SlotMove) -> None:
+        """Let clients see the keys of the slots again."""
+
+    def report_end(self, move: SlotMove) -> None:
+        """Tell this node's replicas, and its append-only file, how an import has ended."""
+
+    def discard(self, move: SlotMove) -> None:
+        """Delete the keys of a failed import, and then call :meth:`SlotMoves.discarded`."""
+
+    def is_loading(self) -> bool:
+        """Return whether the dataset is still being loaded."""
+        return False
+
+    def is_intact(self, move: SlotMove) -> bool:
+        """Return whether the dataset has not been flushed or replaced since the import began."""
+        return True
+
+
+class SlotMoves:
+    """All moves to and from this node, including recent moves that have ended.
+
+    A slot is part of at most one active import. ``all`` holds the newest move first, and keeps at
+    most ``max_log_length`` moves that have ended.
+    """
+
+    def __init__(self, machine: Machine, driver: MigrationDriver) -> None:
+        self.driver = driver
+        self.max_log_length = 1000  # cluster-slot-migration-log-max-len
+        self.timeout = 60_000  # repl-timeout: how long the other side may be silent
+        # For tests: keep exports from pausing writes, and keep imports from taking the slots.
+        self.prevents_pause = False
+        self.prevents_failover = False
+        self.all: list[SlotMove] = []
+        self._machine = machine
+        self._state = machine.state
+
+    def active(self) -> list[SlotMove]:
+        """Return the moves that have not ended."""
+        return [move for move in self.all if not move.has_ended]
+
+    @property
+    def any_in_progress(self) -> bool:
+        return any(not move.has_ended for move in self.all)
+
+    @property
+    def any_granted(self) -> bool:
+        """Whether any export is in the GRANTED state, in which its target may take the slots."""
+        return any(move.is_export and move.state == GRANTED for move in self.all)
+
+    @property
+    def granted(self) -> int:
+        """The slots, as bits, that an export's target is allowed to take, and may have taken."""
+        slots = 0
+        for move in self.all:
+            if move.is_export and move.state == GRANTED:
+                slots |= move.slots
+        return slots
+
+    @property
+    def leaving(self) -> int:
+        """The slots, as bits, whose handover to another master is about to begin, or has begun."""
+        slots = 0
+        for move in self.all:
+            if move.is_export and move.state in (WAITING_TO_PAUSE, PAUSED, GRANTED):
+                slots |= move.slots
+        return slots
+
+    @property
+    def withheld(self) -> int:
+        """The slots, as bits, that this master does not serve, as another master may own them."""
+        return self.granted | self._machine.shard.withheld
+
+    @property
+    def any_observed(self) -> bool:
+        """Whether an import that this node knows only from its master or a file is unfinished."""
+        return any(move.state == OBSERVED for move in self.all)
+
+    def list_overdue(self) -> list[SlotMove]:
+        """Return the exports whose permission to take the slots must be revoked in the catalog.
+
+        Their target has disconnected, or has not taken the slots in time.
+        """
+        now = self._machine.now
+        return [
+            move
+            for move in self.all
+            if move.state == GRANTED
+            and move.is_export
+            and move.peer_shard
+            and (move.is_lost or now - move.updated > REVOCATION_DELAY_MS)
+        ]
+
+    def list_prepared(self) -> list[SlotMove]:
+        """Return the imports that only wait for the sentinels' catalog to transfer their slots."""
+        return [move for move in self.all if move.state == GRANTED and move.is_prepared]
+
+    @property
+    def exported(self) -> int:
+        """The slots that are being exported, as bits."""
+        slots = 0
+        for move in self.all:
+            if move.is_export and not move.has_ended:
+                slots |= move.slots
+        return slots
+
+    @property
+    def imported(self) -> int:
+        """The slots that are being imported, as bits."""
+        slots = 0
+        for move in self.all:
+            if not move.is_export and not move.has_ended:
+                slots |= move.slots
+        return slots
+
+    @property
+    def cleaning_slots(self) -> int:
+        """The slots, as bits, whose keys from a failed import are being deleted."""
+        slots = 0
+        for move in self.all:
+            if move.state == CLEANING:
+                slots |= move.slots
+        return slots
+
+    # Starting a move.
+
+    def export(self, ranges: list[tuple[int, int]], target: ClusterNode, now: int) -> SlotMove:
+        """Begin to export slots to ``target``. The caller has validated the ranges."""
+        self._machine.now = now
+        name = random_name(self._machine.random)
+        move = SlotMove(name, True, ranges, self._machine.myself.name, target.name)
+        self._add(move)
+        self.driver.connect(move, target)
+        return move
+
+    def establish(
+        self, name: str, ranges: list[tuple[int, int]], source: str, now: int
+    ) -> SlotMove:
+        """Begin an import at the source's request. Raises MoveRefused and TryAgain."""
+        machine = self._machine
+        machine.now = now
+        state = self._state
+        move = SlotMove(name, False, ranges, source, machine.myself.name)
+        owner = state.find(source)
+        if machine.myself.is_replica:
+            raise MoveRefused("Slot migration can only be used on primary nodes.")
+        if reason := self.import_refusal_reason():
+            raise MoveRefused(reason)
+        if owner is None:
+            raise MoveRefused("Target node does not know the source node")
+        if owner is machine.myself:
+            raise MoveRefused("Source node is target node itself")
+        if move.slots & ~slot_bits(owner.slots):
+            raise MoveRefused("Target node does not agree about current slot ownership")
+        if move.slots & (self.cleaning_slots | self.granted):
+            raise TryAgain
+        if move.slots & self.imported:
+            raise MoveRefused(
+                "Slot is already being imported on the target by a different migration"
+            )
+        if state.migrating or state.importing:
+            raise MoveRefused("Slots are being manually migrated")
+        if not self.driver.is_empty(move):
+            state.stale_slots |= move.slots
+            machine.save()
+            raise TryAgain
+        self._add(move)
+        machine.log("notice", f"New slot import job created: {move.title}.")
+        self.driver.hide_keys(move)
+        return move
+
+    def import_refusal_reason(self) -> str:
+        """Return why this master must not take a slot now, or "" if it may.
+
+        Importing is unsafe while a replica may be replacing this master, because that replica would
+        get the slot without its keys. The new config epoch of the import would also win all other
+        slots back from the replica, although this master's keys in them are outdated.
+        """
+        machine = self._machine
+        if machine.failures.may_be_replaced:
+            return CUT_OFF
+        if machine.failures.may_lack_data:
+            return RESTARTED.format("target")
+        if machine.manual_failover.has_successor:
+            return FAILING_OVER.format("target")
+        if machine.shard.is_active and not machine.shard.driver.is_writable():
+            return NOT_WRITABLE.format("target")
+        return ""
+
+    def observe(self, name: str, ranges: list[tuple[int, int]], source: str, now: int) -> None:
+        """Track an import that this replica's master runs, or that is replayed from a file."""
+        self._machine.now = now
+        master = self._machine.myself.master or self._machine.myself
+        move = SlotMove(name, False, ranges, source, master.name)
+        self._add(move)
+        move.state = OBSERVED
+        self.driver.hide_keys(move)
+
+    def observe_end(self, name: str, state: str, message: str, now: int) -> None:
+        """Note how an import tracked by :meth:`observe` has ended.
+
+        If the import failed, its keys are already deleted.
+        """
+        self._machine.now = now
+        for move in self.all:
+            if move.name == name and move.state == OBSERVED:
+                move.message = message
+                self._set_state(move, state if state in FINAL else FAILED)
+                self.driver.unhide_keys(move)
+
+    def forget_observed(self) -> None:
+        """End all imports tracked by :meth:`observe`, because a snapshot has replaced the data."""
+        for move in self.active():
+            if move.state == OBSERVED:
+                self._end_flushed_import(move)
+
+    def _add(self, move: SlotMove) -> None:
+        move.created = move.updated = move.last_received_at = self._machine.now
+        self.all.insert(0, move)
+
+    # Events on a move's connection.
+
+    def accepted(self, move: SlotMove, now: int) -> None:
+        """Begin to send the keys, now that the target has accepted the export."""
+        self._machine.now = move.last_received_at = now
+        if self._machine.failures.may_lack_data:
+            self.fail(move, RESTARTED.format("source"))
+        elif move.state == CONNECTING:
+            self._acknowledge(move)
+            self._set_state(move, WAITING_TO_SNAPSHOT)
+            self.driver.begin_snapshot(move)
+
+    def snapshot_begun(self, move: SlotMove) -> None:
+        self._set_state(move, SNAPSHOTTING)
+
+    def snapshot_sent(self, move: SlotMove, now: int) -> None:
+        """Tell the target that the snapshot is complete, and that the writes since then follow."""
+        self._machine.now = now
+        if move.state == SNAPSHOTTING:
+            self.driver.send_message(move, "SNAPSHOT-EOF")
+            self._set_state(move, REPLICATING)
+
+    def lost(self, move: SlotMove, now: int) -> None:
+        """Note that the connection is lost."""
+        self._machine.now = now
+        if move.has_ended or move.state == CLEANING:
+            return
+        if move.is_export and move.state == GRANTED:
+            move.is_lost = True
+            # The target has probably taken the slots, and writes stay paused until its claim
+            # arrives on the bus. The target's own link to this node may be broken, so ping the
+            # target. Its pong carries the claim, and comes back on the link that this node opened.
+            target = self._state.find(move.target)
+            if target is not None and target.link is not None:
+                self._machine.gossip.ping(target.link, PING)
+            return
+        self.fail(move, LOST.format("target" if move.is_export else "source"))
+
+    def receive(self, move: SlotMove, word: str, now: int) -> None:
+        """Process a CLUSTER SYNCSLOTS message from the other side of a move."""
+        self._machine.now = move.last_received_at = now
+        if move.has_ended or move.state == CLEANING or word == "ACK":
+            if move.state == WAITING_FOR_ACK:
+                self._set_state(move, RECEIVING)
+            return
+        if not move.is_export and not self.driver.is_intact(move):
+            self.fail(move, FLUSHED)
+            return
+        if move.is_export:
+            if word == "REQUEST-PAUSE" and move.state == REPLICATING:
+                self._set_state(move, WAITING_TO_PAUSE)
+                self.pause_if_ready(move)
+                return
+            if word == "REQUEST-FAILOVER" and move.state == PAUSED:
+                move.is_requested = True
+                self._grant(move)
+                return
+        elif word == "SNAPSHOT-EOF" and move.state == RECEIVING:
+            self._set_state(move, WAITING_FOR_PAUSED)
+            self.driver.prepare(move)
+            return
+        elif word == "PAUSED" and move.state == WAITING_FOR_PAUSED:
+            if self._machine.shard.is_registered:
+                self._send_shard(move)
+            self.driver.send_message(move, "REQUEST-FAILOVER")
+            self._set_state(move, REQUESTED)
+            return
+        elif word == "FAILOVER-GRANTED" and move.state == REQUESTED:
+            self._take_over(move)
+            return
+        self.fail(move, f"Received unexpected CLUSTER SYNCSLOTS {word}")
+
+    def _grant(self, move: SlotMove) -> None:
+        machine = self._machine
+        shard = machine.shard
+        if machine.manual_failover.has_successor:
+            # The replica that is taking over would claim these slots as well, and its writes to
+            # them would be lost.
+            self.fail(move, FAILING_OVER.format("source"))
+            return
+        if shard.is_frozen:
+            self.fail(move, NOT_WRITABLE.format("source"))
+            return
+        target = self._state.find(move.target)
+        is_peer = target is not None and machine.catalog.view.takes_part(target)
+        if not shard.is_serving:
+            move.peer_shard = ""
+        elif move.peer_shard or is_peer:
+            if not move.peer_shard or move.peer_catalog != self._state.catalog:
+                self.fail(move, NOT_LISTED)
+                return
+            if not shard.is_registered:
+                machine.catalog.expedite()
+                return
+            move.grant_epoch = machine.catalog.epoch
+        if target is not None:
+            # If these slots were once imported from the target, its claims to them are valid again.
+            target.transferred_slots &= ~move.slots
+        self._set_state(move, GRANTED)
+        if shard.is_serving:
+            self.apply_pauses()
+            shard.driver.confirm(lambda: self._send_grant(move), is_durable=True)
+        else:
+            self._send_grant(move)
+
+    def _send_grant(self, move: SlotMove) -> None:
+        if move.state == GRANTED:
+            if CHECKS_INVARIANTS:
+                slot_invariants.check_grant(self._machine, move)
+            if move.peer_shard:
+                self._send_shard(move)
+            self.driver.send_message(move, "FAILOVER-GRANTED")
+
+    def _send_shard(self, move: SlotMove) -> None:
+        words = (self._machine.shard.driver.shard_id(), str(move.grant_epoch), self._state.catalog)
+        self.driver.send_message(move, "CAPA", IN_SYNC, *words)
+
+    def prepared(self, move: SlotMove, now: int) -> None:
+        """Ask the source to pause writes, now that this node is able to take the slots."""
+        self._machine.now = now
+        if move.state == WAITING_FOR_PAUSED:
+            self.driver.send_message(move, "REQUEST-PAUSE")
+
+    def pause_if_ready(self, move: SlotMove) -> None:
+        """Pause writes to the slots if the target has almost caught up."""
+        if self.prevents_pause or self._machine.driver.is_busy():
+            return
+        if move.state == WAITING_TO_PAUSE and self.driver.is_caught_up(move):
+            self._set_state(move, PAUSED)
+            move.paused_at = move.updated
+            self.apply_pauses()
+            self.driver.send_message(move, "PAUSED")
+
+    def apply_pauses(self) -> None:
+        """Postpone or refuse the requests for the slots that are being handed over."""
+        shard = self._machine.shard
+        slots = shard.withheld
+        refused = slots if shard.is_overdue else 0
+        for move in self.all:
+            if move.is_export and move.state in (PAUSED, GRANTED):
+                slots |= move.slots
+                if move.message == UNDECIDED:
+                    refused |= move.slots
+        self.driver.withhold(self.withheld if shard.is_active else refused, refused)
+        self.driver.pause(slots & ~refused)
+
+    def _take_over(self, move: SlotMove) -> None:
+        """Take the slots after FAILOVER-GRANTED. The change is announced once it is on disk."""
+        if self.prevents_failover:
+            return
+        machine = self._machine
+        shard = machine.shard
+        if machine.now - move.updated > GRANT_TIMEOUT_MS:
+            self.fail(move, "The source has granted the failover too late")
+            return
+        if reason := self.import_refusal_reason():
+            self.fail(move, reason)
+            return
+        self._set_state(move, GRANTED)
+        if not shard.is_serving:
+            self._claim(move)
+            return
+        shard.driver.confirm(lambda: self._note_committed(move), is_durable=True)
+
+    def _note_committed(self, move: SlotMove) -> None:
+        if move.state != GRANTED:
+            return
+        if move.peer_shard:
+            move.is_prepared = True
+        else:
+            self._claim(move)
+
+    def settle_grants(self, entry: ShardEntry) -> None:
+        """End the migrations in the GRANTED state whose outcome the sentinels' catalog has decided.
+
+        ``entry`` is this shard's entry in the catalog.
+        """
+        catalog = self._machine.catalog
+        topology = catalog.view.topology
+        for move in [move for move in self.all if move.state == GRANTED and move.peer_shard]:
+            if move.is_export:
+                if not move.slots & slot_bits(self._state.myself.slots):
+                    self._succeed(move)
+                elif entry.fence > move.grant_epoch:
+                    self._end(move, "The target has not taken the slots")
+            elif not move.slots & ~entry.slots:
+                self._complete_import(move)
+            elif catalog.epoch >= move.grant_epoch and not is_grant_valid(move, topology):
+                self._end(move, "The source has revoked its grant")
+
+    def _claim(self, move: SlotMove) -> None:
+        """Take the slots by Redis's rules: claim them on the bus in a new config epoch."""
+        self._machine.ownership.take_slots(move.slots, self._state.find(move.source))
+        self._complete_import(move)
+
+    def _complete_import(self, move: SlotMove) -> None:
+        machine = self._machine
+        machine.log(
+            "notice",
+            f"Slot migration {move.title} completed successfully. This node is now the owner of "
+            "the slots",
+        )
+        self._set_state(move, SUCCESS)
+        self.driver.unhide_keys(move)
+        self.driver.report_end(move)
+        self.driver.disconnect(move)
+
+    # Ending a move.
+
+    def fail(self, move: SlotMove, message: str, final_state: str = FAILED) -> None:
+        """End a move. The source keeps the slots, and the target deletes what it has received."""
+        if move.has_ended or move.state == CLEANING:
+            return
+        if move.state == GRANTED and (not move.is_export or move.peer_shard):
+            # After FAILOVER-GRANTED, the sentinels' catalog or the target's commit decides the
+            # outcome.
+            return
+        self._end(move, message, final_state)
+
+    def _end(self, move: SlotMove, message: str, final_state: str = FAILED) -> None:
+        move.message = message
+        self.driver.disconnect(move)
+        if move.is_export:
+            self._set_state(move, final_state)
+            self.apply_pauses()
+        else:
+            move.final_state = final_state
+            self._set_state(move, CLEANING)
+            self.driver.discard(move)
+
+    def discarded(self, move: SlotMove) -> None:
+        """Note that the keys of a failed import have been deleted."""
+        if move.state == CLEANING:
+            self._set_state(move, move.final_state)
+            self.driver.unhide_keys(move)
+            self.driver.report_end(move)
+
+    def cancel(self, now: int, name: str | None = None) -> int:
+        """Cancel the named move, or all moves, and return how many could be cancelled."""
+        self._machine.now = now
+        count = 0
+        for move in self.active():
+            if move.state not in (GRANTED, CLEANING, OBSERVED) and name in (None, move.name):
+                self.fail(move, "", CANCELLED)
+                count += 1
+        return count
+
+    def _set_state(self, move: SlotMove, state: str) -> None:
+        machine = self._machine
+        machine.log(
+            "notice", f"Slot migration {move.title} state transition: {move.state} -> {state}"
+        )
+        if CHECKS_INVARIANTS:
+            self._check_transition(move, state)
+        move.state = state
+        move.updated = machine.now
+        if state == GRANTED:
+            move.grant_offset = machine.driver.replication_offset()
+        if state in FINAL:
+            machine.log(
+                "notice",
+                f"Slot migration {move.title} finished. State: {state}, Message: {move.message}",
+            )
+            ended = [old for old in self.all if old.has_ended]
+            for old in ended[self.max_log_length :]:
+                self.all.remove(old)
+
+    def _check_transition(self, move: SlotMove, state: str) -> None:
+        """Raise AssertionError if a move must not enter this state."""
+        old = move.state
+        steps = EXPORT_STEPS if move.is_export else IMPORT_STEPS
+        assert not move.has_ended, "a move continues after its end"
+        if state in (CLEANING, OBSERVED):
+            assert not move.is_export, "an export has the state of an import"
+            assert old != CLEANING, "an import continues while its keys are deleted"
+        elif state not in steps:
+            assert move.is_export or old in (CLEANING, OBSERVED), "a failed import keeps its keys"
+        elif (old, state) != (OBSERVED, SUCCESS):
+            assert (old, state) in pairwise(steps), "a move skips a step"
+        if old == GRANTED and state != OBSERVED:
+            slot_invariants.check_outcome(self._machine, move, has_moved=state == SUCCESS)
+
+    def _acknowledge(self, move: SlotMove) -> None:
+        move.acked_at = self._machine.now
+        self.driver.send_message(move, "ACK")
+
+    # Timeouts, and reactions to changes of the cluster.
+
+    def advance(self) -> None:
+        """Send ACKs, and end moves that take too long. Called in each tick."""
+        now = self._machine.now
+        for move in self.active():
+            state = move.state
+            if state == CLEANING or (state == GRANTED and not move.is_export):
+                continue
+            if not move.is_export and not self.driver.is_intact(move):
+                self._end_flushed_import(move)
+                continue
+            if state == OBSERVED:
+                continue
+            if state == WAITING_TO_PAUSE:
+                self.pause_if_ready(move)
+            elif state == PAUSED and now - move.updated > GRANT_TIMEOUT_MS:
+                self.fail(move, "Unpaused before migration completed")
+            elif state == GRANTED and move.peer_shard:
+                if now - move.updated > MAX_GRANT_PAUSE_MS and move.message != UNDECIDED:
+                    move.message = UNDECIDED
+                    self._machine.log("warning", f"Slot migration {move.title}: {UNDECIDED}")
+                    self.apply_pauses()
+            elif state == GRANTED and now - move.updated > 2 * GRANT_TIMEOUT_MS:
+                self._resolve_grant(move)
+            elif state != GRANTED and now - move.last_received_at > self.timeout:
+                self.fail(move, "Timed out after too long with no interaction")
+            elif now - move.acked_at >= ACK_INTERVAL_MS and state not in (
+                *(CONNECTING, SNAPSHOTTING, WAITING_FOR_ACK),
+            ):
+                self._acknowledge(move)
+
+    def _end_flushed_import(self, move: SlotMove) -> None:
+        """End an import whose data were deleted, or replaced by a full resync."""
+        if move.state == OBSERVED:
+            move.message = FLUSHED
+            self._set_state(move, FAILED)
+            self.driver.unhide_keys(move)
+        else:
+            self.fail(move, FLUSHED)
+
+    def _resolve_grant(self, move: SlotMove) -> None:
+        """Keep the slots if the target has let FAILOVER-GRANTED expire without taking them.
+
+        The target has certainly not taken them if it answers a ping sent after the grant expired,
+        and does not claim them. The same is assumed if the target is unreachable while this node
+        reaches a majority of masters, because those masters would have relayed a claim.
+        """
+        target = self._state.find(move.target)
+        if self._machine.shard.is_frozen:
+            return
+        reaches_majority = self._state.up and not self._machine.failures.is_in_minority
+        if target is None or (target.flags & (FAIL | PFAIL) and reaches_majority):
+            self._keep_slots(move)
+        elif not move.probed_at:
+            if target.link is not None and target.link.open:
+                self._machine.gossip.ping(target.link, PING)
+                move.probed_at = self._machine.now
+        elif not target.ping_sent:
+            self._keep_slots(move)
+
+    def _keep_slots(self, move: SlotMove) -> None:
+        """End an export whose target has not taken the slots, and serve the slots again."""
+        self._machine.log(
+            "warning",
+            f"The target of slot migration {move.title} has not claimed the slots in time. This "
+            "node keeps them.",
+        )
+        self._machine.ownership.bump_epoch_past_next()
+        self._end(move, NOT_CLAIMED)
+
+    def _succeed(self, move: SlotMove) -> None:
+        if self._state.myself.is_master:
+            # Mark even empty slots as stale, because an old data file may have keys in them.
+            self._state.stale_slots |= move.slots
+            self._machine.save()
+        move.message = ""
+        self._set_state(move, SUCCESS)
+        self.apply_pauses()
+        self.driver.disconnect(move)
+
+    def leave_to_successor(self) -> None:
+        """Leave the slot moves to the shard's next master, because this node has been deposed."""
+        if not self._machine.shard.is_active:
+            self.continue_without_catalog()
+            return
+        for move in self.active():
+            if move.state in (CLEANING, OBSERVED):
+                continue
+            if not move.is_export:
+                self.driver.disconnect(move)
+                self._set_state(move, OBSERVED)
+            elif move.state != GRANTED:
+                self.fail(move, FAILING_OVER.format("source"))
+
+    def continue_without_catalog(self) -> None:
+        """Let Redis's rules decide the active migrations, in place of the sentinels' catalog."""
+        for move in self.active():
+            move.peer_shard = ""
+            if move.state == GRANTED and not move.is_export:
+                self._claim(move)
+
+    def abandon_grants(self) -> None:
+        """End the exports that were left in the GRANTED state when this node was last a master.
+
+        The slots stay listed as ``offered`` in the slot table, so the sentinels' catalog still
+        decides who owns them.
+        """
+        for move in self.active():
+            if move.is_export and move.state == GRANTED:
+                self._end(move, FAILING_OVER.format("source"))
+
+    def review(self) -> None:
+        """End the moves that new slot owners or node roles have completed or made impossible.
+
+        Called after each event.
+        """
+        state = self._state
+        myself = state.myself
+        shard = self._machine.shard
+        for move in self.active():
+            if move.state == CLEANING:
+                continue
+            if move.state == OBSERVED:
+                is_undecided = shard.is_active and not shard.is_decided
+                if myself.is_master and not self.driver.is_loading() and not is_undecided:
+                    self._resolve_inherited_import(move)
+                continue
+            if move.state == GRANTED and (not move.is_export or move.peer_shard):
+                if myself.is_master or not move.is_export:
+                    # After FAILOVER-GRANTED, the sentinels' catalog or the target's commit decides
+                    # the outcome.
+                    continue
+                self._end(move, FAILING_OVER.format("source"))
+                continue
+            if move.state == PAUSED and move.is_requested and myself.is_master:
+                self._grant(move)
+                if move.state != PAUSED:
+                    continue
+            if myself.is_replica and not move.is_export:
+                self.fail(move, "A failover occurred during slot import")
+                continue
+            owner = myself if move.is_export else state.find(move.source)
+            mine = 0 if owner is None else slot_bits(owner.slots) & move.slots
+            if mine == move.slots and not myself.is_replica:
+                continue
+            if not move.is_export:
+                self.fail(move, "Slots are no longer owned by source node")
+            elif move.state == GRANTED and not mine:
+                self._succeed(move)
+            elif move.state != GRANTED or myself.is_replica:
+                self.fail(move, "Slots are no longer owned by myself")
+
+    def _resolve_inherited_import(self, move: SlotMove) -> None:
+        """Finish an import that was begun by the former master, or by this node before a restart.
+
+        If this node owns any of the slots, the import succeeded, and the other slots have moved
+        away since.
+        """
+        machine = self._machine
+        lost = move.slots & ~slot_bits(machine.myself.slots)
+        if lost == move.slots:
+            self.fail(move, "A failover occurred during slot import")
+            return
+        self._set_state(move, SUCCESS)
+        self.driver.unhide_keys(move)
+        if machine.shard.is_serving:
+            self.driver.report_end(move)
+        if lost:
+            self._state.stale_slots |= lost
+            machine.save()
+            machine.driver.delete_keys(lost)
+
+
+def parse_ranges(bounds: list[int]) -> list[tuple[int, int]]:
+    """Return (first, last) pairs from a flat list of range bounds."""
+    return list(zip(bounds[::2], bounds[1::2], strict=True))
+
+
+def combine_ranges(ranges: list[tuple[int, int]]) -> int:
+    """Return the slots of inclusive ranges as an integer in which bit n stands for slot n.
+
+    >>> bin(combine_ranges([(0, 1), (4, 4)]))
+    '0b10011'
+    """
+    slots = 0
+    for first, last in ranges:
+        slots |= (1 << last + 1) - (1 << first)
+    return slots

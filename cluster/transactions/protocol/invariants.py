@@ -1,0 +1,112 @@
+"""The invariants of the commit protocol that one participant can check by itself.
+
+`tests/models/commit.pml` shows why they matter: together they keep one shard from applying a
+transaction that another has discarded. Names in capitals refer to bugs that the model can inject.
+The coordinator checks its own invariants in its ``_assert_`` methods. :mod:`..checking` says when
+the checks run.
+"""
+
+# Compiled by mypyc with -O2.
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sentrio.cluster.transactions.protocol.messages import (
+    COMMIT,
+    DONE,
+    PREPARE,
+    QUEUED,
+    RELEASE,
+    TransactionRequest,
+    parse_locks,
+)
+
+if TYPE_CHECKING:
+    from sentrio.cluster.transactions.protocol.participant import Participant, TransactionPart
+
+
+def check_state(participant: Participant) -> None:
+    """Raise AssertionError if a node's transaction state between two events is impossible."""
+    parts, locks = participant.parts, participant.locks
+    assert participant.is_active or not parts, "a replica has a part"
+    for part in parts.values():
+        _check_part(participant, part)
+    assert len(parts) == len(locks.held) + len(locks.waiting), "a lock outlives its part"
+    if participant.is_active:
+        for txid in participant.prepared:
+            assert txid in parts, "the master has not restored a prepared part"
+    retained = sum([outcome.size for outcome in participant.outcomes.values()])
+    assert participant.retained == retained, "outcomes are miscounted"
+    locks.check()
+
+
+def _check_part(participant: Participant, part: TransactionPart) -> None:
+    locks = participant.locks
+    is_waiting = part.txid in locks.waiting
+    assert is_waiting != (part.txid in locks.held), "a part must either hold locks or wait"
+    assert not (is_waiting and part.is_started), "a part has run without its locks"
+    is_logged = part.txid in participant.prepared
+    assert is_logged == (part.decider >= 0), "the log and a part disagree on whether it is prepared"
+
+
+def check_request(
+    participant: Participant, request: TransactionRequest, was_prepared: bool, status: bytes
+) -> None:
+    """Raise AssertionError if the status returned for a request contradicts the actual state."""
+    txid = request.txid
+    part = participant.parts.get(txid)
+    record = participant.prepared.get(txid)
+    if part is not None:
+        _check_part(participant, part)
+    else:
+        assert txid not in participant.locks.held, "a part has ended and kept its locks"
+    if was_prepared and record is None:
+        assert status == DONE, "a request has failed, and ended a prepared part"
+        assert request.ending in (COMMIT, RELEASE), "a prepared part has ended without a decision"
+    if status == QUEUED:
+        assert txid in participant.locks.waiting, "a coordinator waits for a grant in vain"
+    if status != DONE:
+        return
+    if request.ending in (COMMIT, RELEASE):
+        assert part is None, "a part outlives its end"
+        assert record is None, "a successor would restore a part that has ended"
+        if request.ending == COMMIT and request.slots:
+            assert txid in participant.outcomes, "the decider has not kept its decision"
+        return
+    held = participant.locks.held[txid]
+    for slot, is_exclusive in request.locks.items():
+        assert slot in held, "a lock is confirmed, but not held"
+        assert was_prepared or held[slot] or not is_exclusive, "an exclusive lock is shared"
+    if request.ending == PREPARE:
+        # Catches the UNLOGGED_PREPARE bug of `tests/models/commit.pml`.
+        assert record is not None, "a part is confirmed as prepared, but not logged"
+        assert int(record[2]) == request.slots[0], "a successor would ask the wrong decider"
+        assert parse_locks(record[4], record[5]) == held, "a successor would restore other locks"
+
+
+def check_absent(participant: Participant, txid: bytes, old_token: int) -> None:
+    """Raise AssertionError if a transaction that is reported as absent could still commit."""
+    # Catches the QUERY_KEEPS_LOCKS bug of `tests/models/commit.pml`.
+    assert txid not in participant.parts, "an absent transaction may still commit"
+    assert txid not in participant.locks.held, "an absent transaction keeps its locks"
+    assert txid not in participant.outcomes, "a committed transaction is reported as absent"
+    assert participant.token != old_token, "a late request could open an absent transaction"
+
+
+def list_obligations(participant: Participant) -> set[bytes]:
+    """Return the IDs of prepared transactions, and of decisions that shards may still ask for."""
+    obligations = set(participant.prepared)
+    for txid, outcome in participant.outcomes.items():
+        if outcome.slots and not outcome.is_obsolete:
+            obligations.add(txid)
+    return obligations
+
+
+def check_obligations(participant: Participant, earlier: set[bytes]) -> None:
+    """Assert that no timeout or disconnect has dropped a prepared transaction or a decision.
+
+    ``earlier`` is the result of :func:`list_obligations` before the event.
+    """
+    # Catches the EARLY_FORGET and UNLOGGED_PREPARE bugs of `tests/models/commit.pml`.
+    assert earlier <= list_obligations(participant), "a decision or a prepared part has timed out"
+    check_state(participant)

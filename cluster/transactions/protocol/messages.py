@@ -1,0 +1,301 @@
+"""The messages that a coordinator and a participant send each other.
+
+A request locks slots, executes steps, and may end the transaction, in that order::
+
+    CLUSTER TRANSACTION <id> <mode> <shared slots> <exclusive slots> <ending> <its slots> <step> ...
+
+Lists of slots are numbers separated by spaces. A step consists of its kind, the number of its
+words, and the words. ``TRANSACTION_RO`` is the same command for requests that log nothing.
+
+The reply is an array: a status, the participant's fencing token, the part's time, the shard's
+latest LSN (:mod:`.dependencies`), and the replies of the steps in the client's protocol. The reply
+to a COMMIT also has the replies of all deferred steps. With the status UNAVAILABLE there are no
+step replies, but there may be an error that gives the reason.
+"""
+
+# Compiled by mypyc with -O2.
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from sentrio.cluster.transactions.protocol.dependencies import parse_lsns
+from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, Locks
+from sentrio.node.protocol import retries
+from sentrio.node.protocol.replies import ReplySplitter
+
+# A request's mode, which says how its locks are acquired.
+TRY: Final = b"TRY"  # the transaction's first request to a shard; fails if a lock is not free
+WAIT: Final = b"WAIT"  # like TRY, but queues for the locks; resend it after the GRANTED push
+MORE: Final = b"MORE"  # a later request; fails if an additional lock is not free
+
+# A request's ending, which says what happens to the transaction after the request's operations
+# (steps).
+KEEP: Final = b"KEEP"
+RELEASE: Final = b"RELEASE"  # discard the changes, and release the locks
+PREPARE: Final = b"PREPARE"  # log the changes; the argument is a slot of the deciding shard
+# Apply the changes. At the deciding shard, the arguments are a slot of that shard and a slot of
+# each prepared shard.
+COMMIT: Final = b"COMMIT"
+
+# Steps (the operations in a request) that have no reply.
+TIME: Final = b"AT"  # the transaction's time in Unix ms; the default is the node's clock
+LSNS: Final = b"AFTER"  # with COMMIT: the LSNs of the prepared parts, or of the decision
+# Sets the database and RESP version of the following steps. If ACLs apply to these steps, the user,
+# the password and the context for ACL LOG follow.
+CONTEXT: Final = b"AS"
+# Like CONTEXT, for steps that may run although memory is full, such as the steps of RENAME or of a
+# script that has already written.
+OOM_CONTEXT: Final = b"AS_OOM"
+SLOT_COUNT: Final = b"SLOTS"  # how many slots the coordinator thinks the shard has
+GIVE: Final = b"GIVE"  # another shard's key and its value, as input for the next command
+USE: Final = b"USE"  # keys of this shard that the next command uses without naming them
+# Steps that have a reply.
+#
+# CHECK checks a command's ACL permissions, and for a write the memory and disk limits. The reply is
+# what the command would return if its keys did not exist. For a script, the reply is the script's
+# source and Lua's memory limit.
+CHECK: Final = b"CHECK"
+# Checks permissions only. The words are the context for ACL LOG (empty to log nothing) and a
+# command. The reply is OK or the ACL error. That error is an ordinary step reply, and does not make
+# the status REFUSED.
+PERMIT: Final = b"PERMIT"
+# Checks only the memory and disk limits. The step is refused if they would refuse a write command.
+# The only word is the command's name, before any `rename-command`.
+ADMIT: Final = b"ADMIT"
+READ: Final = b"READ"  # a command that changes nothing
+WRITE: Final = b"WRITE"  # a single-slot write, executed now and undone if necessary
+TRIAL: Final = b"TRIAL"  # like WRITE, but undone at once; shows whether the command would fail
+# Returns a key's value, or null. The key may be followed by a size limit in bytes. For a value that
+# exceeds the limit or the chunk size, the reply is only the value's size.
+FETCH: Final = b"FETCH"
+APPLY: Final = b"APPLY"  # a command for several slots that changes nothing
+# Runs any command for several slots, and keeps its changes to this shard's keys. The reply has the
+# command's encoded reply and, for each changed key that came from GIVE, an array of the key, its
+# database, its value and its events. A key of this shard with a large value gets such an array too.
+# If a module's command has used keys that were not provided, the reply is null and those keys.
+EXPORT: Final = b"EXPORT"
+# Stores a key that an EXPORT on another shard has changed. A preceding GIVE carries the value. The
+# words are the key, its database and its keyspace events.
+ADOPT: Final = b"ADOPT"
+# Reads one chunk of a large value. The words are the chunk's number (from 0), a source such as
+# KEY_SOURCE, and the name that the receiver gives the value. The reply is the chunk. After the last
+# chunk it is the value's expiry time, or 0 if it has none.
+SEND: Final = b"SEND"
+# Receives a chunk of a command's input. The words are the chunk's number, the chunk and a name.
+RECEIVE: Final = b"RECEIVE"
+# Adds a chunk of a large value to a temporary key. Unlike RECEIVE, it reaches the AOF and the
+# replicas. The words are the chunk's number, the chunk, the key's name and its database.
+STAGE: Final = b"STAGE"
+# Runs a command that may need linked keys in other slots (`node/engine/links.py`), like READ or
+# WRITE. The words are a count, that many words with encoded reads and their replies in turn, and
+# the command. The reply is null and the reads that the command still needs, or else its encoded
+# reply and the writes that it sends. Of a RENAME to another slot, only the preparation runs.
+LINKED: Final = b"LINKED"
+UNLINKED: Final = b"UNLINKED"  # refused with NEEDS_LINKS if its only word, a key, has links
+DEFER: Final = b"DEFER"  # a command that is executed at the commit
+# Wraps the kind and the words of a read-only step. If the step is slow, a child process executes
+# it, and the reply is a ticket with which the result is fetched later, or an error if all children
+# are busy (`node/engine/proxies.py`).
+OFFLOAD: Final = b"OFFLOAD"
+QUICK: Final = b"QUICK"  # like OFFLOAD, but a slow step gets the busy error instead of a child
+# The steps of a module's command that needs all shards (`cluster/managed/modules/relaying.py`).
+# Long data are divided into several words.
+#
+# Starts the command, whose request is the words. The reply is an array of two elements: REPLIED and
+# the command's reply, or MODULE_CALL or MODULE_STORE and the data of a step for every shard.
+MODULE_START: Final = b"MODULE_START"
+# Continues the command. The words are the packed replies of all shards to that step. The reply is
+# like that of MODULE_START.
+MODULE_RESUME: Final = b"MODULE_RESUME"
+# Runs a shard function. The reply is a string for MODULE_RESUME, or else the number of a slot that
+# is open for a key-by-key move.
+MODULE_CALL: Final = b"MODULE_CALL"
+MODULE_STORE: Final = b"MODULE_STORE"  # replaces the modules' metadata; the reply is a string
+REPLIED: Final = b"REPLIED"
+# Refuses a step that may need linked keys. The next attempt uses LINKED for all such commands.
+NEEDS_LINKS: Final = b"-TRYAGAIN The transaction must follow links\r\n"
+STEP_TICKET: Final = b"-DEFERRED "
+STEP_CROWDED: Final = retries.TRY_AGAIN
+
+# The statuses with which a shard's reply to CLUSTER TRANSACTION begins.
+DONE: Final = b"+DONE\r\n"
+QUEUED: Final = b"+QUEUED\r\n"
+LOCKED: Final = b"+LOCKED\r\n"  # a lock is not free
+UNAVAILABLE: Final = b"+UNAVAILABLE\r\n"  # the node does not serve a slot, or not at the moment
+LOST: Final = b"+LOST\r\n"  # the node does not know the transaction, or has aborted it
+REFUSED: Final = b"+REFUSED\r\n"  # a step was refused; its error follows the earlier replies
+
+# Answers to CLUSTER TRANSACTION_STATUS, with which shards ask each other about a transaction.
+IS_PREPARED: Final = "prepared"
+IS_COMMITTED: Final = "committed"  # followed by a space and the transaction's time
+IS_ABSENT: Final = "absent"  # the transaction has ended, or will never commit here
+IS_UNDECIDED: Final = "undecided"  # a rollback transaction is still in progress: ask again
+IS_ELSEWHERE: Final = "elsewhere"  # the node cannot answer for that slot
+
+# The push message that grants queued locks. The transaction's ID and CRLF follow.
+GRANTED: Final = b">2\r\n+granted\r\n+"
+
+# How a transaction's step (operation) encodes a value. The encoding is empty if the key does not
+# exist. A small value is its expiry time, a colon and its DUMP payload. Any other value is, or
+# begins with, one of these markers.
+EXISTING: Final = b"?"  # the key exists, but the command only overwrites or moves its value
+KEY_SOURCE: Final = b"k"  # a source for SEND: the value of the key that follows
+RESULT_SOURCE: Final = b"r"  # a source for SEND: the EXPORT result whose number follows
+RECEIVED: Final = b"@"  # the value was sent in chunks; its expiry time, ":" and name follow
+
+# Commands that give their second key the value of their first key, regardless of the value.
+MOVING_COMMANDS: Final = (b"rename", b"renamenx", b"copy")
+
+# Positions in a request's arguments.
+ENDING_INDEX: Final = 6
+FIRST_STEP: Final = 8
+LSN_INDEX: Final = 3  # the position of the LSN in a response
+FIRST_REPLY: Final = 4  # the position of the first step's reply in a response
+
+
+class StepRefused(Exception):
+    """A step was refused. ``wire`` is the encoded error that gives the reason."""
+
+    def __init__(self, wire: bytes) -> None:
+        super().__init__(wire)
+        self.wire = wire
+
+
+class TransferFailed(Exception):
+    """A value that was being sent is gone. Another attempt may succeed."""
+
+
+class TransactionRequest:
+    """A parsed request. ``steps`` has (kind, words) for each step except TIME and LSNS."""
+
+    __slots__ = ("txid", "mode", "locks", "ending", "slots", "time", "lsns", "steps")
+
+    def __init__(self, argv: list[bytes]) -> None:
+        """Parse the arguments of CLUSTER TRANSACTION. Raises ValueError."""
+        self.txid = argv[2]
+        self.mode = argv[3]
+        self.locks = parse_locks(argv[4], argv[5])
+        self.ending = argv[ENDING_INDEX]
+        self.slots = parse_numbers(argv[7])
+        self.time = 0
+        self.lsns = b""
+        self.steps: list[tuple[bytes, list[bytes]]] = []
+        if not self.txid.isalnum() or self.mode not in (TRY, WAIT, MORE):
+            raise ValueError("the ID or the mode is invalid")
+        if self.ending not in (KEEP, RELEASE, PREPARE, COMMIT) or WHOLE_SHARD in self.slots:
+            raise ValueError("the ending is invalid")
+        if self.ending == PREPARE and len(self.slots) != 1:
+            raise ValueError("PREPARE needs one slot")
+        at = FIRST_STEP
+        while at < len(argv):
+            end = at + 2 + (int(argv[at + 1]) if at + 1 < len(argv) else 0)
+            if not at + 2 < end <= len(argv):
+                raise ValueError("a step is incomplete")
+            if at == FIRST_STEP and argv[at] == TIME:
+                self.time = int(argv[at + 2])
+                if not 0 < self.time < 1 << 62:
+                    raise ValueError("the time is invalid")
+            elif argv[at] == LSNS:
+                self.lsns = argv[at + 2]
+                parse_lsns(self.lsns)
+            else:
+                self.steps.append((argv[at], argv[at + 2 : end]))
+            at = end
+
+    @property
+    def may_log(self) -> bool:
+        """Whether the receiving shard may have to write to its log for this request."""
+        return self.ending in (PREPARE, COMMIT) or any(kind == STAGE for kind, _ in self.steps)
+
+    @property
+    def only_locks(self) -> bool:
+        """Whether the request only takes or releases shared locks."""
+        return not self.steps and self.ending in (KEEP, RELEASE) and not any(self.locks.values())
+
+
+def is_overwritten(name: bytes, flags: Sequence[str]) -> bool:
+    """Return whether a command ignores the former value of a key that has these flags.
+
+    Only the key's existence then matters, so its value need not be sent to another shard.
+    """
+    if name == b"renamenx":
+        return "OW" in flags
+    # SINTERSTORE only overwrites its destination, although its key flags say that it also reads it.
+    return "update" in flags and ("OW" in flags or name == b"sinterstore")
+
+
+def make_request(
+    txid: bytes, mode: bytes, locks: Locks, ending: bytes, slots: list[int], is_logged: bool
+) -> list[bytes]:
+    """Return a CLUSTER TRANSACTION request without steps (operations).
+
+    ``is_logged`` must be True if the receiving shard may have to write to its log for the request.
+    """
+    name = b"TRANSACTION" if is_logged else b"TRANSACTION_RO"
+    shared, exclusive = format_locks(locks)
+    return [b"CLUSTER", name, txid, mode, shared, exclusive, ending, format_numbers(slots)]
+
+
+def add_step(request: list[bytes], kind: bytes, words: list[bytes]) -> None:
+    """Append a step (one operation for the shard) to a CLUSTER TRANSACTION request."""
+    request.append(kind)
+    request.append(b"%d" % len(words))
+    request.extend(words)
+
+
+def encode_response(
+    status: bytes, token: int, time: int, lsn: bytes, replies: list[bytes]
+) -> bytes:
+    """Return a shard's reply to CLUSTER TRANSACTION. ``replies`` are encoded."""
+    count = len(replies) + FIRST_REPLY
+    return b"*%d\r\n%b:%d\r\n:%d\r\n+%b\r\n%b" % (
+        count,
+        status,
+        token,
+        time,
+        lsn,
+        b"".join(replies),
+    )
+
+
+def split_response(wire: bytes) -> list[bytes]:
+    r"""Return the encoded elements of a participant's reply.
+
+    >>> split_response(encode_response(DONE, 7, 1000, b"5fe1:9", [b"_\r\n"]))
+    [b'+DONE\r\n', b':7\r\n', b':1000\r\n', b'+5fe1:9\r\n', b'_\r\n']
+    """
+    return ReplySplitter().feed(wire[wire.find(b"\n") + 1 :])
+
+
+def format_locks(locks: Locks) -> tuple[bytes, bytes]:
+    """Return the slots with shared locks and the slots with exclusive locks, as text."""
+    if not locks:
+        return b"", b""
+    shared = [slot for slot, is_exclusive in locks.items() if not is_exclusive]
+    exclusive = [slot for slot, is_exclusive in locks.items() if is_exclusive]
+    return format_numbers(shared), format_numbers(exclusive)
+
+
+def parse_locks(shared: bytes, exclusive: bytes) -> Locks:
+    """Reverse :func:`format_locks`. Raises ValueError."""
+    locks: Locks = {}
+    for slot in parse_numbers(shared):
+        locks[slot] = False
+    for slot in parse_numbers(exclusive):
+        locks[slot] = True
+    return locks
+
+
+def format_numbers(slots: list[int]) -> bytes:
+    """Return a list of slots as text."""
+    return b" ".join([b"%d" % slot for slot in slots]) if slots else b""
+
+
+def parse_numbers(text: bytes) -> list[int]:
+    """Parse space-separated slots, which may include WHOLE_SHARD. Raises ValueError."""
+    slots = [int(word) for word in text.split()] if text else []
+    for slot in slots:
+        if not 0 <= slot <= WHOLE_SHARD:
+            raise ValueError(f"there is no slot {slot}")
+    return slots

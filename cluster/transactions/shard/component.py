@@ -1,0 +1,432 @@
+"""Connects the participant's state machine with the engine, the log and the other nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.cluster.member.migration.dialer import MigrationDialer, Rejected
+from sentrio.cluster.member.tasks import TaskComponent
+from sentrio.cluster.transactions.protocol.locks import RECOVERY_PREFIX, WHOLE_SHARD, Locks
+from sentrio.cluster.transactions.protocol.messages import (
+    GRANTED,
+    IS_ELSEWHERE,
+    SLOT_COUNT,
+    UNAVAILABLE,
+    TransactionRequest,
+    TransferFailed,
+    encode_response,
+)
+from sentrio.cluster.transactions.protocol.participant import (
+    COORDINATOR_TIMEOUT_MS,
+    PREPARE_RECORD,
+    Participant,
+    TransactionPart,
+)
+from sentrio.cluster.transactions.shard.expirations import Expirations
+from sentrio.cluster.transactions.shard.guard import LockGuard
+from sentrio.cluster.transactions.shard.log_units import changes_all_keys
+from sentrio.cluster.transactions.shard.workspace import LOG_NAME, Workspace
+from sentrio.node.composition import DATA_GROUPS, NodeComponents
+from sentrio.node.engine.component import MAX_IDLE_SECONDS
+from sentrio.node.engine.guards import STAGE_ROUTE
+from sentrio.node.engine.information import Fields, Section
+from sentrio.node.keyspace.keyspace import STAGED_PREFIX
+from sentrio.node.protocol.resp import Reply, encode_request
+from sentrio.node.protocol.retries import MIXED_RELEASES
+from sentrio.node.protocol.slots import key_slot
+from sentrio.node.replication.sync.availability import SyncState
+from sentrio.node.server.barriers import BARRIER_SLOT_LOCKS
+from sentrio.node.server.waiting import wait_for_script
+
+if TYPE_CHECKING:
+    from sentrio.cluster.member.context import ClusterContext
+    from sentrio.cluster.member.migration.component import SlotMigration
+    from sentrio.cluster.protocol.state import ClusterNode
+    from sentrio.node.engine.command import Command
+    from sentrio.node.engine.session import Session
+    from sentrio.node.server.server import Server
+
+# A longer gap between two ticks counts as a stall of this node. For this long after a stall, no
+# transaction's coordinator is timed out, because its requests may simply be unread.
+STALL_MS: Final = COORDINATOR_TIMEOUT_MS // 2
+MAX_QUESTIONS: Final = 1_000  # the most transactions in one CLUSTER TRANSACTION_STATUS
+# The timeout of CLUSTER TRANSACTION_STATUS. It is short, because the node may have failed, and the
+# query must then be sent to the slot's new owner.
+QUESTION_TIMEOUT_SECONDS: Final = 1.0
+
+
+class ShardTransactions(TaskComponent):
+    """Drives this node's ``participant`` in transactions over several slots.
+
+    It also logs the participant's state, as a :class:`LoggedState`.
+    """
+
+    def __init__(
+        self,
+        server: Server,
+        cluster: ClusterContext,
+        migration: SlotMigration,
+        node: NodeComponents,
+    ) -> None:
+        super().__init__(server.engine)
+        engine = self.engine
+        self.participant = Participant(self, int(server.run_id[:15], 16))
+        self._server = server
+        self._cluster = cluster
+        self._migration = migration
+        self._node = node
+        self.workspace = Workspace(engine, DATA_GROUPS, self._check_script)
+        self._expirations = Expirations(engine.keyspace)
+        self._guard = LockGuard(
+            engine, cluster.redirector, self.participant, self.workspace.in_place
+        )
+        self._is_guarding = False
+        self._is_loaded = False
+        self._needs_sync = False  # whether the append-only file must be synced before replying
+        # True while a commit may be running. A transaction may then have released its locks, but
+        # still needs the temporary keys in which it has built large values.
+        self._may_be_committing = False
+        # The time of the last tick, or of the LockGuard's installation, in milliseconds.
+        self._ticked_at = 0
+        self._stalled_at = 0  # the time of the last tick that came late
+        self._dialer = MigrationDialer(server, cluster.state)
+        self._asked: set[ClusterNode] = set()  # nodes with a status query in flight
+        self._last_warning = ""
+        engine.keyspace.logged_states[LOG_NAME] = self
+        node.loading.expired_key_checks.append(self._needs_expired_keys)
+        engine.keyspace.hide_uncommitted = self.workspace.in_place.undo_all
+        cluster.redirector.has_locks = self.participant.locks.has_holders
+        migration.slot_users.append(self.participant.is_using)
+        node.replication.role.on_change.append(self._follow_role)
+        server.loaded_hooks.append(self._begin)
+        server.config.on_change(("cluster-transaction-chunk-size", "maxmemory"), self._configure)
+        self._configure()
+
+    def _configure(self) -> None:
+        config = self.engine.config
+        self.workspace.transfers.chunk_bytes = config.integer("cluster-transaction-chunk-size")
+        self.workspace.max_script_bytes = self._node.scripts.runner.growth_limit
+
+    def note_new_slots(self, slots: int) -> None:
+        """Take note that the slots in a bit mask have changed their owner."""
+        self.participant.note_new_slots()
+        self._expirations.restart()
+
+    def _now(self) -> int:
+        return self.engine.ended_ns // 1_000_000
+
+    def _begin(self) -> None:
+        self._is_loaded = True
+        self._follow_role()
+
+    def _follow_role(self) -> None:
+        participant = self.participant
+        is_master = self._is_loaded and not self._node.replication.role.is_replica
+        if is_master and not participant.is_active:
+            participant.begin(self._now())
+            self._expirations.restart()
+            if participant.parts or participant.outcomes:
+                self._start_guarding()
+        elif participant.is_active and not is_master:
+            participant.end()
+
+    # Requests from the transactions' coordinators, and from their other shards.
+
+    def receive(self, link: Session, request: TransactionRequest, obstacle: bytes) -> bytes:
+        """Return the encoded reply to a coordinator's request. Raises ValueError or IndexError.
+
+        ``obstacle`` is the encoded error that explains why the requested locks are unavailable, or
+        b"".
+        """
+        if not self._is_guarding:
+            self._start_guarding()
+        self.workspace.use_link(link)
+        replies: list[bytes] = []
+        self._may_be_committing = True
+        try:
+            status = self.participant.receive(request, link.id, self._now(), replies)
+        finally:
+            self._may_be_committing = False
+        if status == UNAVAILABLE:
+            reasons = [each for each in replies[-1:] if each.startswith(MIXED_RELEASES)]
+            replies = [obstacle] if obstacle else reasons
+        part = self.participant.parts.get(request.txid)
+        time = 0
+        if part is not None:
+            time = part.time
+            # The time spent on the request's operations does not count as the coordinator's
+            # silence.
+            part.heard = self._now()
+        lsn = self.participant.dependencies.latest
+        return encode_response(status, self.participant.token, time, lsn, replies)
+
+    def answer(self, slot: int, txid: bytes) -> str:
+        """Return a transaction's state to a node that believes this node owns ``slot``."""
+        machine = self._cluster.machine
+        is_owner = machine.state.owners[slot] is machine.myself
+        if (
+            not is_owner
+            or not self.participant.is_active
+            or machine.slot_moves.withheld >> slot & 1
+        ):
+            return IS_ELSEWHERE
+        return self.participant.answer(txid)
+
+    def session_closed(self, session: Session) -> None:
+        if self._is_guarding:
+            self._guard.forget(session)
+            self.participant.disconnect(session.id)
+
+    # Locks.
+
+    def set_closed(self, is_closed: bool) -> None:
+        """Set whether requests for keys must wait for the rollback of incomplete transactions.
+
+        After a power cut, cross-shard transactions that only some shards have on disk are undone.
+        """
+        if is_closed != self.participant.locks.is_closed:
+            self.participant.locks.is_closed = is_closed
+            self._guard.is_due = True
+            self._start_guarding()
+
+    def _start_guarding(self) -> None:
+        if not self._is_guarding:
+            self._is_guarding = True
+            self._ticked_at = self._now()
+            self.engine.guards.add(STAGE_ROUTE, self._guard.guard)
+            self.engine.keyspace.is_pinned = self._is_pinned
+            self._server.hub.barriers.add(BARRIER_SLOT_LOCKS, self._pass_locks_on)
+            self._server.end_idling()
+
+    def _stop_guarding(self) -> None:
+        self._is_guarding = False
+        self.engine.guards.remove(self._guard.guard)
+        self.engine.keyspace.is_pinned = None
+        self._server.hub.barriers.remove(BARRIER_SLOT_LOCKS)
+
+    def _is_pinned(self, key: bytes) -> bool:
+        if self._may_be_committing and key.startswith(STAGED_PREFIX):
+            return True
+        writer = self.workspace.in_place.writer
+        return bool(self.participant.locks.find_holder(key_slot(key), True, writer))
+
+    def _pass_locks_on(self) -> None:
+        """Resume the requests and transactions for which slots have become free."""
+        if self._needs_sync:  # this runs before the batch's replies are sent
+            self._needs_sync = False
+            self._cluster.sync.sync_aof()
+        if not self._guard.is_due or self.engine.suspension.is_active:
+            return
+        self._guard.resume()
+        for part in self.participant.grant(self._now()):
+            # Tell the coordinator that it has the locks. The coordinator of a recovery transaction
+            # (see RECOVERY_PREFIX) polls for its locks instead.
+            if not part.txid.startswith(RECOVERY_PREFIX):
+                self.engine.sessions[part.link].send(b"%b%b\r\n" % (GRANTED, part.txid))
+
+    # Periodic work.
+
+    def tick(self, now_ns: int) -> None:
+        participant = self.participant
+        if participant.is_active and self.may_log():
+            self.workspace.transfers.delete_leftovers()
+        if not self._is_guarding:
+            return
+        now = now_ns // 1_000_000
+        # After a slow command, coordinators may seem silent only because their requests are still
+        # unread.
+        if now - self._ticked_at > STALL_MS:
+            self._stalled_at = now
+        self._ticked_at = now
+        participant.tick(now)
+        self._guard.tick()
+        self._pass_locks_on()
+        is_needed = participant.is_active and (participant.parts or participant.outcomes)
+        if not is_needed and not self._guard.waiting and not participant.locks.is_closed:
+            self._stop_guarding()
+
+    def idle_time(self) -> float:
+        return 0.0 if self._is_guarding else MAX_IDLE_SECONDS
+
+    # The driver interface, which :class:`Participant` (this node's side of the commit protocol)
+    # calls.
+
+    def may_lock(self, locks: Locks) -> bool:
+        cluster = self._cluster
+        state = cluster.state
+        moves = cluster.machine.slot_moves
+        leaving = moves.leaving if moves.all else 0
+        # Newly imported slots cannot be locked either while routers renew their subscriptions,
+        # because a transaction may publish a message that those subscribers would miss.
+        leaving |= self._migration.subscribers.slots
+        shrinking = self._migration.list_shrinking_slots()
+        for slot in locks:
+            if slot == WHOLE_SHARD:
+                # Refuse a lock on the whole shard while slots are being handed over, or while keys
+                # are migrating to a master without slots. Coordinators find masters by their slots,
+                # so they would miss the keys on that master.
+                if leaving or any(not node.slot_count for node in state.migrating.values()):
+                    return False
+            elif (
+                state.owners[slot] is not state.myself
+                or slot in state.migrating
+                or (leaving and leaving >> slot & 1)
+                or slot in shrinking
+            ):
+                return False
+        return state.up
+
+    def read_clock(self) -> int:
+        return self.engine.keyspace.now
+
+    def has_expired_keys(self, locks: Locks, time: int) -> bool:
+        return self._expirations.has_any_after(locks, time)
+
+    def may_log(self) -> bool:
+        is_serving = self._cluster.sync.availability.state in (SyncState.OFF, SyncState.SERVING)
+        return is_serving and self.engine.keyspace.expiring
+
+    def execute(
+        self, part: TransactionPart, steps: list[tuple[bytes, list[bytes]]], replies: list[bytes]
+    ) -> bool:
+        if steps[0][0] == SLOT_COUNT:
+            if int(steps.pop(0)[1][0]) != self._cluster.state.myself.slot_count:
+                return False
+        try:
+            self.workspace.execute(part, steps, replies)
+        except TransferFailed:
+            return False
+        return True
+
+    def commit(
+        self, part: TransactionPart, make_entry: Callable[[list[bytes]], bytes]
+    ) -> list[bytes]:
+        return self.workspace.commit(part, make_entry)
+
+    def discard(self, part: TransactionPart) -> None:
+        self.workspace.in_place.undo(part.txid)
+        self.workspace.transfers.discard(part)
+        self._guard.is_due = True
+
+    def append(self, entry: bytes) -> None:
+        self.engine.propagation.log_entry(LOG_NAME, entry)
+
+    def logged(self, part: TransactionPart) -> None:
+        # After a power cut, cross-shard transactions that only some shards have on disk are undone
+        # by a recovery transaction. It cannot undo FLUSHALL, FLUSHDB, SWAPDB or another recovery
+        # transaction. These are rare, so fsync the AOF before replying to them. A power cut then
+        # cannot leave them incomplete.
+        if part.txid.startswith(RECOVERY_PREFIX) or changes_all_keys(part):
+            self._needs_sync = bool(self.participant.dependencies.shard)
+
+    def is_silent(self, link: int) -> bool:
+        silence = self.engine.keyspace.now - self.engine.sessions[link].last_read_ms
+        return silence >= COORDINATOR_TIMEOUT_MS and self._ticked_at - self._stalled_at >= STALL_MS
+
+    def ask(self, questions: list[tuple[int, bytes]]) -> None:
+        by_owner: dict[ClusterNode, list[tuple[int, bytes]]] = {}
+        for slot, txid in questions:
+            owner = self._cluster.state.owners[slot]
+            if owner is not None and owner not in self._asked:
+                by_owner.setdefault(owner, []).append((slot, txid))
+        for owner, asked in by_owner.items():
+            if self.spawn(self._ask, owner, asked[:MAX_QUESTIONS]):
+                self._asked.add(owner)
+
+    async def _ask(self, node: ClusterNode, questions: list[tuple[int, bytes]]) -> None:
+        words = [word for slot, txid in questions for word in (b"%d" % slot, txid)]
+        request = encode_request([b"CLUSTER", b"TRANSACTION_STATUS", *words])
+        states: object = []
+        with trio.move_on_after(QUESTION_TIMEOUT_SECONDS):
+            try:
+                states = await self._dialer.call(node, request, "other shard")
+            except Rejected as error:
+                states = error
+        await wait_for_script(self.engine)
+        self._asked.remove(node)
+        if not isinstance(states, list):
+            self._warn(f"Node {node.name} has not said how its transactions ended: {states}")
+            return
+        self.engine.refresh()
+        self.workspace.use_link(None)
+        self._may_be_committing = True
+        try:
+            for (slot, txid), state in zip(questions, states, strict=False):
+                self.participant.learn(slot, txid, state, self._now())
+        finally:
+            self._may_be_committing = False
+        self._pass_locks_on()
+
+    def _warn(self, text: str) -> None:
+        if text != self._last_warning:
+            self._last_warning = text
+            self._server.log.warning(
+                f"{text}. Their slots stay locked until it or its successor does. This node logs "
+                "in with masteruser and masterauth."
+            )
+
+    def _check_script(self, command: Command, argv: list[bytes]) -> Reply:
+        """Return the source of the script that a request calls, and Lua's memory limit.
+
+        Raises ReplyError.
+        """
+        if command.name.startswith(b"fcall"):
+            source = self._node.functions.find_source(argv[1])
+        else:
+            is_digest = command.name.startswith(b"evalsha")
+            source = self._node.scripts.find_source(argv[1], is_digest)
+        return [source, self._node.scripts.runner.memory_limit]
+
+    # The LoggedState interface. A master that reloads its data (DEBUG RELOAD) keeps its
+    # transactions.
+
+    def _needs_expired_keys(self, aux: dict[bytes, bytes]) -> bool:
+        """Return whether expired keys must be loaded from a snapshot, since they may be locked.
+
+        Locked keys expire only after their transaction has committed.
+        """
+        return PREPARE_RECORD in aux.get(LOG_NAME, b"") or bool(self.participant.parts)
+
+    def dump(self) -> bytes:
+        return self.participant.dump()
+
+    def restore(self, entry: bytes) -> None:
+        if not self.participant.is_active:
+            self.participant.clear()
+            self.replay(entry)
+
+    def replay(self, entry: bytes) -> None:
+        try:
+            if not self.participant.is_active:
+                self.participant.replay(entry, self.engine.clock.monotonic_ns() // 1_000_000)
+        except ValueError as error:
+            self._server.log.warning(f"A logged transaction is malformed, and is ignored: {error}")
+
+    # INFO.
+
+    def sections(self) -> Sequence[Section]:
+        return (Section("Cluster", self._collect),)
+
+    def _collect(self) -> Fields:
+        participant = self.participant
+        parts = participant.parts.values()
+        outcomes = participant.outcomes.values()
+        size = participant.retained + self.workspace.in_place.measure()
+        size += self.workspace.transfers.measure()
+        return [
+            ("cluster_transactions_open", sum(part.decider < 0 for part in parts)),
+            ("cluster_transactions_prepared", len(participant.prepared)),
+            ("cluster_transactions_outcomes", len(participant.outcomes)),
+            ("cluster_transactions_decisions", sum(bool(each.slots) for each in outcomes)),
+            ("cluster_transactions_bytes", size + sum(part.size for part in parts)),
+            ("cluster_transactions_committed", participant.committed),
+            ("cluster_transactions_aborted", participant.aborted),
+            ("cluster_transactions_resolved", participant.resolved),
+        ]
+
+    def reset_statistics(self) -> None:
+        participant = self.participant
+        participant.committed = participant.aborted = participant.resolved = 0

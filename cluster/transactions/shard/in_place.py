@@ -1,0 +1,262 @@
+"""Lets open transactions see their own changes, at a cost proportional to what they touch.
+
+A write whose reply is needed before the commit runs on the real key, under an undo log. The key's
+slot is locked, so no other request sees the change. The commands that the write would have logged,
+and the events that it would have emitted, become the *changes* of this shard's part of the
+transaction.
+
+The list of changes is authoritative, and the in-place writes are only a cache of it. The writes are
+undone before the part is prepared or committed, and whenever something needs the committed data of
+the whole shard, as a snapshot does. The part's next step then applies its changes again.
+"""
+
+# Compiled by mypyc with -O2.
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from sentrio.cluster.transactions.protocol.participant import TransactionPart
+from sentrio.cluster.transactions.shard.events import encode_event
+from sentrio.cluster.transactions.shard.scratch import make_session
+from sentrio.node.engine.command import Command
+from sentrio.node.engine.command_log import FILE_ONLY, MESSAGE, REPLICAS_ONLY
+from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.session import Session
+from sentrio.node.engine.undo import keep_written_keys
+from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM, Database
+from sentrio.node.keyspace.observer import KeyspaceEvent
+from sentrio.node.keyspace.undo_records import UndoLog
+from sentrio.node.protocol.resp import Error, Reply, ReplyError
+from sentrio.node.structures.collection import Collection
+
+# A change is a list of words: one of these kinds, a database, a protocol, and a request or event.
+DEFERRED: Final = b"command"  # a client's command that runs at the commit, and has a reply
+EFFECT: Final = b"effect"  # a single-slot command that a write would have logged
+EVENT: Final = b"event"  # a key and an event that a command has emitted
+PUBLICATION: Final = b"message"  # a PUBLISH or SPUBLISH whose reply has already been given
+METADATA: Final = b"metadata"  # the chunks of a revision of the modules' metadata
+
+WORD_BYTES: Final = 48  # the memory overhead of each argument
+
+
+def add_change(
+    part: TransactionPart, kind: bytes, db: int, protocol: int, words: list[bytes]
+) -> None:
+    """Append a change to this shard's part of a transaction, and count the change's memory."""
+    for word in words:
+        part.size += len(word) + WORD_BYTES
+    part.changes.append([kind, b"%d" % db, b"3" if protocol == 3 else b"2", *words])
+
+
+def add_event(part: TransactionPart, event: KeyspaceEvent) -> None:
+    """Append a keyspace event to this shard's part of a transaction."""
+    add_change(part, EVENT, event.db.index, 2, [event.key, *encode_event(event)])
+
+
+class _Applied:
+    """The uncommitted changes of one transaction that have been applied to the keyspace.
+
+    They are the first ``count`` of :attr:`TransactionPart.changes`, and ``undo`` can revert them.
+    """
+
+    __slots__ = ("undo", "count")
+
+    def __init__(self, undo: UndoLog) -> None:
+        self.undo = undo
+        self.count = 0
+
+
+class InPlaceWrites:
+    """The uncommitted changes of transactions in one node's keyspace.
+
+    ``writer`` is the ID of the transaction that is executing a write, or b"". That transaction's
+    keys may expire during the write. The callbacks in ``on_metadata`` apply a METADATA change.
+    """
+
+    def __init__(self, engine: Engine) -> None:
+        self.writer = b""
+        self.on_metadata: list[Callable[[bytes], None]] = []
+        self._engine = engine
+        self._applied: dict[bytes, _Applied] = {}  # by transaction ID
+        self._replaying = make_session(engine)
+        # ID 0 marks a session that replays commands which were already accepted, as in AOF loading.
+        self._replaying.id = 0
+
+    def write(
+        self, part: TransactionPart, session: Session, command: Command, argv: list[bytes]
+    ) -> Reply:
+        """Execute a write on the real keys, add its changes to ``part``, and return its reply."""
+        engine = self._engine
+        self.catch_up(part)
+        applied = self._begin(part)
+        self.writer = part.txid
+        try:
+            if not engine.keyspace.expiring:
+                _delete_expired_keys(session.db, command, argv)
+            reply = engine.call(session, command, argv)
+        finally:
+            self.writer = b""
+            effects = self._end(applied)
+        self._add_changes(part, applied, effects)
+        return reply
+
+    def run(self, part: TransactionPart, function: Callable[[], Reply]) -> Reply:
+        """Call a function that may read and write any locked key, as :meth:`write` does.
+
+        The function must not raise an exception.
+        """
+        self.catch_up(part)
+        applied = self._begin(part)
+        self.writer = part.txid
+        try:
+            reply = function()
+        finally:
+            self.writer = b""
+            effects = self._end(applied)
+        self._add_changes(part, applied, effects)
+        return reply
+
+    def _add_changes(
+        self, part: TransactionPart, applied: _Applied, effects: list[tuple[int, list[bytes]]]
+    ) -> None:
+        engine = self._engine
+        for db, effect in effects:
+            if db != MESSAGE:
+                add_change(part, EFFECT, db & ~(REPLICAS_ONLY | FILE_ONLY), 2, effect)
+        for held in applied.undo.take_events():
+            add_event(part, held)
+        if engine.tentative.messages:
+            for _, message in engine.tentative.messages:
+                add_change(part, PUBLICATION, 0, 2, message)
+            engine.tentative.messages = []
+        applied.count = len(part.changes)
+
+    def try_write(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+        """Execute a write, undo it at once, and return its reply.
+
+        The transaction's earlier uncommitted changes are not undone.
+        """
+        engine = self._engine
+        values = [session.db.stored(argv[at]) for at in command.key_positions(argv)]
+        journals = [(each, each.journal) for each in values if isinstance(each, Collection)]
+        trial = _Applied(UndoLog(engine.keyspace))
+        self._resume(trial)
+        try:
+            return engine.call(session, command, argv)
+        finally:
+            self._end(trial)
+            engine.tentative.messages = []
+            trial.undo.roll_back()
+            for value, journal in journals:
+                value.journal = journal
+
+    def catch_up(self, part: TransactionPart) -> None:
+        """Apply a transaction's remaining changes to the keys, for its next operation to see."""
+        applied = self._applied.get(part.txid)
+        if len(part.changes) == (0 if applied is None else applied.count):
+            return
+        keyspace = self._engine.keyspace
+        applied = self._begin(part)
+        try:
+            for change in part.changes[applied.count :]:
+                db = keyspace.databases[int(change[1])]
+                name = change[3].lower()
+                if change[0] == EFFECT:
+                    self.replay(db, change[3:])
+                elif change[0] == METADATA:
+                    self.store_metadata(change)
+                elif change[0] == DEFERRED and name in (b"flushdb", b"flushall"):
+                    keyspace.flush([db] if name == b"flushdb" else keyspace.databases)
+        finally:
+            self._end(applied)
+        applied.count = len(part.changes)
+
+    def store_metadata(self, change: list[bytes]) -> None:
+        """Apply and log a METADATA change."""
+        for store in self.on_metadata:
+            store(b"".join(change[3:]))
+
+    def replay(self, db: Database, argv: list[bytes]) -> bool:
+        """Execute a logged command as a replica would, without events. Return True on success."""
+        engine, session = self._engine, self._replaying
+        keyspace = engine.keyspace
+        command = engine.table.find_logged(argv)
+        assert type(command) is Command, argv[0]
+        session.db = db
+        session.running = command
+        flags, keyspace.notify_flags = keyspace.notify_flags, 0
+        keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, True)
+        try:
+            if keyspace.undo_log is not None:
+                keep_written_keys(db, command, argv)
+            is_done = type(command.handler(session, argv)) is not Error
+        except ReplyError as error:
+            engine.report_bug(command, error)
+            is_done = False
+        finally:
+            keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, False)
+            keyspace.notify_flags = flags
+        if keyspace.pending:
+            engine.propagation.settle(session, argv)
+        session.running = None
+        return is_done
+
+    def undo(self, txid: bytes) -> None:
+        """Undo the uncommitted changes that one transaction has applied to the keys."""
+        applied = self._applied.pop(txid, None)
+        if applied is not None:
+            applied.undo.roll_back()
+
+    def undo_all(self) -> None:
+        """Undo all uncommitted changes, except those of a transaction that is writing now."""
+        for txid in list(self._applied):
+            if txid != self.writer:
+                self.undo(txid)
+
+    def measure(self) -> int:
+        """Return the bytes of the undo logs."""
+        return sum([applied.undo.size for applied in self._applied.values()])
+
+    def _begin(self, part: TransactionPart) -> _Applied:
+        applied = self._applied.get(part.txid)
+        if applied is None:
+            applied = self._applied[part.txid] = _Applied(UndoLog(self._engine.keyspace))
+        self._resume(applied)
+        return applied
+
+    def _resume(self, applied: _Applied) -> None:
+        engine = self._engine
+        if not engine.command_log.readers:
+            # Without a reader of the log, commands would not record their effects.
+            engine.command_log.readers.append(_ignore)
+        engine.propagation.begin_unit()
+        applied.undo.resume()
+
+    def _end(self, applied: _Applied) -> list[tuple[int, list[bytes]]]:
+        """Suspend the undo log, and return the commands held back from the log since `_resume`."""
+        engine = self._engine
+        applied.undo.suspend()
+        effects = engine.propagation.clear_unit()
+        engine.propagation.end_unit()
+        engine.command_log.detach(_ignore)
+        return effects
+
+
+def _delete_expired_keys(db: Database, command: Command, argv: list[bytes]) -> None:
+    """Delete the command's keys that have expired, while normal expiry is suspended.
+
+    The command treats these keys as missing. Without the deletions, the commands that it logs would
+    be replayed on the keys' old values.
+    """
+    try:
+        positions = command.key_positions(argv)
+    except ValueError:
+        return  # the handler reports the error
+    for at in positions:
+        if db.is_expired(argv[at]):
+            db.expire(argv[at])
+
+
+def _ignore(wire: bytes) -> None:
+    """Discard logged commands. This is a placeholder reader of the command log."""

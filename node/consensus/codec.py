@@ -1,0 +1,73 @@
+"""The text form of the protocol's dataclasses, on the wire and in files: one line of JSON.
+
+Unknown fields are ignored and missing ones get their defaults, so that processes of different
+versions work together.
+"""
+
+# Compiled by mypyc.
+from __future__ import annotations
+
+import json
+from dataclasses import fields, is_dataclass
+from functools import cache
+from types import UnionType
+from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
+
+T = TypeVar("T")
+
+
+def encode(value: Any) -> bytes:
+    """Return a dataclass as JSON.
+
+    >>> from sentrio.node.consensus.votes import Ballot
+    >>> encode(Ballot(1, "a"))
+    b'{"round":1,"run":"a"}'
+    >>> decode(Ballot, b'{"round":1,"run":"a"}')
+    Ballot(round=1, run='a')
+    """
+    return json.dumps(value, separators=(",", ":"), default=_list_values).encode()
+
+
+def _list_values(value: Any) -> dict[str, object]:
+    return {name: getattr(value, name) for name in value.__dataclass_fields__}
+
+
+def decode(kind: type[T], text: bytes | str) -> T:
+    """Return the dataclass that ``text`` describes. Raises ValueError if it is malformed."""
+    try:
+        value: T = _convert(kind, json.loads(text), kind.__name__)
+    except RecursionError:
+        raise ValueError(f"{kind.__name__} is nested too deeply") from None
+    return value
+
+
+def _convert(kind: Any, value: object, name: str) -> Any:
+    origin = get_origin(kind) or kind
+    if origin in (UnionType, Union):  # the only unions in use are X | None
+        return None if value is None else _convert(get_args(kind)[0], value, name)
+    if origin is tuple and isinstance(value, list):
+        return tuple(_convert(get_args(kind)[0], item, name) for item in value)
+    if isinstance(origin, type) and is_dataclass(origin) and isinstance(value, dict):
+        given = [(key, hint) for key, hint in _list_fields(kind) if key in value]
+        try:
+            return origin(**{key: _convert(hint, value[key], key) for key, hint in given})
+        except TypeError:
+            raise ValueError(f"'{name}' lacks a field") from None
+    # Strings must be printable, because names end up in INFO and in log lines.
+    if type(value) is not kind or (isinstance(value, str) and not value.isprintable()):
+        raise ValueError(f"'{name}' has an invalid value")
+    return value
+
+
+@cache
+def _list_fields(kind: Any) -> list[tuple[str, Any]]:
+    """Return the names and types of a dataclass's fields.
+
+    The dataclass may be generic in one type parameter.
+    """
+    origin = get_origin(kind) or kind
+    hints = get_type_hints(origin)
+    for name, hint in hints.items():
+        if getattr(hint, "__parameters__", ()):
+            hints[name] = hint[get_args(kind)]
+    return [(field.name, hints[field.name]) for field in fields(origin)]

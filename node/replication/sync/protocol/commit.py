@@ -1,0 +1,151 @@
+"""The commit point, which determines the replies that a master may send. Every request uses it.
+
+Times are milliseconds of the master's clock, which must keep running while the host is suspended.
+"""
+
+# Compiled by mypyc.
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.replication.sync.protocol.record import InSyncMember
+
+LEASE_MS: Final = 100
+"""How long a lease lasts on the master's clock, counted from when the master asked for it."""
+GRANT_MS: Final = 112
+"""How long a lease lasts on the replica's clock. This exceeds LEASE_MS by a tenth for clock drift,
+and by 2 ms for rounding.
+"""
+RENEWAL_INTERVAL_MS: Final = 50
+UNLIMITED: Final = 1 << 60
+
+
+class Progress:
+    """What a master knows about one run (one process lifetime) of a replica."""
+
+    __slots__ = (
+        "member",
+        "offset",
+        "granted",
+        "asked",
+        "has_replied",
+        "is_eligible",
+        "has_disk_fault",
+        "is_required",
+        "is_connected",
+        "is_lagging",
+        "must_leave",
+        "join_offset",
+        "heard_at",
+        "lost_at",
+        "target_offset",
+        "target_lease",
+        "target_at",
+    )
+
+    def __init__(self, member: InSyncMember, offset: int, now: int) -> None:
+        self.member = member
+        self.offset = -1  # the highest offset that the replica has acknowledged
+        # By granting a lease, a replica promises not to serve as a master for a short time. A lease
+        # request is identified by its time. `granted` is the last request that the replica has
+        # granted, and `asked` the last one sent on its current connection. 0 means none.
+        self.granted = 0
+        self.asked = 0
+        self.has_replied = False  # whether an ACK has arrived since `InSyncSet.review` last ran
+        self.is_eligible = True  # the replica is willing and able to be in the in-sync set
+        self.has_disk_fault = False  # according to the replica's last report
+        self.is_required = False  # replies to clients wait for this replica
+        self.is_connected = False
+        self.is_lagging = False
+        self.must_leave = False  # the replica has restarted, or needs a full resync
+        # The master's offset when it began to wait for this replica to join the in-sync set, or -1
+        # if the replica is not joining.
+        self.join_offset = -1
+        self.heard_at = now
+        self.lost_at = 0  # when the connection closed; 0 while it is open or before it first opens
+        # The offset and the lease request that the replica must acknowledge next, and when these
+        # targets were set. The replica's delay is measured from that time.
+        self.target_offset = offset
+        self.target_lease = 0
+        self.target_at = now
+
+
+class CommitPoint:
+    """The offset and the lease that all required replicas, and the disk if needed, have confirmed.
+
+    A lease is a replica's promise not to serve as a master for a short time, which makes reads
+    safe. The reply to a request may be sent once :meth:`covers` is true for the offset after the
+    request and for a time after its execution.
+
+    >>> commit, replica = CommitPoint(), Progress(InSyncMember("n", "r", "db:6379"), 0, now=1000)
+    >>> commit.configure([replica], is_open=True, needs_disk=False)
+    >>> commit.renew(now=1000), commit.covers(40, 1000)
+    (True, False)
+    >>> commit.acknowledge(replica, 40, lease=1000)
+    >>> commit.covers(40, 1000), commit.covers(41, 1000), commit.covers(40, 1100)
+    (True, False, False)
+    """
+
+    __slots__ = ("offset", "lease_end", "asked", "needs_disk", "is_open", "_required", "_synced")
+
+    def __init__(self) -> None:
+        self.offset = -1  # all changes up to here are committed
+        self.lease_end = 0
+        self.asked = 0  # when the replicas were last asked for a lease; 0: never
+        self.needs_disk = False  # changes must be synced to the append-only file, too
+        self.is_open = False  # the previous master's lease has expired
+        self._required: list[Progress] = []
+        self._synced = -1
+
+    def covers(self, offset: int, time: int) -> bool:
+        """Return whether ``offset`` is committed, and this master held its lease at ``time``.
+
+        A lease is the replicas' promise not to serve as a master for a short time.
+        """
+        return offset <= self.offset and time < self.lease_end
+
+    def renew(self, now: int) -> bool:
+        """Start a lease renewal if one is due, and return whether one was started.
+
+        A lease is a replica's promise not to serve as a master for a short time. The new lease
+        request is identified by its time, which is stored in ``asked``.
+        """
+        if not self._required or (self.asked and now - self.asked < RENEWAL_INTERVAL_MS):
+            return False
+        self.asked = now
+        return True
+
+    def acknowledge(self, progress: Progress, offset: int, lease: int) -> None:
+        """Record that a replica has the data up to ``offset``, and has granted ``lease``.
+
+        ``lease`` identifies the master's request for a lease, which is the replica's promise not to
+        serve as a master for a short time.
+        """
+        progress.has_replied = True
+        progress.is_eligible = True
+        if offset > progress.offset:
+            progress.offset = offset
+        if progress.granted < lease <= self.asked:
+            progress.granted = lease
+        self._update()
+
+    def note_synced(self, offset: int) -> None:
+        """Record that the append-only file is synced up to ``offset``."""
+        self._synced = offset
+        self._update()
+
+    def configure(self, required: list[Progress], is_open: bool, needs_disk: bool) -> None:
+        """Set which replicas must confirm changes from now on, and whether the disk must too."""
+        self._required = required
+        self.is_open = is_open
+        self.needs_disk = needs_disk
+        self._update()
+
+    def _update(self) -> None:
+        offset = self._synced if self.needs_disk else UNLIMITED
+        lease_end = UNLIMITED
+        for progress in self._required:
+            offset = min(offset, progress.offset)
+            lease_end = min(lease_end, progress.granted + LEASE_MS if progress.granted else 0)
+        self.offset = offset if self.is_open else -1
+        self.lease_end = lease_end

@@ -1,0 +1,160 @@
+"""Handover: the promotion of a replica with the help of its master, so that no writes are lost.
+
+If an operator asks for a failover while the master is up, or the master returns during the
+election, the sentinel sends FAILOVER to the master. The master pauses writes until the replica has
+caught up, and then the two swap roles. Possible outcomes:
+
+- The replica reports the master role. The failover continues as usual.
+- The master refuses the command, gives up at once, or goes down. The replica is then promoted
+  without the master's help, unless the operator has asked for COORDINATED.
+- The replica does not catch up in time. The failover is aborted, since it would lose writes.
+
+Valkey's sentinels use a handover only for COORDINATED, and Redis's sentinels never do.
+"""
+
+# Compiled by mypyc.
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.protocol.resp import Error, Reply
+from sentrio.sentinel.monitor import election
+from sentrio.sentinel.monitor.in_sync import has_in_sync_set
+from sentrio.sentinel.monitor.promotion import Promotion
+from sentrio.sentinel.monitor.state import (
+    COORDINATED_FAILOVER,
+    HANDOVER,
+    S_DOWN,
+    Master,
+    ReplicaInstance,
+)
+
+if TYPE_CHECKING:
+    from sentrio.sentinel.monitor.machine import SentinelMachine
+
+# How long the replica has to receive all writes. A cluster's manual failover has the same timeout.
+CATCH_UP_TIMEOUT_MS: Final = 5_000
+SWAP_TIMEOUT_MS: Final = 2_000  # the extra time for master and replica to swap roles
+
+# Values of master_failover_state in INFO.
+NO_FAILOVER: Final = "no-failover"
+WAITING: Final = "waiting-for-sync"
+
+
+def can_hand_over(master: Master) -> bool:
+    """Return whether a master is up and supports the FAILOVER command (Redis 6.2)."""
+    return (
+        not master.has(S_DOWN)
+        and master.link.commands_open
+        and master.role_reported == "master"
+        and bool(master.handover_state)
+    )
+
+
+class Handovers:
+    """Promotes replicas by sending FAILOVER to their master. Not used for shards of a cluster."""
+
+    def __init__(self, machine: SentinelMachine, promotion: Promotion) -> None:
+        self._machine = machine
+        self._promotion = promotion
+
+    def is_wanted(self, master: Master) -> bool:
+        """Return whether a failover should begin by sending FAILOVER to the master (a handover)."""
+        return master.cluster is None and (
+            master.has(COORDINATED_FAILOVER) or can_hand_over(master)
+        )
+
+    def begin(self, replica: ReplicaInstance) -> None:
+        """Ask the master to hand its role over to a replica."""
+        machine = self._machine
+        master = replica.master
+        master.flags |= HANDOVER
+        master.handover_accepted = False
+        master.handover_ended_at = 0
+        if not can_hand_over(master):
+            self._fall_back(replica, "the master is down")
+            return
+        # Use the host that the master reported for its replica. The master would not recognize the
+        # resolved address.
+        words = [b"TO", replica.address.host.encode(), b"%d" % replica.address.port]
+        argv = [
+            machine.command(master, "FAILOVER"),
+            *words,
+            b"TIMEOUT",
+            b"%d" % CATCH_UP_TIMEOUT_MS,
+        ]
+        machine.emit_event("warning", "+handover-sent", replica)
+        machine.ask(master, argv, partial(self._process_reply, replica))
+
+    def _process_reply(self, replica: ReplicaInstance, reply: Reply) -> None:
+        master = replica.master
+        if not master.has(HANDOVER):
+            return
+        if isinstance(reply, Error):
+            self._fall_back(replica, reply.text.decode("utf-8", "replace"))
+        else:
+            master.handover_accepted = True
+            master.handover_state = WAITING  # the state from the last INFO is stale now
+
+    def advance(self, replica: ReplicaInstance) -> None:
+        """If the handover has failed, promote the replica without its master's help, or abort.
+
+        A successful handover is ended by :meth:`.failover.FailoverLeader.promoted`.
+        """
+        machine = self._machine
+        master = replica.master
+        age = machine.now - replica.promotion_sent_at
+        has_ended = master.handover_accepted and master.handover_state == NO_FAILOVER
+        if has_ended and master.role_reported == "master" and not master.handover_ended_at:
+            master.handover_ended_at = machine.now
+        # A master that reports no FAILOVER in progress has usually given up. But it may also have
+        # handed its role over and then restarted, perhaps without data. Only a later INFO from the
+        # replica proves that the replica has not taken over.
+        if 0 < master.handover_ended_at < replica.info_refreshed:
+            if master.handover_ended_at - replica.promotion_sent_at < CATCH_UP_TIMEOUT_MS:
+                self._fall_back(replica, "the replica has rejected the master. Is masterauth set?")
+            else:
+                self._abort(master, "the replica has not caught up")
+        elif master.has(S_DOWN) and not master.link.commands_open:
+            self._fall_back(replica, "the master is down")
+        elif age > CATCH_UP_TIMEOUT_MS + SWAP_TIMEOUT_MS:
+            if master.has(S_DOWN):
+                self._fall_back(replica, "the master is down")
+            else:
+                self._abort(master, "the servers have not swapped their roles")
+
+    def cancel(self, master: Master) -> None:
+        """Abort the master's FAILOVER command, if it was sent one, so that writes resume."""
+        if master.has(HANDOVER) and master.link.commands_open:
+            self._machine.request(master, [self._machine.command(master, "FAILOVER"), b"ABORT"])
+        master.flags &= ~HANDOVER
+
+    def complete(self, replica: ReplicaInstance) -> None:
+        """End a successful handover, and make the promoted replica persist its new role.
+
+        Without synchronous replication, this sends the usual promotion requests, because they
+        include CONFIG REWRITE.
+        """
+        master = replica.master
+        if master.has(HANDOVER) and replica.sync is None:
+            master.awaits_replies = True
+            self._promotion.begin(replica)
+        master.flags &= ~HANDOVER
+
+    def _fall_back(self, replica: ReplicaInstance, reason: str) -> None:
+        master = replica.master
+        master.flags &= ~HANDOVER
+        if master.has(COORDINATED_FAILOVER):
+            self._abort(master, reason)
+            return
+        risk = "" if has_in_sync_set(master) else ", so its last writes may be lost"
+        self._machine.log("warning", f"The handover of {master.name} has failed{risk}: {reason}")
+        replica.promotion_sent_at = self._machine.now
+        self._promotion.begin(replica)
+
+    def _abort(self, master: Master, reason: str) -> None:
+        self._machine.log("warning", f"The handover of {master.name} has failed: {reason}")
+        self._machine.failover.abort(
+            master, "-failover-abort-master-timeout", election.REPLICA_FAILED
+        )

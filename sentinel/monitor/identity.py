@@ -1,0 +1,123 @@
+"""Checks whether the server at a monitored address still belongs to its master's group.
+
+A *group* is a master with its replicas. Addresses are reused, so a foreign server may appear at a
+monitored address. It must not be given to clients, be promoted, or be made a replica, which would
+delete its data. Nodes of a cluster are recognized by their node IDs (:mod:`.polling`). Other
+servers get a new run ID and often a new replication ID when they restart, so unknown IDs prove
+nothing. A server is foreign if it has unknown IDs *and* belongs elsewhere:
+
+- its IDs are those of another monitored master's group; or
+- it replicates from a master outside the group; or
+- it has replicas, and all of them are outside the group.
+
+Hellos of another deployment's sentinels can arrive from a reused address, too, and their master may
+have the same name. So the hello of an unknown sentinel is accepted only if it names a master of the
+group, or was published at a server with known IDs.
+
+Redis's sentinels trust every address and every hello.
+"""
+
+# Compiled by mypyc.
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from sentrio.sentinel.monitor.info import InstanceInfo
+from sentrio.sentinel.monitor.state import InstanceLink, Master, ReplicaInstance
+
+if TYPE_CHECKING:
+    from sentrio.sentinel.monitor.hello import Hello
+    from sentrio.sentinel.monitor.machine import SentinelMachine
+
+MAX_IDS: Final = 256  # the number of run IDs and replication IDs remembered per monitored master
+
+
+class Identities:
+    """Recognizes foreign servers: unrelated servers that have taken over a monitored address.
+
+    For that purpose, it learns the run IDs and replication IDs of each master and its replicas.
+    """
+
+    def __init__(self, machine: SentinelMachine) -> None:
+        self._machine = machine
+
+    def check(self, instance: Master | ReplicaInstance, info: InstanceInfo) -> bool:
+        """Return whether an INFO reply comes from the monitored master or one of its replicas.
+
+        If the reply comes from an unrelated server that now has the address, the instance counts as
+        down.
+        """
+        master = instance.master if isinstance(instance, ReplicaInstance) else instance
+        if master.cluster is not None:
+            return True
+        is_foreign = self._is_foreign(master, instance, info)
+        link = instance.link
+        if is_foreign != link.reaches_other_node:
+            link.reaches_other_node = is_foreign
+            if is_foreign:
+                self._machine.log(
+                    "warning",
+                    f"The server at {instance.address} does not belong to {master.name}. If it "
+                    f"does after all, run SENTINEL RESET {master.name}.",
+                )
+            self._machine.monitoring.ping(instance)
+        return not is_foreign
+
+    def trusts(self, master: Master, hello: Hello, link: InstanceLink | None) -> bool:
+        """Return whether a hello comes from a sentinel of the same deployment as ``master``.
+
+        ``link`` is the link to the server at which the hello was published, or None if the hello
+        was sent directly.
+        """
+        if master.cluster is not None or not master.known_ids or hello.run_id in master.peers:
+            return True
+        if link is not None:
+            server = link.users[0]
+            if not server.is_identified:
+                return False
+            if server.run_id in master.known_ids:
+                return True
+        return self._is_member(master, hello.master_host, hello.master_port)
+
+    def _is_foreign(
+        self, master: Master, instance: Master | ReplicaInstance, info: InstanceInfo
+    ) -> bool:
+        ids = info.ids
+        if not master.known_ids:
+            if instance is master:
+                _learn(master, ids)
+            return False
+        partners: list[tuple[str, int]] = []
+        if info.role == "master":
+            partners += info.replicas
+        elif info.master_link_up:
+            partners = [(info.master_host or "", info.master_port or 0)]
+        if not master.known_ids.keys().isdisjoint(ids):
+            _learn(master, ids)
+            return False
+        others = self._machine.state.masters.values()
+        if any(not other.known_ids.keys().isdisjoint(ids) for other in others):
+            return True
+        if any(self._is_member(master, host, port) for host, port in partners):
+            _learn(master, ids)
+            return False
+        # If the master has no known replicas, unknown replicas do not prove that the server belongs
+        # to another deployment. They may be the master's first replicas.
+        return bool(partners) and bool(master.replicas)
+
+    def _is_member(self, master: Master, host: str, port: int) -> bool:
+        return any(
+            server.address.port == port
+            and self._machine.is_host(server.address, host)
+            and not server.link.reaches_other_node
+            for server in (master, *master.replicas.values())
+        )
+
+
+def _learn(master: Master, ids: list[str]) -> None:
+    known = master.known_ids
+    for each in ids:
+        known.pop(each, None)
+        known[each] = None
+    while len(known) > MAX_IDS:
+        del known[next(iter(known))]

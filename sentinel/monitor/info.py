@@ -1,0 +1,92 @@
+"""What a sentinel learns from the reply to INFO."""
+
+# Compiled by mypyc.
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from sentrio.node.client.address import Address
+from sentrio.node.client.info import count_keys, list_replicas, parse_info, parse_integer
+from sentrio.sentinel.monitor.state import RUN_ID_LENGTH
+from sentrio.sentinel.monitor.sync_status import SyncStatus, parse_sync_status
+
+
+class InstanceInfo:
+    """The fields of INFO that a sentinel uses. Missing fields have Redis's defaults.
+
+    ``role`` is "master" or "slave", or "" if there is no valid role. The fields that only a replica
+    reports are None if they are missing.
+    """
+
+    __slots__ = (
+        "failover_state",
+        "has_keys",
+        "ids",
+        "master_host",
+        "master_lacks_history",
+        "master_link_down_time",
+        "master_link_up",
+        "master_port",
+        "offset",
+        "priority",
+        "replica_announced",
+        "replicas",
+        "role",
+        "run_id",
+        "sync",
+    )
+
+    def __init__(self) -> None:
+        self.run_id = ""
+        self.ids: list[str] = []  # the run ID, and the current and previous replication ID
+        self.role = ""
+        self.replicas: list[Address] = []  # the replicas that a master lists in its INFO
+        self.master_link_down_time = 0  # milliseconds; negative if the link has never been up
+        self.failover_state = ""  # the state of the FAILOVER command; "" before Redis 6.2
+        self.has_keys = False  # whether any database has keys
+        self.master_lacks_history = False  # its master restarted and lacks the replica's data
+        self.master_host: str | None = None
+        self.master_port: int | None = None
+        self.master_link_up: bool | None = None
+        self.priority: int | None = None
+        self.offset: int | None = None
+        self.replica_announced: bool | None = None
+        self.sync: SyncStatus | None = None
+
+
+def parse_instance_info(reply: bytes | str) -> InstanceInfo:
+    """Read the reply to INFO (the first half of ``sentinelRefreshInstanceInfo``).
+
+    Malformed fields are ignored.
+    """
+    fields = parse_info(reply)
+    info = InstanceInfo()
+    if len(fields.get("run_id", "")) >= RUN_ID_LENGTH:
+        info.run_id = fields["run_id"][:RUN_ID_LENGTH]
+        info.ids.append(info.run_id)
+    for name in ("master_replid", "master_replid2"):
+        if fields.get(name, "").strip("0"):
+            info.ids.append(fields[name])
+    for role in ("master", "slave"):
+        if fields.get("role", "").startswith(role):
+            info.role = role
+    info.failover_state = fields.get("master_failover_state", "")
+    info.replicas = list_replicas(fields)
+    info.has_keys = bool(count_keys(fields))
+    info.sync = parse_sync_status(fields)
+    _read_replica_fields(info, fields)
+    return info
+
+
+def _read_replica_fields(info: InstanceInfo, fields: Mapping[str, str]) -> None:
+    seconds = parse_integer(fields.get("master_link_down_since_seconds", "")) or 0
+    info.master_link_down_time = seconds * 1000
+    info.master_host = fields.get("master_host")
+    info.master_port = parse_integer(fields.get("master_port", ""))
+    info.master_lacks_history = fields.get("master_lacks_history") == "1"
+    info.priority = parse_integer(fields.get("slave_priority", ""))
+    info.offset = parse_integer(fields.get("slave_repl_offset", ""))
+    if "master_link_status" in fields:
+        info.master_link_up = fields["master_link_status"].lower() == "up"
+    if "replica_announced" in fields:
+        info.replica_announced = parse_integer(fields["replica_announced"]) != 0

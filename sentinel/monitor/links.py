@@ -1,0 +1,275 @@
+"""Connections to the monitored instances: when they are opened and closed.
+
+A master or replica has two connections: one for commands, and one that is subscribed to its hello
+channel. A replica in a cluster has only a command connection. Another sentinel also has only a
+command connection, shared across all masters that both sentinels monitor.
+
+A missing connection is retried once per ping period. While an instance is failing but not yet down,
+the connection is retried about four times within ``down-after-milliseconds``, so that an instance
+that recovers in time is not marked as down. (``sentinelReconnectInstance``.)
+
+The connection to a master with an in-sync set is retried within milliseconds, and then with
+backoff, because a refused connection shows that the master is dead (:mod:`.failure`).
+"""
+
+# Compiled by mypyc.
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from sentrio.sentinel.monitor.state import (
+    PROMOTED,
+    S_DOWN,
+    Instance,
+    InstanceLink,
+    Master,
+    Peer,
+    ReplicaInstance,
+)
+
+if TYPE_CHECKING:
+    from sentrio.sentinel.monitor.machine import ConnectionType, SentinelMachine
+
+ATTEMPTS_BEFORE_SDOWN: Final = 4  # connection attempts within down-after-milliseconds
+MIN_RECONNECT_INTERVAL_MS: Final = 100  # the minimum interval between attempts to reconnect
+# The minimum time allowed for opening a connection. It is long enough for a busy server to complete
+# a TLS handshake. `OutboundConnections` has a much shorter timeout for the TCP connection itself.
+MIN_CONNECT_TIMEOUT_MS: Final = 10_000
+# The minimum interval between the quick reconnects that test whether a master is dead.
+MIN_PROBE_INTERVAL_MS: Final = 5
+REFUSALS: Final = ("Connection refused", "Connection reset")  # ECONNREFUSED and ECONNRESET
+HELLO_CHANNEL: Final = b"__sentinel__:hello"
+
+
+class InstanceLinks:
+    """Opens and closes the sentinel's connections to masters, replicas and other sentinels."""
+
+    def __init__(self, machine: SentinelMachine) -> None:
+        self._machine = machine
+        self._driver = machine.driver
+        self._timings = machine.timings
+
+    # Opening.
+
+    def maintain(self, instance: Instance) -> None:
+        """Begin to open missing connections, if the next attempt is due."""
+        link = instance.link
+        if not link.is_disconnected or not instance.address.port:
+            return
+        commands = not link.commands_open and not link.commands_opening
+        messages = link.listens and not link.messages_open and not link.messages_opening
+        if not commands and not messages:
+            return
+        machine = self._machine
+        now = machine.now
+        if link.last_attempt:
+            due = link.last_attempt + self._reconnect_interval(link)
+            if now < due:
+                machine.wake_at(due)
+                return
+        link.last_attempt = now
+        self._resolve(link)
+        if not link.address.ip:
+            return
+        if commands:
+            link.commands_opening = True
+            link.commands_since = now
+            self.mark_ping_pending(link)
+            self._driver.open(link, "commands")
+        if messages:
+            link.messages_opening = True
+            link.messages_since = now
+            self._driver.open(link, "messages")
+
+    def connect_now(self, instance: Instance) -> None:
+        """Begin to open missing connections now, ignoring the reconnect interval."""
+        instance.link.last_attempt = 0
+        self.maintain(instance)
+
+    def _reconnect_interval(self, link: InstanceLink) -> int:
+        period = self._timings.ping_period
+        if not link.ping_sent or any(user.has(S_DOWN) for user in link.users):
+            return period
+        min_down_after = min(user.options.down_after for user in link.users)
+        usual = min(period, max(MIN_RECONNECT_INTERVAL_MS, min_down_after // ATTEMPTS_BEFORE_SDOWN))
+        user = link.users[0]
+        if user.has_served if isinstance(user, Master) else user.has(PROMOTED) and user.sync:
+            # With synchronous replication, a refused connection shows that the server is dead. So
+            # retry quickly, with backoff. One attempt is not enough, because a dying process may
+            # close its connections first and still accept a new one.
+            return min(usual, max(MIN_PROBE_INTERVAL_MS, link.last_attempt - link.ping_sent))
+        return usual
+
+    def _resolve(self, link: InstanceLink) -> None:
+        """Resolve the link's host name again, since its IP may have changed."""
+        address = link.address
+        if self._machine.state.resolve_hostnames or not address.ip:
+            ip = self._machine.resolve(address.host)
+            if ip:
+                address.ip = ip
+
+    def mark_ping_pending(self, link: InstanceLink) -> None:
+        """Start the down-after-milliseconds countdown, unless it is already running."""
+        if not link.ping_sent:
+            link.ping_sent = self._machine.now
+
+    # Connection events that the driver reports.
+
+    def opened(self, link: InstanceLink, connection_type: ConnectionType) -> None:
+        """Authenticate on a new connection, name it, and send PING or subscribe."""
+        now = self._machine.now
+        instance = link.users[0]
+        if connection_type == "commands":
+            link.commands_opening = False
+            link.commands_open = True
+            link.has_reply = False
+            link.commands_since = now
+            link.pending = 0
+            link.auth_request = self._auth_request(instance)
+            for argv in (*link.auth_request, self._setname_request(instance, "cmd")):
+                self._machine.request(instance, argv)
+            self._machine.monitoring.ping(instance)
+            if not isinstance(instance, Peer):
+                # Request INFO at once, since the instance may have restarted in another role.
+                self._machine.monitoring.request_info(instance)
+            for user in list(link.users):
+                self._machine.monitoring.send_periodic(user)
+        else:
+            link.messages_opening = False
+            link.messages_open = True
+            link.messages_since = link.last_message = now
+            for argv in (*self._auth_request(instance), self._setname_request(instance, "pubsub")):
+                self._driver.subscribe(link, argv)
+            subscribe = self._machine.command(instance, "SUBSCRIBE")
+            self._driver.subscribe(link, [subscribe, HELLO_CHANNEL])
+
+    def _auth_request(self, instance: Instance) -> tuple[tuple[bytes, ...], ...]:
+        """Return the AUTH request, if there is a password (``sentinelSendAuthIfNeeded``)."""
+        state = self._machine.state
+        if state.control_secret:
+            user, password = "", state.control_secret
+        elif isinstance(instance, Peer):
+            user, password = state.sentinel_user, state.sentinel_pass
+            if not password:
+                user, password = "", state.requirepass
+        else:
+            assert isinstance(instance, Master | ReplicaInstance)
+            master = instance.master if isinstance(instance, ReplicaInstance) else instance
+            user, password = master.options.auth_user, master.options.auth_pass
+        if not password:
+            return ()
+        words = [user, password] if user else [password]
+        return ((self._machine.command(instance, "AUTH"), *(word.encode() for word in words)),)
+
+    def _setname_request(self, instance: Instance, connection_type: str) -> tuple[bytes, ...]:
+        """Return the CLIENT SETNAME request, which names the connection as in Redis."""
+        name = f"sentinel-{self._machine.state.my_id[:8]}-{connection_type}"
+        return (self._machine.command(instance, "CLIENT"), b"SETNAME", name.encode())
+
+    def lost(self, link: InstanceLink, connection_type: ConnectionType, reason: str) -> None:
+        """Record that a connection was lost, or could not be opened."""
+        if connection_type == "commands":
+            was_open = link.commands_open
+            self._forget_commands(link)
+            # A connection that closes before any reply also counts as refused. A proxy, such as
+            # Docker's for a published port, accepts the connection even if the server behind it is
+            # dead, and then closes it.
+            is_refused = not link.has_reply if was_open else any(t in reason for t in REFUSALS)
+            if is_refused and not link.refused_at:
+                link.refused_at = self._machine.now
+                self._machine.failures.note_refusal(link.users[0])
+        else:
+            was_open = link.messages_open
+            link.messages_open = link.messages_opening = False
+        if not was_open:
+            word = "cmd" if connection_type == "commands" else "pubsub"
+            self._machine.emit_event(
+                "debug", f"-{word}-link-reconnection", link.users[0], f" #{reason}"
+            )
+
+    def _forget_commands(self, link: InstanceLink) -> None:
+        link.commands_open = link.commands_opening = False
+        link.pending = 0
+        for user in link.users:
+            user.info_pending = user.hello_pending = False
+            if isinstance(user, Peer):
+                user.ask_pending = False
+        self.mark_ping_pending(link)
+
+    # Closing.
+
+    def drop(self, link: InstanceLink) -> None:
+        """Close both connections. The next :meth:`maintain` opens them again at once."""
+        self.drop_commands(link)
+        self.drop_messages(link)
+        link.last_attempt = 0
+
+    def drop_commands(self, link: InstanceLink) -> None:
+        """Close the link's command connection."""
+        if link.commands_open or link.commands_opening:
+            self._driver.close(link, "commands")
+            self._forget_commands(link)
+
+    def drop_messages(self, link: InstanceLink) -> None:
+        """Close the link's pub/sub connection."""
+        if link.messages_open or link.messages_opening:
+            self._driver.close(link, "messages")
+            link.messages_open = link.messages_opening = False
+
+    def release(self, instance: Instance) -> None:
+        """Remove an instance from its link, and close the link if no other instance uses it."""
+        link = instance.link
+        if instance in link.users:
+            if len(link.users) == 1:
+                self.drop(link)
+            link.users.remove(instance)
+
+    def renew(self, link: InstanceLink) -> None:
+        """Reconnect if the credentials have changed since the link was opened.
+
+        If the link is not open, allow the next connection attempt at once.
+        """
+        if link.commands_open and link.auth_request != self._auth_request(link.users[0]):
+            self.drop(link)
+        elif not link.commands_open:
+            link.last_attempt = 0
+
+    def drop_unresponsive(self, instance: Instance) -> None:
+        """Close connections that take too long to open, or that have gone silent.
+
+        (``sentinelCheckSubjectivelyDown``.)
+        """
+        link = instance.link
+        now = self._machine.now
+        timings = self._timings
+        half_down = instance.options.down_after // 2
+        if link.commands_opening:
+            timeout = max(MIN_CONNECT_TIMEOUT_MS, half_down)
+            if now - link.commands_since > min(timeout, timings.min_link_reconnect_period):
+                self.drop_commands(link)
+        elif link.commands_open and link.ping_sent:
+            silent_since = max(link.ping_sent, link.last_pong)
+            if now - link.commands_since > timings.min_link_reconnect_period:
+                if now - silent_since > half_down:
+                    self.drop_commands(link)
+                else:
+                    self._machine.check_at(silent_since + half_down + 1)
+        if link.messages_opening:
+            timeout = max(MIN_CONNECT_TIMEOUT_MS, half_down)
+            if now - link.messages_since > min(timeout, timings.min_link_reconnect_period):
+                self.drop_messages(link)
+        elif link.messages_open and not _is_without_hellos(instance):
+            silence = timings.publish_period * 3
+            if now - link.messages_since > timings.min_link_reconnect_period:
+                if now - link.last_message > silence:
+                    self.drop_messages(link)
+                else:
+                    self._machine.wake_at(link.last_message + silence + 1)
+
+
+def _is_without_hellos(instance: Instance) -> bool:
+    """Return whether an instance is a cluster master with synchronous replication.
+
+    No hellos are expected on the pub/sub connection to such a master.
+    """
+    return isinstance(instance, Master) and bool(instance.cluster and instance.sync)

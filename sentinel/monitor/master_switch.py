@@ -1,0 +1,130 @@
+"""Switches a master to a new address, and resets its replicas and other state accordingly."""
+
+# Compiled by mypyc.
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Literal
+
+from sentrio.sentinel.monitor.in_sync import has_in_sync_set
+from sentrio.sentinel.monitor.state import (
+    MASTER_DOWN,
+    NONE,
+    S_DOWN,
+    InstanceAddress,
+    Master,
+    ReplicaInstance,
+)
+
+if TYPE_CHECKING:
+    from sentrio.sentinel.monitor.machine import SentinelMachine
+
+
+class MasterSwitch:
+    """Changes the addresses of masters."""
+
+    def __init__(self, machine: SentinelMachine) -> None:
+        self._machine = machine
+        self._state = machine.state
+
+    def switch(self, master: Master, address: InstanceAddress) -> None:
+        """Monitor a master at another address (``sentinelResetMasterAndChangeAddress``).
+
+        The old master is recorded as a replica, and is demoted as soon as it can be reached. The
+        master's list of other sentinels is kept.
+        """
+        machine = self._machine
+        old = master.address
+        # If the address stays the same, a failover in progress is being undone. Report the promoted
+        # replica as the old master then, because clients were already given its address.
+        left = master.current_address if old.is_same(address) else old
+        text = (
+            f"{master.name} {self._state.announced_host(left)} {left.port} "
+            f"{self._state.announced_host(address)} {address.port}"
+        )
+        machine.emit_raw_event("warning", "+switch-master", master, text)
+        replicas = [replica.address for replica in master.replicas.values()]
+        replicas = [each for each in replicas if not each.is_same(address)]
+        if not old.is_same(address):
+            replicas.append(old)
+        kept: list[ReplicaInstance] = []
+        if has_in_sync_set(master):
+            machine.records.persist_roles_soon(master)
+            if master.cluster is None:
+                # Keep the replicas' connections open, so that they can be pointed to the new master
+                # at once.
+                kept = [r for r in master.replicas.values() if not r.address.is_same(address)]
+        self.forget(master, kept)
+        master.address = master.link.address = address
+        master.o_down_since = 0
+        master.s_down_since = 0
+        for peer in master.peers.values():
+            # Drop the peers' down reports, which concern the old master. Redis keeps them for five
+            # seconds.
+            peer.flags &= ~MASTER_DOWN
+        for replica in kept:
+            replica.flags &= S_DOWN
+            replica.repaired_at = replica.misdirected_since = 0
+            machine.emit_event("notice", "+slave", replica)
+        for each in replicas:
+            added = machine.discovery.add_replica(master, each.host, each.port)
+            if added is not None and each is old:
+                added.is_deposed = master.cluster is not None
+                added.is_outdated = master.cluster is None
+        machine.cluster_monitor.switched(master)
+        machine.save()
+        machine.wake()
+
+    def forget(self, master: Master, kept: Collection[ReplicaInstance] = ()) -> None:
+        """Reset a master: discard its replicas, its flags and its failover, but not its sentinels.
+
+        The replicas in ``kept`` stay. Any delay before the next failover attempt is cleared.
+        (``sentinelResetMaster``.)
+        """
+        machine = self._machine
+        now = machine.now
+        for replica in list(master.replicas.values()):
+            if replica not in kept:
+                machine.discovery.forget_replica(replica)
+        link = master.link
+        machine.links.drop(link)
+        master.flags = 0
+        master.leader = ""
+        master.failover_state = NONE
+        master.failover_state_since = 0
+        master.failover_start = 0
+        master.turn_at = 0
+        master.lost_elections = 0
+        master.abort_reason = ""
+        master.promoted = None
+        master.run_id = ""
+        master.handover_state = ""
+        master.info_refreshed = 0
+        master.info_pending = False
+        master.role_reported = "master"
+        master.role_reported_since = now
+        master.last_hello_sent = 0
+        master.sync = None
+        master.promotion_recorded_at = 0
+        link.refused_at = 0
+        link.reaches_other_node = False
+        link.ping_sent = now
+        link.last_ping = 0
+        link.last_available = now
+        link.last_pong = now
+
+    def run_script(
+        self,
+        master: Master,
+        role: Literal["leader", "observer"],
+        state: str,
+        old: InstanceAddress,
+        new: InstanceAddress,
+    ) -> None:
+        """Run the master's client-reconfig-script, if it has one."""
+        if master.options.client_reconfig_script:
+            show = self._state.announced_host
+            self._machine.driver.run_script(
+                master.options.client_reconfig_script,
+                [master.name, role, state, show(old), str(old.port), show(new), str(new.port)],
+            )

@@ -1,0 +1,289 @@
+"""Keeps a monitored master in line with its shard's record, under synchronous replication.
+
+The *record*, which the sentinels store, names the shard's master and the members of its in-sync
+set. A node can become the master without a sentinel's failover: after a power cut, a clean restart
+or FAILOVER, or when the leader of a failover has died. So the record decides who the master is, not
+the sentinels' election. The master is the server that acts as master with the greatest
+``sync_master_epoch``.
+
+- Each sentinel switches to that server as soon as it sees it, with a new config epoch so that
+  Redis's sentinels follow. In a cluster, the sentinel asks that node for its view instead.
+- Since the master is certain, all other servers are pointed to it at once, regardless of
+  ``parallel-syncs``. The new master's first write has to wait for its in-sync replicas.
+- Nodes notify the sentinels of each new record, and the sentinels then send INFO to all servers of
+  the shard.
+- CONFIG REWRITE is sent a moment later, since a node executes nothing while it writes its config
+  file.
+
+The one exception is a monitored master that is up and does not use synchronous replication, for
+example after Redis's sentinels have promoted a Redis replica. Such a master may have any number of
+writes that the record does not cover.
+
+A master that accepts no connections, for example behind a firewall, may still reach the sentinels.
+Its replicas then seem to lag, and once it has removed them from the in-sync set, none of them can
+replace it. So a sentinel ignores the ballots of a master that does not answer PING, until a
+failover has had time to complete. Paxos allows an acceptor to ignore ballots. Before a sentinel
+lets a master remove its last replica, it requires a reply on a new connection.
+"""
+
+# Compiled by mypyc.
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from sentrio.sentinel.monitor import election
+from sentrio.sentinel.monitor.in_sync import (
+    find_status,
+    find_successor,
+    has_in_sync_set,
+    is_async,
+    is_current_master,
+)
+from sentrio.sentinel.monitor.selection import may_have_candidate
+from sentrio.sentinel.monitor.state import (
+    FAILOVER_IN_PROGRESS,
+    S_DOWN,
+    SEPARATOR,
+    Master,
+    ReplicaInstance,
+)
+from sentrio.sentinel.monitor.sync_status import LOADING, SyncStatus
+
+if TYPE_CHECKING:
+    from sentrio.node.replication.sync.protocol.messages import VoteRequest
+    from sentrio.sentinel.monitor.machine import SentinelMachine
+
+REWRITE_DELAY_MS: Final = 500  # the delay between a role change and CONFIG REWRITE
+# How long to wait for a node's INFO to show it as the master, after the sentinels have recorded its
+# promotion.
+SUCCESSOR_TIMEOUT_MS: Final = 1_000
+# A master's requests to change its in-sync set (ballots) are ignored once it has left a PING
+# unanswered for this long.
+PROBE_TIMEOUT_MS: Final = 250
+# How long after a master's SDOWN its requests to change the in-sync set are still ignored, so that
+# a failover has time to complete.
+REPLACEMENT_TIMEOUT_MS: Final = 10_000
+
+
+class RecordFollower:
+    """Keeps the monitored masters and the servers' roles in line with their shards' records.
+
+    A shard's *record* names its master and its in-sync set. The sentinels store it.
+    """
+
+    def __init__(self, machine: SentinelMachine) -> None:
+        self._machine = machine
+        self._state = machine.state
+
+    # Inputs: the nodes' vote requests and INFO replies.
+
+    def admit_ballot(self, request: VoteRequest) -> bool:
+        """Return whether to vote on a node's Paxos ballot, pinging the sender if it is a master.
+
+        A ballot is an attempt to change the shard's master or in-sync set. The ballots of an
+        unreachable master are ignored for a while if a replica could replace it. Otherwise the
+        master could remove that replica from the in-sync set.
+        """
+        machine = self._machine
+        master = self._find_sender(request)
+        if master is None:
+            return True
+        link = master.link
+        has_candidate = may_have_candidate(master, machine.timings, machine.now)
+        proposal = request.proposal
+        if has_candidate and proposal is not None and len(proposal.members) == 1:
+            self._probe_again(master, proposal.epoch)
+        if not link.ping_sent:
+            if link.commands_open and machine.now - link.last_ping > PROBE_TIMEOUT_MS:
+                machine.monitoring.ping(master)
+            return True
+        silence = machine.now - link.ping_sent
+        is_unreached = silence > PROBE_TIMEOUT_MS or link.last_available <= master.probed_at
+        is_overdue = silence >= master.options.down_after + REPLACEMENT_TIMEOUT_MS
+        return link.is_busy or is_overdue or not (is_unreached and has_candidate)
+
+    def _probe_again(self, master: Master, epoch: int) -> None:
+        """Test a master's reachability with a new connection, once per epoch of its in-sync set.
+
+        A firewall may block new connections while the established ones keep working.
+        """
+        if master.probed_epoch != epoch:
+            master.probed_epoch, master.probed_at = epoch, self._machine.now
+            self._machine.links.drop_commands(master.link)
+            self._machine.links.connect_now(master)
+
+    def _find_sender(self, request: VoteRequest) -> Master | None:
+        """Return the monitored master that sent a request, if its in-sync set has replicas."""
+        record = request.record
+        if record is None or len(record.members) < 2 or record.members[0].run != request.report.run:
+            return None
+        for master in self._state.masters.values():
+            status = master.sync
+            if status is not None and status.shard == record.shard and status.is_recorded_master:
+                return master if status.master_epoch == record.master_epoch else None
+        return None
+
+    def process_vote(self, shard: str, *, is_new_client: bool) -> None:
+        """Reload a shard's record (its master and in-sync set) after a SYNC-VOTE request."""
+        machine = self._machine
+        for master in list(self._state.masters.values()):
+            if self._find_shard(master) != shard:
+                continue
+            if self.load_record(master) or is_new_client:
+                # The record has changed or a node has just started. Request INFO now instead of
+                # waiting for the next period.
+                for server in (master, *master.replicas.values()):
+                    machine.links.connect_now(server)
+                    machine.monitoring.request_info(server, even_if_pending=True)
+                machine.wake_soon()
+
+    def load_record(self, master: Master) -> bool:
+        """Update ``master.record`` from this sentinel's votes. Return whether it has changed.
+
+        The record names the shard's master and its in-sync set.
+        """
+        master.sync_shard = self._find_shard(master)
+        vote = self._state.acceptor.votes.get(master.sync_shard)
+        old, new = master.record, None if vote is None else vote.record
+        if new is old:
+            return False
+        master.record = new
+        if old is not None and new is not None and new.master_epoch > old.master_epoch:
+            master.promotion_recorded_at = self._machine.now
+        return True
+
+    def _find_shard(self, master: Master) -> str:
+        if master.sync_shard or master.cluster is None:
+            return master.sync_shard or master.name
+        digits = master.name.partition(SEPARATOR)[2]  # a prefix of the shard's ID
+        return next((name for name in self._state.acceptor.votes if name.startswith(digits)), "")
+
+    def note_status(self, server: Master | ReplicaInstance, status: SyncStatus | None) -> None:
+        """Record what a server's INFO says about synchronous replication."""
+        master = server.master if isinstance(server, ReplicaInstance) else server
+        old, server.sync = server.sync, status
+        if status is None:
+            master.has_served &= server is not master
+            return
+        if old is None or old.state != status.state:
+            server.sync_state_since = self._machine.now
+            self._machine.wake_soon()
+        if status.shard and (server is master or not master.sync_shard):
+            master.sync_shard = status.shard
+        self.load_record(master)
+        master.has_served |= status.is_recorded_master
+
+    # Acting on the record: switching masters and correcting roles.
+
+    def decides_roles(self, master: Master) -> bool:
+        """Return whether the shard's record, not the sentinels' election, determines the master.
+
+        The record is stored by the sentinels, and names the shard's master and its in-sync set.
+        """
+        if is_async(master) and master.role_reported == "master" and not master.has(S_DOWN):
+            return False
+        return has_in_sync_set(master)
+
+    def is_replaced(self, master: Master) -> bool:
+        """Return whether a master needs no failover, because another node has been promoted."""
+        if find_successor(master) is not None:
+            return True
+        until = master.promotion_recorded_at + SUCCESSOR_TIMEOUT_MS
+        if master.promotion_recorded_at and self._machine.now < until:
+            self._machine.wake_at(until)
+            return True
+        return False
+
+    def advance(self, master: Master) -> None:
+        """Follow the shard's record, which names its master under synchronous replication.
+
+        If the record names another server, switch to monitoring that server as the master. If it
+        names the monitored master, correct the replicas that do not follow it.
+        """
+        self.load_record(master)
+        if master.rewrite_at:
+            self._persist_roles(master)
+        if not self.decides_roles(master):
+            return
+        if is_current_master(master, master):
+            master.promotion_recorded_at = 0
+            if master.cluster is None and not master.has(FAILOVER_IN_PROGRESS | S_DOWN):
+                self._repair(master)
+        elif master.cluster is None and (successor := find_successor(master)) is not None:
+            self._switch(master, successor)
+
+    def _switch(self, master: Master, successor: ReplicaInstance) -> None:
+        machine = self._machine
+        if successor is master.promoted:
+            machine.failover.promoted(master, successor)
+        else:
+            self._adopt(master, successor)
+        for replica in master.replicas.values():
+            is_connected = replica.link.commands_open and replica.is_identified
+            if is_connected and not machine.roles.follows(replica, master):
+                machine.roles.point(replica)
+
+    def _adopt(self, master: Master, successor: ReplicaInstance) -> None:
+        """Switch to a master that this sentinel has not promoted."""
+        machine = self._machine
+        if master.has(FAILOVER_IN_PROGRESS):
+            machine.failover.abort(
+                master, "-failover-abort-master-changed", election.MASTER_CHANGED
+            )
+        if master.leader_epoch > master.config_epoch:
+            # Use the same epoch that the leader of the failover announces.
+            master.config_epoch = master.leader_epoch
+        else:
+            machine.learn_epoch(master, max(self._state.current_epoch, master.config_epoch) + 1)
+            master.config_epoch = self._state.current_epoch
+        machine.emit_event("warning", "+recorded-master", successor)
+        old = master.address
+        machine.master_switch.switch(master, successor.address)
+        machine.master_switch.run_script(master, "observer", "start", old, successor.address)
+        machine.hello.publish_soon(master)
+
+    def _repair(self, master: Master) -> None:
+        machine = self._machine
+        for replica in master.replicas.values():
+            if not self._is_misdirected(replica):
+                replica.misdirected_since = 0
+                continue
+            replica.misdirected_since = replica.misdirected_since or machine.now
+            if master.info_refreshed < replica.misdirected_since:
+                # Confirm the master's role with a fresh INFO first. The replica may know of a newer
+                # master.
+                machine.monitoring.request_info(master)
+            else:
+                machine.roles.point(replica)
+
+    def _is_misdirected(self, replica: ReplicaInstance) -> bool:
+        """Return whether an INFO since the last correction shows a wrong role or master."""
+        master = replica.master
+        if not replica.link.commands_open or not replica.is_identified or replica.info_pending:
+            return False
+        if replica.sync is not None and replica.sync.state == LOADING:
+            return False
+        if replica.role_reported == "master":
+            return True
+        status = find_status(master, replica)
+        if status is not None and status.is_member and replica.master_link_up:
+            return False  # the replica follows this master, but under another address
+        return not self._machine.roles.follows(replica, master)
+
+    # Persisting roles in the servers' config files.
+
+    def persist_roles_soon(self, master: Master) -> None:
+        """Schedule CONFIG REWRITE on a master and its replicas, unless they are in a cluster."""
+        if master.cluster is None and not master.rewrite_at:
+            master.rewrite_at = self._machine.now + REWRITE_DELAY_MS
+            self._machine.wake_at(master.rewrite_at)
+
+    def _persist_roles(self, master: Master) -> None:
+        machine = self._machine
+        if machine.now < master.rewrite_at:
+            machine.wake_at(master.rewrite_at)
+            return
+        master.rewrite_at = 0
+        for server in (master, *master.replicas.values()):
+            if server.sync is not None and server.link.commands_open and server.is_identified:
+                machine.request(server, [machine.command(server, "CONFIG"), b"REWRITE"])

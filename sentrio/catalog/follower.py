@@ -1,0 +1,239 @@
+"""The node's side of the catalog: keeps a copy up to date, and proposes changes."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from random import Random
+from typing import Final
+
+from sentrio.catalog.contents import Batch, Catalog, Changes
+from sentrio.catalog.messages import (
+    CatalogRequest,
+    CatalogResponse,
+    NodeReport,
+)
+from sentrio.node.consensus.proposer import MAX_BACKOFF_MS, Proposer
+from sentrio.node.replication.sync.protocol.state import generate_id
+
+# The time between two polls of the sentinels while the node waits for a decision or an epoch.
+RETRY_INTERVAL_MS: Final = 200
+# How long a node keeps requesting an epoch that another node or a sentinel has announced, before it
+# relies on its regular polls again.
+FETCH_TIMEOUT_MS: Final = 2_000
+# Extra Paxos backoff per competing proposer, so that one proposer succeeds even in a large cluster.
+BACKOFF_MS_PER_NODE: Final = 5
+RESPONSE_VALIDITY_MS: Final = 2_000
+
+
+class CatalogFollower:
+    """One node's copy of the catalog with the ID ``id``. Times are monotonic milliseconds.
+
+    ``send`` is called with a sentinel's address and a request, which may be lost. The caller calls
+    :meth:`advance` after each event, and when ``deadline`` is reached.
+
+        report            The entry that this node wants for itself. It is sent with each request.
+        contenders        How many nodes may be proposing at the same time.
+        unanswered_since  The time of the first poll that no majority has answered yet, or 0.
+        must_announce     Set when the sentinels have learned a new epoch from this node. The
+                          caller then notifies the other nodes, and clears the flag.
+    """
+
+    def __init__(
+        self, id: str, node: str, send: Callable[[str, CatalogRequest], None], random: Random
+    ) -> None:
+        self.id = id
+        self.catalog = Catalog()
+        self.sentinels: tuple[str, ...] = ()
+        self.report: NodeReport | None = None
+        self.contenders = 1
+        self.deadline = 0
+        self.unanswered_since = 0
+        self.must_announce = False
+        self._node = node
+        self._send = send
+        self._random = random
+        self._run = generate_id(random)
+        self._proposer = self._make_proposer()
+        # Each sentinel's last response and its arrival time, by address.
+        self._responses: dict[str, tuple[CatalogResponse, int]] = {}
+        # The epochs of the sentinels that are behind this copy, by address.
+        self._lagging: dict[str, int] = {}
+        # True if this node was the first to see the current epoch decided, and too few sentinels
+        # have learned the decision yet.
+        self._is_unannounced = False
+        # The catalog's voters (sentinel IDs) at the last time that a majority of them answered.
+        self._reached_voters: tuple[str, ...] = ()
+        self._known_voters: set[str] = set()  # the voters of all epochs that this node has seen
+        self._polled_at = 0
+        self._fetched_at = 0
+        # An epoch that another node or a sentinel has announced. This node tries to fetch it until
+        # `_announced_until`.
+        self._announced_epoch = 0
+        self._announced_until = 0
+        self._must_fetch = False
+
+    # Handling responses, announcements and timers.
+
+    def receive(self, sentinel: str, response: CatalogResponse, now: int) -> Changes:
+        """Process the response of the sentinel at this address. Return what has changed."""
+        if response.catalog != self.id or sentinel not in self.sentinels:
+            return {}
+        catalog = self.catalog
+        self._responses[sentinel] = (response, now)
+        decided = self._proposer.receive(sentinel, response, now)
+        changes = {} if decided is None else self._learn(decided)
+        if response.vote.epoch >= catalog.epoch:
+            self._lagging.pop(sentinel, None)
+        elif self._lagging.get(sentinel) != response.vote.epoch:
+            self._lagging[sentinel] = response.vote.epoch
+            self._request(sentinel)
+        self._known_voters.update(catalog.voters)
+        if self.has_quorum(self.unanswered_since):
+            self.unanswered_since = 0
+            self._reached_voters = catalog.voters
+        if self._is_unannounced and 2 * len(self._lagging) < len(self.sentinels):
+            self._is_unannounced = False
+            self.must_announce = True
+        return changes
+
+    def _learn(self, batch: Batch) -> Changes:
+        epoch = self.catalog.epoch
+        changes = self.catalog.apply(batch)
+        if self.catalog.epoch == epoch:
+            return {}
+        self._proposer = self._make_proposer()
+        if all(each.vote.epoch <= epoch for each, _ in self._responses.values()):
+            # A majority has accepted the batch, but no sentinel knows of the decision. Tell them.
+            self._is_unannounced = True
+            for sentinel in self.sentinels:
+                self._lagging.setdefault(sentinel, epoch)
+                self._request(sentinel)
+        return changes
+
+    def note_epoch(self, epoch: int, now: int) -> None:
+        """Fetch the changes up to an epoch that a sentinel or another node has announced.
+
+        Only the sentinels' responses change the copy, so a false announcement costs at most a few
+        requests.
+        """
+        if epoch > self.catalog.epoch and not (
+            epoch <= self._announced_epoch and now < self._announced_until
+        ):
+            self._announced_epoch, self._announced_until = epoch, now + FETCH_TIMEOUT_MS
+            self._must_fetch = True
+
+    def advance(self, wanted: Batch | None, interval: int, now: int) -> None:
+        """Take the next Paxos step for the batch ``wanted``, if any, and send any due requests.
+
+        ``interval`` is the longest time between two polls of all sentinels.
+        """
+        assert wanted is None or wanted.since == self.catalog.epoch == wanted.epoch - 1
+        proposer = self._proposer
+        proposer.sentinels = self.sentinels
+        proposer.backoff = MAX_BACKOFF_MS + self.contenders * BACKOFF_MS_PER_NODE
+        retry = RETRY_INTERVAL_MS + self.contenders * BACKOFF_MS_PER_NODE
+        is_new = proposer.advance(wanted, lambda _: True, now)
+        is_behind = self.catalog.epoch < self._announced_epoch and now < self._announced_until
+        due = self._polled_at + interval
+        is_proposing = proposer.ballot is not None or self._is_unannounced
+        is_verifying = bool(proposer.claims.unverified)
+        if is_proposing:
+            due = min(due, self._polled_at + retry)
+        elif (is_behind and not self._must_fetch) or is_verifying:
+            due = min(due, max(self._polled_at, self._fetched_at) + retry)
+        if is_new or now >= due:
+            self._poll(now)
+            is_waiting = is_behind or is_proposing or is_verifying
+            due = now + min(interval, retry if is_waiting else interval)
+        elif is_behind and self._must_fetch:
+            self._fetch(now)
+            due = min(due, now + retry)
+        self.deadline = min(due, proposer.retry_at) if proposer.retry_at > now else due
+
+    def _poll(self, now: int) -> None:
+        self._polled_at = now
+        self._must_fetch = False
+        self.unanswered_since = self.unanswered_since or now
+        for sentinel in self.sentinels:
+            self._request(sentinel)
+
+    def _fetch(self, now: int) -> None:
+        """Request the new changes from two random sentinels.
+
+        All nodes fetch at the same time, so asking every sentinel would cause too much load.
+        """
+        self._fetched_at = now
+        self._must_fetch = False
+        answering = [name for name, (_, at) in self._responses.items() if at >= self._polled_at]
+        candidates = answering if len(answering) > 1 else self.sentinels
+        for sentinel in self._random.sample(candidates, min(2, len(candidates))):
+            self._request(sentinel)
+
+    def _request(self, sentinel: str) -> None:
+        catalog, proposer = self.catalog, self._proposer
+        known = catalog.describe(self._lagging.get(sentinel, catalog.epoch))
+        request = CatalogRequest(
+            self.id,
+            self._node,
+            known,
+            proposer.ballot,
+            proposer.proposal,
+            self.report,
+            proposer.claims.unverified,
+            proposer.claims.refuted,
+        )
+        self._send(sentinel, request)
+
+    def _make_proposer(self) -> Proposer[Batch, CatalogResponse]:
+        catalog = self.catalog
+        base = catalog.describe(catalog.epoch) if catalog.epoch else None
+        return Proposer(base, self.sentinels, self._run, self._random, catalog.have_same_effect)
+
+    # Conclusions from the sentinels' responses.
+
+    @property
+    def is_open(self) -> bool:
+        """Whether any sentinel accepts catalog requests without a password."""
+        responses = self._responses
+        return any(responses[name][0].is_open for name in self.sentinels if name in responses)
+
+    def has_quorum(self, since: int) -> bool:
+        """Return whether a majority of the voting sentinels has answered since time ``since``."""
+        return 2 * len(self._list_voters(since)) > len(self.catalog.voters)
+
+    def list_down(self, now: int) -> set[str] | None:
+        """Return the nodes that most voting sentinels consider down, or None if too few answer."""
+        responses = self._list_voters(now - RESPONSE_VALIDITY_MS).values()
+        voters = len(self.catalog.voters)
+        if 2 * len(responses) <= voters:
+            return None
+        counts = Counter(name for response in responses for name in response.down)
+        return {name for name, count in counts.items() if 2 * count > voters}
+
+    def list_reports(self, now: int) -> list[NodeReport]:
+        """Return each node's :class:`NodeReport`, as recently relayed by the voting sentinels."""
+        responses = self._list_voters(now - RESPONSE_VALIDITY_MS).values()
+        return list({each.node: each for r in responses for each in r.reports}.values())
+
+    def is_lost(self, now: int) -> bool:
+        """Return whether a majority of the sentinels that vote on the catalog is lost for good.
+
+        That is the case if all configured sentinels have answered, but they do not include a
+        majority of the voters. The quorum does not count as lost if the voters have changed, and
+        this node has not yet been configured with the new sentinels.
+        """
+        since = now - RESPONSE_VALIDITY_MS
+        answers = {name: each.voter for name, (each, at) in self._responses.items() if at >= since}
+        if not answers.keys() >= set(self.sentinels) or self.has_quorum(since):
+            return False
+        known = [name for name in self.sentinels if answers[name] in self._known_voters]
+        return self._reached_voters == self.catalog.voters or 2 * len(known) <= len(self.sentinels)
+
+    def _list_voters(self, since: int) -> dict[str, CatalogResponse]:
+        voters = self.catalog.voters
+        return {
+            response.voter: response
+            for response, at in self._responses.values()
+            if at >= since and response.voter in voters
+        }

@@ -1,0 +1,136 @@
+"""The proposer and the acceptors, message by message."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from random import Random
+
+from sentrio.node.consensus.votes import Ballot, Vote
+from sentrio.node.replication.sync.protocol.acceptor import REPORT_VALIDITY_MS, Acceptor
+from sentrio.node.replication.sync.protocol.messages import Report, VoteRequest
+from sentrio.node.replication.sync.protocol.proposer import RecordProposer
+from sentrio.node.replication.sync.protocol.record import InSyncMember, Record
+
+ADDRESSES = ("1", "2", "3")
+REPORT = Report("node", "run", 1, True, 1, 0)
+NOW = 1_000
+LATER = 10_000  # after any backoff
+
+
+def make_record(epoch: int, master: str) -> Record:
+    return Record(
+        "cache", epoch, epoch, (InSyncMember(master, master, master),), ("v1", "v2", "v3")
+    )
+
+
+BASE = make_record(1, "first")
+
+
+def make_acceptors() -> dict[str, Acceptor]:
+    return {address: Acceptor(f"v{address}") for address in ADDRESSES}
+
+
+class Candidate:
+    """A proposer that wants itself in the record after BASE."""
+
+    def __init__(self, name: str, acceptors: dict[str, Acceptor]) -> None:
+        self.proposer = RecordProposer(BASE, ADDRESSES, name, Random(1))
+        self.wanted = make_record(2, name)
+        self.may_propose = True
+        self._acceptors = acceptors
+
+    def ask(self, addresses: str, now: int = NOW) -> Record | None:
+        """Take one step, and exchange messages with these acceptors. Return what is decided."""
+        proposer = self.proposer
+        proposer.advance(self.wanted, lambda record: self.may_propose, now)
+        request = VoteRequest("cache", BASE, REPORT, proposer.ballot, proposer.proposal)
+        responses = {each: self._acceptors[each].handle(request, now) for each in addresses}
+        decided = [proposer.receive(each, response, now) for each, response in responses.items()]
+        return next(filter(None, decided), None)
+
+
+def test_a_majority_decides_in_two_round_trips() -> None:
+    a = Candidate("a", make_acceptors())
+    assert a.ask("12") is None
+    assert a.ask("2") is None
+    assert a.ask("3") == a.wanted
+
+
+def test_nothing_is_proposed_without_a_majority_of_promises() -> None:
+    a = Candidate("a", make_acceptors())
+    a.ask("1")
+    a.ask("1")
+    assert a.proposer.proposal is None
+
+
+def test_nothing_is_proposed_until_the_node_is_prepared() -> None:
+    a = Candidate("a", make_acceptors())
+    a.may_propose = False
+    a.ask("123")
+    assert a.ask("123") is None
+    assert a.proposer.own is None
+
+
+def test_a_value_that_may_have_been_decided_is_proposed_again() -> None:
+    acceptors = make_acceptors()
+    a, b = Candidate("a", acceptors), Candidate("b", acceptors)
+    a.ask("12")
+    a.ask("1")
+    b.ask("13")
+    assert b.ask("23") == a.wanted
+
+
+def test_a_defeated_proposer_learns_the_winner() -> None:
+    acceptors = make_acceptors()
+    a, b = Candidate("a", acceptors), Candidate("b", acceptors)
+    a.ask("123")
+    b.ask("23")
+    assert a.ask("123") is None
+    assert (a.proposer.ballot, a.proposer.own) == (None, a.wanted)
+    assert b.ask("23") == b.wanted
+    assert a.ask("23", LATER) == b.wanted
+
+
+def test_a_sentinel_with_a_new_id_does_not_count() -> None:
+    acceptors = make_acceptors()
+    acceptors["1"] = Acceptor("new")
+    a = Candidate("a", acceptors)
+    a.ask("123")
+    assert a.ask("12") is None
+    assert a.ask("3") == a.wanted
+    assert a.proposer.list_voters() == ("new", "v2", "v3")
+
+
+def test_one_sentinel_at_two_addresses_counts_once() -> None:
+    acceptors = make_acceptors()
+    acceptors["2"] = acceptors["1"]
+    a = Candidate("a", acceptors)
+    a.ask("123")
+    assert a.ask("12") is None
+    assert a.proposer.list_voters() == ()
+
+
+def test_an_acceptor_votes_only_on_the_next_record() -> None:
+    acceptor, newer = Acceptor("v1"), make_record(2, "b")
+    acceptor.handle(VoteRequest("cache", BASE, REPORT, Ballot(9, "a"), make_record(2, "a")), NOW)
+    assert acceptor.handle(VoteRequest("cache", newer, REPORT), NOW).vote == Vote(newer)
+    late = VoteRequest("cache", BASE, REPORT, Ballot(10, "a"), make_record(2, "a"))
+    assert acceptor.handle(late, NOW).vote == Vote(newer)
+
+
+def test_only_a_changed_vote_must_be_saved() -> None:
+    acceptor, request = Acceptor("v1"), VoteRequest("cache", BASE, REPORT, Ballot(1, "a"))
+    acceptor.handle(request, NOW)
+    was_unsaved, acceptor.unsaved = acceptor.unsaved, False
+    acceptor.handle(request, NOW)
+    assert (was_unsaved, acceptor.unsaved) == (True, False)
+
+
+def test_reports_are_kept_by_shard_while_their_nodes_are_in_contact() -> None:
+    acceptor, other = Acceptor("v1"), replace(REPORT, run="other")
+    acceptor.handle(VoteRequest("cache", None, REPORT), NOW)
+    assert acceptor.handle(VoteRequest("queue", None, other), NOW).reports == (other,)
+    acceptor.disconnect("other")
+    assert acceptor.list_reports("queue", NOW) == ()
+    assert acceptor.list_reports("cache", NOW + REPORT_VALIDITY_MS - 1) == (REPORT,)
+    assert acceptor.list_reports("cache", NOW + REPORT_VALIDITY_MS) == ()

@@ -1,0 +1,86 @@
+"""Foreign servers, and other sentinels, at addresses that a sentinel knows."""
+
+from __future__ import annotations
+
+import pytest
+
+from sentrio.sentinel.monitor.links import HELLO_CHANNEL
+from sentrio.sentinel.monitor.selection import select_replica
+from sentrio.sentinel.monitor.state import O_DOWN, S_DOWN
+from tests.unit.sentinel.monitor.stage import IP, MASTER, Stage, master_info, replica_info, run_id
+
+
+def restart(stage: Stage, port: int, info: str) -> None:
+    """Let another process answer at a port."""
+    stage.infos[port] = info
+    stage.kill(port)
+    stage.up.add(port)
+    stage.run(30_000)
+
+
+@pytest.mark.parametrize("info", [master_info(7, 9001), replica_info(7, master=9000)])
+def test_a_foreign_server_is_neither_reconfigured_nor_promoted(info: str) -> None:
+    stage = Stage(1001)
+    restart(stage, 1001, info)
+    assert not [text for text in stage.take_sent(1001) if text.startswith("SLAVEOF")]
+    assert stage.replica(1001).has(S_DOWN)
+    assert select_replica(stage.master, stage.machine.timings, stage.now) is None
+    restart(stage, 1001, replica_info(8))
+    assert not stage.replica(1001).has(S_DOWN)
+
+
+def test_a_replica_that_has_restarted_as_a_master_is_reconfigured() -> None:
+    stage = Stage(1001)
+    restart(stage, 1001, master_info(7))
+    assert f"SLAVEOF {IP} {MASTER}" in stage.take_sent(1001)
+
+
+def test_a_foreign_master_is_down_and_its_replicas_are_not_adopted() -> None:
+    stage = Stage(1001)
+    restart(stage, MASTER, master_info(7, 9001))
+    assert stage.master.has(S_DOWN)
+    assert list(stage.master.replicas) == [f"{IP}:1001"]
+
+
+def test_a_sentinel_at_the_address_of_another_one_counts_once() -> None:
+    stage = Stage(quorum=3)
+    hello = f"{IP},2001,{run_id(2000)},0,mymaster,{IP},{MASTER},0"
+    stage.machine.process_hello(hello.encode(), stage.now)
+    stage.kill(MASTER)
+    stage.run(1001)
+    stage.agree()
+    assert stage.master.has(S_DOWN)
+    assert not stage.master.has(O_DOWN)
+
+
+FOREIGN_HELLO = f"{IP},9100,{run_id(9100)},5,mymaster,{IP},9000,5".encode()
+
+
+@pytest.mark.parametrize("way", ["directly", "foreign server", "unsynchronized server"])
+def test_the_hello_of_another_deployment_with_the_same_name_is_ignored(way: str) -> None:
+    """Following it would make the master a replica of the foreign one."""
+    stage = Stage(1001)
+    if way == "directly":
+        stage.machine.process_hello(FOREIGN_HELLO, stage.now)
+    else:
+        restart(stage, 1001, replica_info(7, master=9000, down=-1 if way[0] == "f" else 1))
+        stage.machine.process_message(
+            stage.replica(1001).link, HELLO_CHANNEL, FOREIGN_HELLO, stage.now
+        )
+    assert (stage.master.address.port, stage.master.config_epoch) == (MASTER, 0)
+    assert run_id(9100) not in stage.master.peers
+
+
+def test_a_new_sentinel_may_name_a_new_master_at_a_server_of_the_group() -> None:
+    stage = Stage(1001)
+    stage.machine.process_message(stage.replica(1001).link, HELLO_CHANNEL, FOREIGN_HELLO, stage.now)
+    assert stage.master.address.port == 9000
+
+
+def test_a_foreign_server_gets_no_hellos() -> None:
+    """Its own sentinels would hear them."""
+    stage = Stage(1001)
+    restart(stage, 1001, replica_info(7, master=9000))
+    stage.hellos.clear()
+    stage.run(5000)
+    assert {port for port, _ in stage.hellos} == {MASTER, 2000, 2001}

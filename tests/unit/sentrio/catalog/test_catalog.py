@@ -1,0 +1,171 @@
+"""The catalog's contents, its topology, and Paxos between its followers and acceptors."""
+
+from __future__ import annotations
+
+from functools import partial
+from random import Random
+from typing import Final
+
+import pytest
+
+from sentrio.catalog.acceptor import CatalogAcceptor
+from sentrio.catalog.contents import MAX_RECENT_BATCHES, Catalog
+from sentrio.catalog.follower import CatalogFollower
+from sentrio.catalog.messages import CatalogRequest, CatalogResponse
+from sentrio.catalog.topology import (
+    CatalogTopology,
+    NodeEntry,
+    ShardEntry,
+    TopologyDraft,
+)
+from sentrio.node.consensus.codec import decode, encode
+from sentrio.node.consensus.votes import Vote
+
+VOTERS: Final = ("s1", "s2", "s3")
+A, B = "a" * 40, "b" * 40
+
+
+@pytest.mark.parametrize("behind", [1, MAX_RECENT_BATCHES, MAX_RECENT_BATCHES + 1])
+def test_a_copy_catches_up_by_changes_or_by_a_snapshot(behind: int) -> None:
+    source, copy = Catalog(), Catalog()
+    source.apply(source.draft({"kept": "1", "deleted": "1"}, VOTERS))
+    copy.apply(source.describe(since=0))
+    for number in range(behind):
+        source.apply(source.draft({"deleted": None, "counter": str(number)}, VOTERS))
+    batch = source.describe(copy.epoch)
+    assert (batch.since == 0) == (behind > MAX_RECENT_BATCHES)
+    assert copy.apply(batch) == {"deleted": None, "counter": str(behind - 1)}
+    assert (copy.epoch, copy.entries) == (source.epoch, source.entries)
+
+
+def test_a_batch_that_leaves_a_gap_is_ignored() -> None:
+    source, copy = Catalog(), Catalog()
+    for value in "123":
+        source.apply(source.draft({value: value}, VOTERS))
+    assert copy.apply(source.describe(since=2)) == {}
+    assert copy.epoch == 0
+
+
+def make_topology() -> CatalogTopology:
+    topology = CatalogTopology()
+    draft = TopologyDraft(topology)
+    for number, name in enumerate((A, B)):
+        draft.add_node(name, NodeEntry("::1", 1, 2, 0, "host", "", "", name, "", 0))
+        draft.shards[name] = ShardEntry(name, 1, 1, number + 1, 0b11 << 2 * number)
+    topology.apply(draft.list_changes())
+    assert (topology.nodes, topology.shards) == (draft.nodes, draft.shards)
+    return topology
+
+
+def test_a_slot_leaves_its_shard_when_another_gets_it() -> None:
+    topology = make_topology()
+    draft = TopologyDraft(topology)
+    draft.assign(0b10110, A)
+    topology.apply(draft.list_changes())
+    assert [topology.shards[name].slots for name in (A, B)] == [0b10111, 0b01000]
+
+
+def test_a_shard_ends_with_its_last_node() -> None:
+    topology = make_topology()
+    draft = TopologyDraft(topology)
+    draft.remove_node(A)
+    topology.apply(draft.list_changes())
+    assert (list(topology.shards), list(topology.removed), topology.slots) == ([B], [A], 0b1100)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"), [("node", "::1 99999 2 0    " + A + "  0"), ("shard", f"{A} 1 1 1 5-99999")]
+)
+def test_a_malformed_entry_counts_as_deleted(kind: str, value: str) -> None:
+    topology = make_topology()
+    topology.apply({f"{kind}/{A}": value})
+    assert A not in (topology.nodes if kind == "node" else topology.shards)
+
+
+class Quorum:
+    """Followers that each increment a counter once, and acceptors that crash.
+
+    Messages are lost, repeated and reordered.
+    """
+
+    def __init__(self, seed: int, count: int) -> None:
+        self.random = Random(seed)
+        self.now = 1
+        self.acceptors = {voter: CatalogAcceptor() for voter in VOTERS}
+        self.messages: list[tuple[str, str, CatalogRequest | CatalogResponse]] = []
+        self.history: dict[int, dict[str, str]] = {}
+        self.followers = {
+            name: CatalogFollower("id", name, partial(self._send, name), self.random)
+            for name in map(str, range(count))
+        }
+        for follower in self.followers.values():
+            follower.sentinels = VOTERS
+
+    def _send(self, node: str, sentinel: str, request: CatalogRequest) -> None:
+        self.messages.append((node, sentinel, decode(CatalogRequest, encode(request))))
+
+    def step(self) -> None:
+        self.now += 20
+        messages, self.messages = self.messages, []
+        self.random.shuffle(messages)
+        for node, sentinel, message in messages:
+            if self.random.random() < 0.2:
+                self.messages.append((node, sentinel, message))
+            if self.random.random() < 0.8:
+                self._deliver(node, sentinel, message)
+        for name, follower in self.followers.items():
+            catalog = follower.catalog
+            assert self.history.setdefault(catalog.epoch, dict(catalog.entries)) == catalog.entries
+            changes = {name: "", "counter": str(int(catalog.entries.get("counter", 0)) + 1)}
+            wanted = None if name in catalog.entries else catalog.draft(changes, VOTERS)
+            follower.advance(wanted, 1000, self.now)
+
+    def _deliver(self, node: str, sentinel: str, message: CatalogRequest | CatalogResponse) -> None:
+        if isinstance(message, CatalogResponse):
+            self.followers[node].receive(sentinel, message, self.now)
+            return
+        response = CatalogResponse("id", sentinel, self.acceptors[sentinel].handle(message))
+        self.messages.append((node, sentinel, decode(CatalogResponse, encode(response))))
+        if self.random.random() < 0.1:
+            lines = self.acceptors[sentinel].dump()
+            self.acceptors[sentinel] = CatalogAcceptor()
+            for line in lines:
+                self.acceptors[sentinel].load(line)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_concurrent_changes_each_take_effect_once(seed: int) -> None:
+    quorum = Quorum(seed, 6)
+    while any(follower.catalog.epoch < 6 for follower in quorum.followers.values()):
+        quorum.step()
+        assert quorum.now < 120_000
+    assert quorum.history[6] == {"counter": "6"} | dict.fromkeys(quorum.followers, "")
+
+
+@pytest.mark.parametrize(
+    ("first", "answering", "is_lost"),
+    [
+        pytest.param(VOTERS, ("s1", "new2", "new3"), True, id="two have lost their state"),
+        pytest.param(VOTERS, ("s1",), True, id="an operator has given up on two"),
+        pytest.param(("s1",), ("s1",), False, id="two were added elsewhere"),
+        pytest.param(("s1", "s4", "s5"), ("s1", "s4", "s5"), False, id="two were replaced"),
+    ],
+)
+def test_a_catalog_is_lost_only_with_its_voters(
+    first: tuple[str, ...], answering: tuple[str, ...], is_lost: bool
+) -> None:
+    follower = CatalogFollower("id", "node", lambda *_: None, Random(1))
+    source = Catalog()
+
+    def answer(sentinels: tuple[str, ...], now: int) -> None:
+        follower.sentinels = sentinels
+        follower.advance(None, 1000, now)
+        for name in sentinels:
+            vote = Vote(source.describe(follower.catalog.epoch))
+            follower.receive(name, CatalogResponse("id", name, vote), now)
+
+    source.apply(source.draft({}, first))
+    answer(first, 1_000)
+    source.apply(source.draft({}, VOTERS))
+    answer(answering, 10_000)
+    assert follower.is_lost(10_000) == is_lost
