@@ -14,8 +14,8 @@ from sentrio.node.client.topology import View, parse_view
 from sentrio.node.config.router import concerns_routing
 from sentrio.node.protocol.slots import ALL_SLOTS, SLOTS
 from sentrio.testing.cluster_node import ClusterNode
-from sentrio.testing.errors import NotWhole
-from sentrio.testing.group import ServerGroup, list_available
+from sentrio.testing.errors import NotWhole, Unsupported
+from sentrio.testing.group import FAILOVER_TIMEOUT_MS, PERIODS, ServerGroup, list_available
 from sentrio.testing.in_sync import SyncInfo, check_in_sync
 from sentrio.testing.outages import kill_all
 from sentrio.testing.process import RouterProcess
@@ -78,9 +78,12 @@ class Cluster(ServerGroup[ClusterNode]):
             with cluster.master_of("order:1").killed():
                 client.set("order:1", "paid")  # as soon as the replica has taken over
 
-    ``replicas`` is the number of replicas per shard. Without sentinels (``sentinels=0``), the nodes
-    elect new masters themselves. :class:`ServerGroup` describes the other arguments. To build a
-    cluster step by step, from nodes that may run different programs, use :meth:`of`.
+    ``replicas`` is the number of replicas per shard. The cluster is *managed*, unless it has
+    ``sentinels=0`` or an engine other than `sentrio` and `embedded`. Then it is *plain*: it has no
+    sentinels and no router, replicates asynchronously, and its nodes elect new masters themselves.
+
+    :class:`ServerGroup` describes the other arguments. To build a cluster step by step, from nodes
+    that may run different programs, use :meth:`of`.
     """
 
     _node_type = ClusterNode
@@ -96,15 +99,8 @@ class Cluster(ServerGroup[ClusterNode]):
         password: str = "",
         tls: bool = False,
         engine: str | Command = "",
-        sync_replication: bool | None = None,
     ) -> None:
-        super().__init__(
-            directives=directives,
-            password=password,
-            tls=tls,
-            engine=engine,
-            sync_replication=sync_replication,
-        )
+        super().__init__(directives=directives, password=password, tls=tls, engine=engine)
         self._shard_count = shards
         self._replica_count = replicas
         self._sentinel_count = sentinels
@@ -139,6 +135,9 @@ class Cluster(ServerGroup[ClusterNode]):
         The nodes then know each other at startup. The only delay is the two seconds for which a
         master refuses requests after its start, as in Redis.
         """
+        is_ours = is_sentrio(command) or tuple(command) == EMBEDDED
+        if not is_ours:
+            self._sentinel_count = 0
         directives = {
             "cluster-node-timeout": NODE_TIMEOUT_MS,
             # Keep serving the other shards if one has no master, as Sentrio's deployments do.
@@ -149,7 +148,7 @@ class Cluster(ServerGroup[ClusterNode]):
             "cluster-allow-replica-migration": False,
         }
         # A Redis cluster has only one database.
-        if is_sentrio(command) or tuple(command) == EMBEDDED:
+        if is_ours:
             directives["cluster-databases"] = DATABASES
         for _ in range(self._shard_count * (self._replica_count + 1)):
             self._create_node(command, *format_directives(directives)).configure()
@@ -181,6 +180,41 @@ class Cluster(ServerGroup[ClusterNode]):
         return "".join([*lines, f"vars currentEpoch {len(ranges)} lastVoteEpoch 0\n"])
 
     # Forming a cluster by commands.
+
+    def with_sentinels(
+        self,
+        count: int = 3,
+        *directives: str,
+        down_after_ms: int | None = None,
+        failover_timeout_ms: int = FAILOVER_TIMEOUT_MS,
+        periods: Mapping[str, int] = PERIODS,
+    ) -> Self:
+        """Make a cluster from :meth:`of` a managed one with ``count`` sentinels, and return it.
+
+        All nodes must run Sentrio. They get append-only files, and the sentinels get the cluster's
+        password. :meth:`Sentinels.monitor` describes the other arguments. Raises ValueError if the
+        nodes have started, since the kind of a cluster cannot change.
+
+        Example::
+
+            with Cluster.of([NODE] * 2).with_sentinels(1) as cluster:
+                cluster.form(2).router.call("MSET", "a", 1, "b", 2)
+        """
+        if not self.nodes or self._list_running():
+            raise ValueError("Call with_sentinels() on Cluster.of(...), before its nodes start.")
+        commands = [SENTINEL] * count
+        for sentinel in self._create_sentinels(commands, down_after_ms, failover_timeout_ms):
+            sentinel.directives += directives
+            sentinel.periods = periods
+            self._require_password(sentinel)
+        for node in self.nodes:
+            self._configure_sync(node)
+        return self
+
+    def _configure_sync(self, node: ClusterNode) -> None:
+        if self.sentinels:
+            node.configure("appendonly yes", "cluster-replica-no-failover yes")
+        super()._configure_sync(node)
 
     def form(
         self,
@@ -225,6 +259,8 @@ class Cluster(ServerGroup[ClusterNode]):
         self.wait_for_agreement()
         for replica in replicas or {}:
             self.nodes[replica].wait_until_synchronized()
+        if self.sentinels:
+            self.wait_until_whole()
         return self
 
     def meet(self, node: ClusterNode) -> None:
@@ -469,12 +505,18 @@ class Cluster(ServerGroup[ClusterNode]):
         """A router that presents the cluster as a single server. It starts on first use.
 
         The router has the cluster's password, TLS setup, modules and `router-*` directives. In a
-        fixture, it supports the same faults as a node. Raises StartFailed.
+        fixture, it supports the same faults as a node. Raises StartFailed, or Unsupported if the
+        cluster is plain.
 
         Example::
 
             cluster.router.client().mset({"order:1": "paid", "order:2": "new"})
         """
+        if not self.sentinels:
+            raise Unsupported(
+                "A plain cluster has no router. Use the engine `sentrio` and at least one "
+                "sentinel, or connect with client()."
+            )
         if self._router is None:
             router = RouterProcess(self.nodes, parent_folder=self._folder)
             if self.access.password:
@@ -496,7 +538,7 @@ class Cluster(ServerGroup[ClusterNode]):
     def url(self) -> str:
         """The URL of :attr:`router`, for Celery, Django and similar libraries.
 
-        Starts the router if necessary. Raises StartFailed.
+        Starts the router if necessary. Raises StartFailed, or Unsupported if the cluster is plain.
         """
         return self.access.make_url(self.router.port)
 
@@ -523,11 +565,9 @@ class Cluster(ServerGroup[ClusterNode]):
         super().empty()
         # Clear the cluster-wide settings that the sentinels store. Otherwise a restarted node would
         # get the settings of an earlier test.
-        if self.nodes[0].is_ours:
+        if self.sentinels:
             self._ask(self.nodes[:1], ("CLUSTER", "SETTINGS", "FORGET"))
-            self._ask(
-                [node for node in self.nodes if node.is_ours], ("CLUSTER", "ROUTERS", "FORGET")
-            )
+            self._ask(self.nodes, ("CLUSTER", "ROUTERS", "FORGET"))
         if self._router is not None:
             self._router.call("SCRIPT", "FLUSH")
             self._router.mark_log()

@@ -6,7 +6,7 @@ import abc
 import shutil
 import sys
 import tempfile
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final, Generic, Self, TypeVar
@@ -24,7 +24,6 @@ from sentrio.testing.outages import kill_all, start_all
 from sentrio.testing.ports import HOST
 from sentrio.testing.process import ServerProcess, attach_logs
 from sentrio.testing.programs import (
-    SENTINEL,
     Command,
     Directives,
     format_directives,
@@ -87,10 +86,6 @@ class ServerGroup(FaultTarget, Generic[N]):
     tls          whether all connections are encrypted, with certificates that the fixture generates
     engine       `sentrio`, `embedded` (in a thread of this process), the name or path of a
                  redis-server or valkey-server, or a whole command: ``[sys.executable, "mine.py"]``
-
-    `Sentinels` and `Cluster` also accept ``sync_replication``: whether a master replies to a write
-    only once its in-sync replicas have the write. This is on by default, unless the fixture has no
-    sentinels, no append-only files, or an engine other than `sentrio` and `embedded`.
     """
 
     service = SERVICE
@@ -105,14 +100,12 @@ class ServerGroup(FaultTarget, Generic[N]):
         password: str = "",
         tls: bool = False,
         engine: str | Command = "",
-        sync_replication: bool | None = None,
     ) -> None:
         self.directives = dict(directives or {})
         self.access = Access(password)
         """The password and the CA certificate that clients need to connect to the servers."""
         self.tls = tls
         self.engine = engine
-        self.sync_replication = sync_replication
         self.host = HOST
         self.nodes: list[N] = []
         self.sentinels: list[SentinelProcess] = []
@@ -135,15 +128,12 @@ class ServerGroup(FaultTarget, Generic[N]):
         name: str = "node",
         password: str = "",
         graceful: bool = False,
-        sync_replication: bool = False,
     ) -> Self:
         """Return a group with one server for each command. The servers are not started yet.
 
         ``directives`` are command-line arguments for all servers, including any added later. The
         group logs in with ``password``, but does not configure it, so the directives must. With
-        ``graceful``, :meth:`stop` terminates the servers instead of killing them. With
-        ``sync_replication``, Sentrio nodes have append-only files, and :meth:`monitor` enables
-        synchronous replication.
+        ``graceful``, :meth:`stop` terminates the servers instead of killing them.
 
         Example::
 
@@ -152,7 +142,6 @@ class ServerGroup(FaultTarget, Generic[N]):
         """
         group = cls(password=password)
         group._is_fixture, group._is_graceful = False, graceful
-        group.sync_replication = sync_replication
         group._name, group._common_words = name, directives
         for command in commands:
             group._create_node(command)
@@ -202,9 +191,8 @@ class ServerGroup(FaultTarget, Generic[N]):
     def start(self) -> Self:
         """Start all servers, wait until they answer, and return the group.
 
-        A fixture also waits until it is healthy. Raises StartFailed if a server does not start,
-        NotWhole if a fixture does not become healthy, and ValueError if a fixture has
-        ``sync_replication=True`` but no sentinels.
+        A fixture also waits until it is healthy. Raises StartFailed if a server does not start, and
+        NotWhole if a fixture does not become healthy.
         """
         try:
             if self._is_fixture:
@@ -230,8 +218,6 @@ class ServerGroup(FaultTarget, Generic[N]):
             self.access = Access(self.access.password, authority)
             self._encryption = dict(certificates.DIRECTIVES)
         self._prepare_fixture(command)
-        if self.sync_replication and not self.sentinels:
-            raise ValueError("sync_replication=True needs sentinels, which store the in-sync sets.")
         for node in self.nodes:
             self._configure_sync(node)
         # This import is slow, so do it while the fork server is importing the node's modules.
@@ -299,18 +285,11 @@ class ServerGroup(FaultTarget, Generic[N]):
             node.directives += format_directives(
                 {**FIXTURE_DIRECTIVES, **login, **encryption, **given}
             )
-        elif self._takes_part(node):
-            node.configure("appendonly yes")
         return node
 
     def _takes_part(self, node: N) -> bool:
         """Return whether a node should use synchronous replication once the group has sentinels."""
-        if self.sync_replication is None:
-            return node.is_ours and self.directives.get("appendonly") not in (False, "no")
-        # `is_ours` does not recognize a custom engine command that starts a Sentrio node, so also
-        # accept the nodes that run the fixture's engine.
-        is_engine = self._is_fixture and node.command == self.nodes[0].command
-        return self.sync_replication and (node.is_ours or is_engine)
+        return True
 
     def _configure_sync(self, node: N) -> None:
         """Enable synchronous replication on a node with the current sentinels, if it applies.
@@ -337,48 +316,6 @@ class ServerGroup(FaultTarget, Generic[N]):
         # an embedded node shares its process with the test's clients.
         if not server.is_embedded:
             server.use_proxy(get_launcher().proxy)
-
-    def monitor(
-        self,
-        commands: Sequence[Command] = (SENTINEL,) * 3,
-        *directives: str,
-        down_after_ms: int | None = None,
-        failover_timeout_ms: int = FAILOVER_TIMEOUT_MS,
-        statements: Sequence[str] = (),
-        periods: Mapping[str, int] | None = None,
-    ) -> Self:
-        """Start a sentinel for each command, and wait until the group is healthy with them.
-
-        The group must already be formed. The quorum is a majority of the sentinels, which discover
-        the servers and each other by themselves. If the servers are behind a proxy, so are the
-        sentinels. With synchronous replication, the new Sentrio sentinels store the in-sync sets
-        together with any existing ones.
-
-        ``down_after_ms`` and ``failover_timeout_ms`` set `down-after-milliseconds` and
-        `failover-timeout`. The default of ``down_after_ms`` is 2000, scaled by
-        :func:`scale_timeout`. :class:`SentinelProcess` describes the other arguments. Return the
-        group. Raises StartFailed and NotWhole.
-
-        Example::
-
-            with Cluster.of([NODE] * 2) as cluster:
-                cluster.form(1, {1: 0}).monitor(down_after_ms=500)
-        """
-        added = self._create_sentinels(commands, down_after_ms, failover_timeout_ms)
-        for sentinel in added:
-            sentinel.directives += directives
-            sentinel.add_statements(*statements)
-            if proxy := self.nodes[0].proxy:
-                sentinel.use_proxy(proxy)
-            sentinel.periods = periods or sentinel.periods
-        start_all(added)
-        nodes = [node for node in self.nodes if self._takes_part(node)]
-        masters = self._list_masters(list_available(nodes))
-        # Configure the masters last, because their replicas must be ready first.
-        for node in sorted(nodes, key=masters.__contains__):
-            self._configure_sync(node)
-        self.wait_until_whole()
-        return self
 
     def _list_masters(self, nodes: Iterable[N]) -> list[N]:
         return [node for node in nodes if node.info("replication")["role"] == "master"]
@@ -408,11 +345,15 @@ class ServerGroup(FaultTarget, Generic[N]):
             self._adopt(sentinel)
             if self._is_fixture:
                 sentinel.periods = PERIODS
-                if self.access.password:
-                    password = quote(self.access.password.encode()).decode()
-                    sentinel.configure(f"requirepass {password}")
-                    sentinel.add_statements(f"auth-pass {self.service} {password}")
+                self._require_password(sentinel)
         return self.sentinels[existing:]
+
+    def _require_password(self, sentinel: SentinelProcess) -> None:
+        """Make a sentinel require the group's password, if there is one, and log in with it."""
+        if self.access.password:
+            password = quote(self.access.password.encode()).decode()
+            sentinel.configure(f"requirepass {password}")
+            sentinel.add_statements(f"auth-pass {self.service} {password}")
 
     # Waiting.
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
 from sentrio.node.client.codec import parse_pairs, raise_if_error
 from sentrio.testing.errors import NotWhole
-from sentrio.testing.group import ServerGroup, list_available
+from sentrio.testing.group import FAILOVER_TIMEOUT_MS, ServerGroup, list_available
 from sentrio.testing.in_sync import SyncInfo, check_in_sync
+from sentrio.testing.outages import start_all
 from sentrio.testing.process import ServerProcess
 from sentrio.testing.programs import SENTINEL, Command, Directives
 from sentrio.testing.sentinel_process import SentinelProcess
@@ -28,6 +29,10 @@ class Sentinels(ServerGroup[ServerProcess]):
             client = shop.client()
             with shop.master.killed():
                 client.set("greeting", "hello")  # as soon as a replica has taken over
+
+    ``sync_replication`` says whether the master replies to a write only once its in-sync replicas
+    have the write. This is on by default, unless the fixture has no sentinels, no append-only
+    files, or an engine other than `sentrio` and `embedded`. True without sentinels is a ValueError.
 
     :class:`ServerGroup` describes the other arguments. Use :meth:`of` to mix programs.
 
@@ -50,20 +55,48 @@ class Sentinels(ServerGroup[ServerProcess]):
         engine: str | Command = "",
         sync_replication: bool | None = None,
     ) -> None:
-        super().__init__(
-            directives=directives,
-            password=password,
-            tls=tls,
-            engine=engine,
-            sync_replication=sync_replication,
-        )
+        super().__init__(directives=directives, password=password, tls=tls, engine=engine)
+        if sync_replication and not sentinels:
+            raise ValueError("sync_replication=True needs sentinels, which store the in-sync sets.")
+        self.sync_replication = sync_replication
         self._replica_count = replicas
         self._sentinel_count = sentinels
+
+    @classmethod
+    def of(
+        cls,
+        commands: Iterable[Command],
+        *directives: str,
+        name: str = "node",
+        password: str = "",
+        graceful: bool = False,
+        sync_replication: bool = False,
+    ) -> Self:
+        """Return a group with one server for each command, as :meth:`ServerGroup.of` does.
+
+        With ``sync_replication``, Sentrio nodes have append-only files, and :meth:`monitor` enables
+        synchronous replication.
+        """
+        group = super().of((), *directives, name=name, password=password, graceful=graceful)
+        group.sync_replication = sync_replication
+        for command in commands:
+            group._create_node(command)
+        return group
 
     def _create_node(self, command: Command, *directives: str) -> ServerProcess:
         node = super()._create_node(command, *directives)
         node.configure()  # sentinels persist role changes with CONFIG REWRITE
+        if not self._is_fixture and self._takes_part(node):
+            node.configure("appendonly yes")
         return node
+
+    def _takes_part(self, node: ServerProcess) -> bool:
+        if self.sync_replication is None:
+            return node.is_ours and self.directives.get("appendonly") not in (False, "no")
+        # `is_ours` does not recognize a custom engine command that starts a Sentrio node, so also
+        # accept the nodes that run the fixture's engine.
+        is_engine = self._is_fixture and node.command == self.nodes[0].command
+        return self.sync_replication and (node.is_ours or is_engine)
 
     def _prepare_fixture(self, command: Command) -> None:
         master, *replicas = (self._create_node(command) for _ in range(self._replica_count + 1))
@@ -95,6 +128,48 @@ class Sentinels(ServerGroup[ServerProcess]):
             replica.call("CONFIG", "REWRITE")
         for replica in replicas:
             replica.wait_until_synchronized()
+        return self
+
+    def monitor(
+        self,
+        commands: Sequence[Command] = (SENTINEL,) * 3,
+        *directives: str,
+        down_after_ms: int | None = None,
+        failover_timeout_ms: int = FAILOVER_TIMEOUT_MS,
+        statements: Sequence[str] = (),
+        periods: Mapping[str, int] | None = None,
+    ) -> Self:
+        """Start a sentinel for each command, and wait until the group is healthy with them.
+
+        The group must already be formed. The quorum is a majority of the sentinels, which discover
+        the servers and each other by themselves. If the servers are behind a proxy, so are the
+        sentinels. With synchronous replication, the new Sentrio sentinels store the in-sync sets
+        together with any existing ones.
+
+        ``down_after_ms`` and ``failover_timeout_ms`` set `down-after-milliseconds` and
+        `failover-timeout`. The default of ``down_after_ms`` is 2000, scaled by
+        :func:`scale_timeout`. :class:`SentinelProcess` describes the other arguments. Return the
+        group. Raises StartFailed and NotWhole.
+
+        Example::
+
+            with Sentinels.of([NODE] * 2) as shop:
+                shop.form().monitor(down_after_ms=500)
+        """
+        added = self._create_sentinels(commands, down_after_ms, failover_timeout_ms)
+        for sentinel in added:
+            sentinel.directives += directives
+            sentinel.add_statements(*statements)
+            if proxy := self.nodes[0].proxy:
+                sentinel.use_proxy(proxy)
+            sentinel.periods = periods or sentinel.periods
+        start_all(added)
+        nodes = [node for node in self.nodes if self._takes_part(node)]
+        masters = self._list_masters(list_available(nodes))
+        # Configure the masters last, because their replicas must be ready first.
+        for node in sorted(nodes, key=masters.__contains__):
+            self._configure_sync(node)
+        self.wait_until_whole()
         return self
 
     def _check_whole(

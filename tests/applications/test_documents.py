@@ -21,7 +21,7 @@ Run = Callable[[str], None]
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with Cluster(shards=2, sync_replication=True) as cluster:
+    with Cluster(shards=2) as cluster:
         yield cluster
 
 

@@ -34,7 +34,7 @@ Submit = Callable[[int], object]
 
 @pytest.fixture(scope="module")
 def synchronous_cluster() -> Iterator[Cluster]:
-    with Cluster(shards=2, sync_replication=True) as cluster:
+    with Cluster(shards=2) as cluster:
         yield cluster
 
 

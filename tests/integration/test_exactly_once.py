@@ -100,7 +100,7 @@ def wait_for_rounds(clients: list[PlainClient]) -> None:
 @pytest.mark.parametrize("kills", [2, long(100)])
 def test_plain_clients_get_every_reply_while_masters_are_killed(kills: int) -> None:
     draws = random.Random(kills)
-    with Cluster(shards=2, sync_replication=True) as cluster:
+    with Cluster(shards=2) as cluster:
         router = cluster.router
         for key in KEYS:
             router.call("XGROUP", "CREATE", f"{{{key}}}stream", "group", "$", "MKSTREAM")

@@ -74,7 +74,7 @@ def count_failovers(group: Cluster | Sentinels) -> int:
 def start_cluster(module: str, busy_timeout_ms: int, shards: int = 1) -> Iterator[Cluster]:
     directives = {"loadmodule": module, "sync-busy-timeout": busy_timeout_ms, "appendonly": "yes"}
     directives["cluster-node-timeout"] = 60_000
-    with Cluster(shards=shards, directives=directives, sync_replication=True) as cluster:
+    with Cluster(shards=shards, directives=directives) as cluster:
         yield cluster
 
 
@@ -152,7 +152,7 @@ def has_heard_of_stall(sentinel: ServerProcess) -> bool:
 
 
 def test_a_master_with_a_full_disk_hands_over_without_an_error() -> None:
-    with Cluster(shards=1, directives={"appendonly": "yes"}, sync_replication=True) as cluster:
+    with Cluster(shards=1, directives={"appendonly": "yes"}) as cluster:
         master, replica = cluster.masters[0], cluster.replicas[0]
         assert ask(cluster.router, "INCR", "k") == 1
         master.set_disk_full(True)

@@ -297,7 +297,7 @@ def test_asynchronous_replication_on_request() -> None:
     with Sentinels(replicas=0, sentinels=1, sync_replication=False) as shop:
         assert "sync_state" not in shop.master.info()
     with pytest.raises(ValueError, match="needs sentinels"):
-        Cluster(sentinels=0, sync_replication=True).start()
+        Sentinels(sentinels=0, sync_replication=True)
 
 
 def test_a_cluster_without_sentinels() -> None:

@@ -48,9 +48,19 @@ TOOL_DIRECTIVES: Final = (
 def make_cluster(
     kinds: Iterable[str], real: Sequence[str] | None = None, directives: Sequence[str] = ()
 ) -> Cluster:
-    """Return a cluster that has not started, with our node or ``real`` for each kind."""
+    """Return a plain cluster that has not started, with our node or ``real`` for each kind."""
     commands = {OURS: node_command(), REAL: real or ()}
     return Cluster.of([commands[kind] for kind in kinds], *NODE_DIRECTIVES, *directives)
+
+
+def make_managed_cluster(nodes: int, *directives: str, password: str = "") -> Cluster:
+    """Return a managed cluster with one sentinel, which has not started.
+
+    All servers require ``password``, if one is given.
+    """
+    login = ("--requirepass", password, "--masterauth", password) if password else ()
+    words = (*NODE_DIRECTIVES, *login, *directives)
+    return Cluster.of([node_command()] * nodes, *words, password=password).with_sentinels(1)
 
 
 @contextmanager
