@@ -11,9 +11,9 @@ import pytest
 from redis.cluster import RedisCluster
 
 from sentrio.cluster.operator.admin import forming
-from sentrio.cluster.operator.admin.move_options import MoveOptions
 from sentrio.cluster.operator.cli.display import EventDisplay
 from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork

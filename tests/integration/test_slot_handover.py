@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from sentrio.cluster.operator.admin import handover
+from sentrio.cluster.operator.resharding import handover
 from sentrio.cluster.protocol.message import PONG
 from sentrio.node.client.codec import Word
 from sentrio.node.client.connection import AsyncConnection

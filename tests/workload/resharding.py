@@ -8,14 +8,14 @@ from contextlib import closing
 
 from rich.console import Console
 
-from sentrio.cluster.operator.admin.fixing import fix
-from sentrio.cluster.operator.admin.move_options import MoveOptions
-from sentrio.cluster.operator.admin.reshaping import ReshardRequest, reshard
 from sentrio.cluster.operator.cli.display import PLAIN_WIDTH, Display
 from sentrio.cluster.operator.deployment.errors import EXPECTED_ERRORS, find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.slot_jobs import SlotJob
 from sentrio.cluster.operator.deployment.topology import Member
+from sentrio.cluster.operator.resharding.fixing import fix
+from sentrio.cluster.operator.resharding.move_options import MoveOptions
+from sentrio.cluster.operator.resharding.reshaping import ReshardRequest, reshard
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply
 from tests.workload.deployment import Cluster, NotYet, Shard

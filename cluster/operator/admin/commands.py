@@ -12,16 +12,12 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from sentrio.cluster.operator.admin.move_options import OWNER, REPORT, STRAY
 from sentrio.cluster.operator.admin.options import (
     SLOTS,
     WEIGHT,
     backup_options,
-    confirmation_options,
-    journal_option,
     migration_options,
     sentinel_option,
-    skip_option,
     take_move_options,
 )
 from sentrio.cluster.operator.admin.password_commands import password
@@ -35,7 +31,11 @@ from sentrio.cluster.operator.cli.options import (
     ADDRESS,
     EntryCommand,
     common_options,
+    confirmation_options,
+    journal_option,
+    skip_option,
 )
+from sentrio.cluster.operator.resharding.move_options import OWNER, REPORT, STRAY
 from sentrio.help import CliGroup
 
 if TYPE_CHECKING:
@@ -186,7 +186,8 @@ def form(
     This creates the cluster, adds new nodes and moves slots to them, or replaces nodes that have
     lost their data. It is safe to run whenever a host starts, and on several hosts at once.
     """
-    from sentrio.cluster.operator.admin import forming, journal
+    from sentrio.cluster.operator.admin import forming
+    from sentrio.cluster.operator.resharding import journal
 
     moves = take_move_options(options, REPORT)
     runner = start_run(options, nodes[0])
@@ -276,7 +277,7 @@ def fix(
     **options: Any,
 ) -> None:
     """Repair slots, stray keys and disagreement."""
-    from sentrio.cluster.operator.admin import fixing
+    from sentrio.cluster.operator.resharding import fixing
 
     moves = take_move_options(options, STRAY if replace else conflicts)
     runner = start_run(options, entry)
@@ -415,7 +416,7 @@ def reshard(
 
     If a reshard with the same options was interrupted, this continues it.
     """
-    from sentrio.cluster.operator.admin import journal, reshaping
+    from sentrio.cluster.operator.resharding import journal, reshaping
 
     moves = take_move_options(options, STRAY if replace else REPORT)
     request = reshaping.ReshardRequest(
@@ -496,7 +497,7 @@ def rebalance(
 
     With --by, masters share the load instead of the slots, and as few slots as possible move.
     """
-    from sentrio.cluster.operator.admin import reshaping
+    from sentrio.cluster.operator.resharding import reshaping
 
     moves = take_move_options(options, STRAY if replace else REPORT)
     options["dry_run"] = options["dry_run"] or simulate
@@ -780,10 +781,10 @@ def restore(
     is written. The target may have any number of shards. If the restore of a backup was
     interrupted, this continues it.
     """
-    from sentrio.cluster.operator.admin import journal
     from sentrio.cluster.operator.archive import times
     from sentrio.cluster.operator.backup import restoring
     from sentrio.cluster.operator.cli.run import make_display, run_command
+    from sentrio.cluster.operator.resharding import journal
 
     if replace and flush:
         raise click.UsageError("--replace and --flush cannot be combined.")

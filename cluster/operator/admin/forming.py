@@ -25,20 +25,20 @@ from typing import Any, Final
 import trio
 
 from sentrio.cluster.operator.admin import membership, quorum
-from sentrio.cluster.operator.admin.journal import ReshardJournal
-from sentrio.cluster.operator.admin.move_options import MoveOptions
-from sentrio.cluster.operator.admin.names import resolve_host
 from sentrio.cluster.operator.admin.placement import (
     Attachment,
     PlacedNode,
     choose_masters,
     plan_attachments,
 )
-from sentrio.cluster.operator.admin.reshaping import RebalanceRequest, rebalance
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.errors import Failed, Refused, find_failure
+from sentrio.cluster.operator.deployment.names import resolve_host
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.cluster.operator.resharding.journal import ReshardJournal
+from sentrio.cluster.operator.resharding.move_options import MoveOptions
+from sentrio.cluster.operator.resharding.reshaping import RebalanceRequest, rebalance
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import Disconnected, ErrorReply, Unreachable, WrongPassword
 from sentrio.node.client.info import parse_info

@@ -9,7 +9,6 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from sentrio.cluster.operator.admin.fixing import settle, show_findings
 from sentrio.cluster.operator.admin.membership import describe_line, describe_members
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.cli.replies import format_reply
@@ -35,6 +34,7 @@ from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.cluster.operator.observer.health import HEALTHY, assess
 from sentrio.cluster.operator.observer.observer import DeploymentObserver, observe_once
 from sentrio.cluster.operator.observer.survey import Severity
+from sentrio.cluster.operator.resharding.fixing import settle, show_findings
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.errors import ErrorReply, Unreachable

@@ -8,7 +8,6 @@ from typing import Any, Final
 import trio
 
 from sentrio.catalog.topology import MAX_MESHED_NODES
-from sentrio.cluster.operator.admin.data_types import check_replica
 from sentrio.cluster.operator.admin.layout import (
     MIN_MASTERS,
     Assignment,
@@ -16,12 +15,7 @@ from sentrio.cluster.operator.admin.layout import (
     count_colocated,
     plan_layout,
 )
-from sentrio.cluster.operator.admin.move_options import MoveOptions
-from sentrio.cluster.operator.admin.mover import execute_moves
-from sentrio.cluster.operator.admin.names import find_master, find_member, find_node, resolve_host
-from sentrio.cluster.operator.admin.planning import Move, plan_drain
 from sentrio.cluster.operator.admin.quorum import check_majority_without
-from sentrio.cluster.operator.admin.reshaping import show_moves
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.balance import plan_evacuation, plan_promotions
 from sentrio.cluster.operator.deployment.diagnosis import (
@@ -32,6 +26,12 @@ from sentrio.cluster.operator.deployment.diagnosis import (
     diagnose_replicas,
 )
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.names import (
+    find_master,
+    find_member,
+    find_node,
+    resolve_host,
+)
 from sentrio.cluster.operator.deployment.node_pool import (
     NodePool,
     is_stable,
@@ -40,6 +40,11 @@ from sentrio.cluster.operator.deployment.node_pool import (
 )
 from sentrio.cluster.operator.deployment.ranges import format_ranges
 from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.cluster.operator.resharding.data_types import check_replica
+from sentrio.cluster.operator.resharding.move_options import MoveOptions
+from sentrio.cluster.operator.resharding.mover import execute_moves
+from sentrio.cluster.operator.resharding.planning import Move, plan_drain
+from sentrio.cluster.operator.resharding.reshaping import show_moves
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Word
 from sentrio.node.client.errors import ErrorReply, Unreachable

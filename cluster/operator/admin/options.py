@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any, Final
 
 import click
 
-from sentrio.cluster.operator.admin.batches import MAX_KEYS, ROUND_BYTES
-from sentrio.cluster.operator.admin.move_options import STALL_TIMEOUT_SECONDS, MoveOptions
 from sentrio.cluster.operator.backup import DEFAULT_STALL_TIMEOUT_SECONDS
 from sentrio.cluster.operator.cli.options import ADDRESS, F, ParsedType, add_options
 from sentrio.cluster.operator.deployment.ranges import parse_ranges
+from sentrio.cluster.operator.resharding.batches import MAX_KEYS, ROUND_BYTES
+from sentrio.cluster.operator.resharding.move_options import STALL_TIMEOUT_SECONDS, MoveOptions
 
 
 def parse_slots(text: str) -> int | tuple[int, ...]:
@@ -45,36 +44,6 @@ def sentinel_option(function: F) -> F:
         default=None,
         metavar="HOST:PORT",
         help="Also show how this sentinel sees the cluster that it monitors.",
-    )(function)
-
-
-def confirmation_options(function: F) -> F:
-    """Add `--yes` and `--dry-run` to a command that changes the cluster."""
-    options = [
-        click.option("--yes", is_flag=True, help="Carry out the plan without asking."),
-        click.option("--dry-run", is_flag=True, help="Show the plan without carrying it out."),
-    ]
-    return add_options(function, options)
-
-
-def journal_option(function: F) -> F:
-    """Add `--journal` to a command that can resume an interrupted run."""
-    return click.option(
-        "--journal",
-        "folder",
-        type=click.Path(path_type=Path, file_okay=False),
-        show_default="~/.local/state/sentrio",
-        help="Where to record the work until it is complete.",
-    )(function)
-
-
-def skip_option(function: F) -> F:
-    """Add `--skip-unsupported` to a command that copies the data of another server."""
-    return click.option(
-        "--skip-unsupported",
-        is_flag=True,
-        help="Leave out the keys of unknown types and the search indexes that the target cannot "
-        "take, and accept what cannot be verified, instead of refusing. The output names them.",
     )(function)
 
 

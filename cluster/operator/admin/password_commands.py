@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from sentrio.cluster.operator.admin.options import confirmation_options
 from sentrio.cluster.operator.cli.options import (
     ADDRESS,
     EntryCommand,
     F,
     add_options,
     common_options,
+    confirmation_options,
 )
 from sentrio.help import CliGroup
 

@@ -7,13 +7,13 @@ from functools import partial
 from typing import Final, TypeVar
 from weakref import WeakKeyDictionary
 
-from sentrio.cluster.operator.admin.mover import format_key
 from sentrio.cluster.operator.backup.attempts import Unavailable, gather, is_transient, retry
 from sentrio.cluster.operator.backup.batching import RecordBatch, Write, split_large_key
 from sentrio.cluster.operator.backup.limits import SourceMemory, exchange_any_size, lift_limits
 from sentrio.cluster.operator.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.backup.verification import TYPES
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
+from sentrio.cluster.operator.cli.replies import format_key
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request

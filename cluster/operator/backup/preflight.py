@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sentrio.cluster.operator.admin.libraries import read_libraries
-from sentrio.cluster.operator.admin.mover import format_key
 from sentrio.cluster.operator.backup.attempts import gather, is_transient
+from sentrio.cluster.operator.backup.libraries import read_libraries
 from sentrio.cluster.operator.backup.limits import MIN_REQUEST_LIMIT_BYTES, lift_limits
 from sentrio.cluster.operator.backup.servers import ShardMaster, format_slots
 from sentrio.cluster.operator.backup.verification import Contents
+from sentrio.cluster.operator.cli.replies import format_key
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.node.client.errors import ErrorReply

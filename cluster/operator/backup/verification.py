@@ -16,7 +16,6 @@ from typing import Any, Final
 
 import trio
 
-from sentrio.cluster.operator.admin.mover import format_key
 from sentrio.cluster.operator.backup.batching import KeyFilter, RecordStatistics
 from sentrio.cluster.operator.backup.limits import SourceMemory
 from sentrio.cluster.operator.backup.manifest import (
@@ -30,6 +29,7 @@ from sentrio.cluster.operator.backup.manifest import (
 from sentrio.cluster.operator.backup.module_values import make_registry
 from sentrio.cluster.operator.backup.users import Users, parse_users
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
+from sentrio.cluster.operator.cli.replies import format_key
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.node.composition import BUNDLED_MODULES, DATA_TYPES
 from sentrio.node.module_api.foreign import Translations

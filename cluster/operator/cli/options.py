@@ -198,3 +198,33 @@ def take_network(options: dict[str, Any]) -> Connector:
     if bool(values["cert"]) != bool(values["key"]):
         raise click.UsageError("--cert and --key are only useful together.")
     return open_network(ciphers=ciphers, **values)
+
+
+def confirmation_options(function: F) -> F:
+    """Add `--yes` and `--dry-run` to a command that changes the cluster."""
+    options = [
+        click.option("--yes", is_flag=True, help="Carry out the plan without asking."),
+        click.option("--dry-run", is_flag=True, help="Show the plan without carrying it out."),
+    ]
+    return add_options(function, options)
+
+
+def journal_option(function: F) -> F:
+    """Add `--journal` to a command that can resume an interrupted run."""
+    return click.option(
+        "--journal",
+        "folder",
+        type=click.Path(path_type=Path, file_okay=False),
+        show_default="~/.local/state/sentrio",
+        help="Where to record the work until it is complete.",
+    )(function)
+
+
+def skip_option(function: F) -> F:
+    """Add `--skip-unsupported` to a command that copies the data of another server."""
+    return click.option(
+        "--skip-unsupported",
+        is_flag=True,
+        help="Leave out the keys of unknown types and the search indexes that the target cannot "
+        "take, and accept what cannot be verified, instead of refusing. The output names them.",
+    )(function)

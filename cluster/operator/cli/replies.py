@@ -60,3 +60,8 @@ def format_raw(reply: Reply) -> bytes:
     if isinstance(reply, bytes):
         return reply
     return b"" if reply is None else str(reply).encode(errors="replace")
+
+
+def format_key(key: bytes) -> str:
+    """Format a key for display."""
+    return repr(key)[1:]

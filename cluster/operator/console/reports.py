@@ -16,13 +16,13 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 import trio
 
 from sentrio.cluster.operator.admin.inspection import CheckRequest, examine
-from sentrio.cluster.operator.admin.loads import measure_loads
 from sentrio.cluster.operator.cli.display import EventDisplay
 from sentrio.cluster.operator.console.indexes import IndexListing, read_indexes
 from sentrio.cluster.operator.console.jobs import describe_failure
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.prompt.command_docs import CommandHelp, read_command_docs
+from sentrio.cluster.operator.resharding.loads import measure_loads
 from sentrio.node.client.address import Address
 from sentrio.node.client.info import parse_info
 

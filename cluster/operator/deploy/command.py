@@ -16,10 +16,8 @@ import click
 import trio
 from click.core import ParameterSource
 
-from sentrio.cluster.operator.admin.names import resolve_host
-from sentrio.cluster.operator.admin.options import confirmation_options
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.cli.options import ParsedType
+from sentrio.cluster.operator.cli.options import ParsedType, confirmation_options
 from sentrio.cluster.operator.cli.run import run_command
 from sentrio.cluster.operator.deploy.folder import (
     ADMIN_NAME,
@@ -42,6 +40,7 @@ from sentrio.cluster.operator.deploy.plan import (
 )
 from sentrio.cluster.operator.deploy.rollout import Rollout
 from sentrio.cluster.operator.deployment.errors import EXIT_DONE, Refused, run_reporting_errors
+from sentrio.cluster.operator.deployment.names import resolve_host
 from sentrio.help import CliCommand
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import Unreachable

@@ -23,8 +23,7 @@ from typing import IO, Final
 
 import trio
 
-from sentrio.cluster.operator.admin import forming, journal, membership, quorum
-from sentrio.cluster.operator.admin.move_options import MoveOptions
+from sentrio.cluster.operator.admin import forming, membership, quorum
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deploy.address import ADDRESS_UNIT
 from sentrio.cluster.operator.deploy.folder import AUTHORITY_NAMES, INSTALLER_NAME
@@ -35,6 +34,8 @@ from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.routers import find_entry
 from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.resharding import journal
+from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork

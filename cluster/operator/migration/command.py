@@ -11,13 +11,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from sentrio.cluster.operator.admin.options import confirmation_options, journal_option, skip_option
 from sentrio.cluster.operator.backup import DEFAULT_STALL_TIMEOUT_SECONDS
 from sentrio.cluster.operator.cli.options import (
     ADDRESS,
     F,
     add_options,
     common_options,
+    confirmation_options,
+    journal_option,
+    skip_option,
     take_network,
 )
 from sentrio.help import CliCommand
@@ -142,9 +144,9 @@ def migrate(source: Address, target: Address, folder: Path | None, **options: An
     the clients have moved. It then disconnects the source's clients, and leaves the source fenced
     until you run the command that it prints.
     """
-    from sentrio.cluster.operator.admin import journal
     from sentrio.cluster.operator.cli.run import CommandRunner
     from sentrio.cluster.operator.migration import migrating
+    from sentrio.cluster.operator.resharding import journal
 
     if not options["follow"] and any(
         options[n] for n in ("cutover", "switch_command", "verify_all")

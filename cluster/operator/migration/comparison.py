@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from contextlib import aclosing
 from typing import Final
 
-from sentrio.cluster.operator.admin.mover import format_key
 from sentrio.cluster.operator.backup.servers import ShardMaster
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
+from sentrio.cluster.operator.cli.replies import format_key
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.migration.changes import EXPIRY_MARGIN_MS
 from sentrio.cluster.operator.migration.equality import is_equal, is_opaque

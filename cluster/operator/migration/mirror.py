@@ -10,7 +10,6 @@ from typing import Final, TypeVar
 
 import trio
 
-from sentrio.cluster.operator.admin.mover import format_key
 from sentrio.cluster.operator.backup.attempts import Unavailable, gather, retry
 from sentrio.cluster.operator.backup.batching import BatchBuilder, KeyFilter, RecordBatch
 from sentrio.cluster.operator.backup.preflight import check_target
@@ -22,6 +21,7 @@ from sentrio.cluster.operator.backup.unsupported import (
 )
 from sentrio.cluster.operator.backup.verification import TYPES, Contents, RdbFile
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
+from sentrio.cluster.operator.cli.replies import format_key
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.migration.changes import (
     FIELD_EXPIRY,

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from sentrio.cluster.operator.admin.data_types import FIRST_WITH_MORE_TYPES
 from sentrio.cluster.operator.backup.servers import ShardMaster
 from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.resharding.data_types import FIRST_WITH_MORE_TYPES
 from sentrio.node.client.codec import Reply, raise_if_error
 from sentrio.node.rdb.reader import RdbRecord
 from sentrio.node.structures.module_value import ModuleValue

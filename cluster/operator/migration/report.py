@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sentrio.cluster.operator.admin.data_types import choose_checks
 from sentrio.cluster.operator.backup.attempts import is_transient
 from sentrio.cluster.operator.backup.preflight import check_databases
 from sentrio.cluster.operator.backup.servers import ShardMaster, format_slots
@@ -14,6 +13,7 @@ from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.migration.source import Source
+from sentrio.cluster.operator.resharding.data_types import choose_checks
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import count_keys, parse_info, parse_subfields
 from sentrio.node.protocol.slots import ALL_SLOTS, SLOTS

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from contextlib import closing
 from typing import Final, NamedTuple
 
-from sentrio.cluster.operator.admin.libraries import read_libraries
-from sentrio.cluster.operator.admin.mover import format_key
 from sentrio.cluster.operator.backup.attempts import Unavailable
+from sentrio.cluster.operator.backup.libraries import read_libraries
 from sentrio.cluster.operator.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.backup.verification import TYPES
+from sentrio.cluster.operator.cli.replies import format_key
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.routers import find_entry

@@ -9,8 +9,6 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.admin.libraries import read_libraries
-from sentrio.cluster.operator.admin.mover import format_key
 from sentrio.cluster.operator.backup.attempts import gather, is_transient
 from sentrio.cluster.operator.backup.batching import (
     BatchBuilder,
@@ -18,10 +16,12 @@ from sentrio.cluster.operator.backup.batching import (
     RecordBatch,
     Write,
 )
+from sentrio.cluster.operator.backup.libraries import read_libraries
 from sentrio.cluster.operator.backup.loader import Loader
 from sentrio.cluster.operator.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.backup.verification import TYPES
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
+from sentrio.cluster.operator.cli.replies import format_key
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.migration.changes import (
     LIST_REMOVALS,

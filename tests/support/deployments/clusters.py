@@ -19,8 +19,8 @@ from redis.cluster import RedisCluster
 from redis.exceptions import ClusterError
 from redis.retry import Retry
 
-from sentrio.cluster.operator.admin.atomic_moves import AtomicMover
 from sentrio.cluster.operator.admin.commands import cluster as tool_command
+from sentrio.cluster.operator.resharding.atomic_moves import AtomicMover
 from sentrio.testing import Cluster, ClusterNode, ServerProcess, scale_timeout, wait_until
 from sentrio.testing.access import Access
 from tests.support.clients.background import Background

@@ -19,8 +19,6 @@ from typing import Final
 import trio
 from starlette.responses import RedirectResponse, Response
 
-from sentrio.cluster.operator.admin.move_options import MoveOptions
-from sentrio.cluster.operator.admin.reshaping import RebalanceRequest, rebalance
 from sentrio.cluster.operator.backup.saving import BackupRequest, back_up
 from sentrio.cluster.operator.cli.display import EventDisplay
 from sentrio.cluster.operator.console.jobs import BackgroundJob
@@ -34,6 +32,8 @@ from sentrio.cluster.operator.observer.actions import (
     PendingAction,
     plan_failover,
 )
+from sentrio.cluster.operator.resharding.move_options import MoveOptions
+from sentrio.cluster.operator.resharding.reshaping import RebalanceRequest, rebalance
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 

@@ -10,10 +10,10 @@ import trio
 import trio.testing
 
 from sentrio.cluster.operator.admin.membership import del_node
-from sentrio.cluster.operator.admin.move_options import MoveOptions
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.routers import find_entry
+from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.client.login import Credentials

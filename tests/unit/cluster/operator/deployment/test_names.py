@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from sentrio.cluster.operator.admin.names import find_master, find_member, find_node
 from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.names import find_master, find_member, find_node
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.node.client.address import Address
 from sentrio.node.client.topology import parse_view

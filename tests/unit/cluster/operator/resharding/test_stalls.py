@@ -8,12 +8,12 @@ import pytest
 import trio
 import trio.testing
 
-from sentrio.cluster.operator.admin import mover
-from sentrio.cluster.operator.admin.move_options import MoveOptions
-from sentrio.cluster.operator.admin.planning import Move
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.deployment.retries import Backoff
+from sentrio.cluster.operator.resharding import mover
+from sentrio.cluster.operator.resharding.move_options import MoveOptions
+from sentrio.cluster.operator.resharding.planning import Move
 from tests.unit.cluster.operator.deployment.drawn import Node, node_id, topology
 
 

@@ -11,20 +11,26 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from sentrio.cluster.operator.admin.data_types import check_moves
-from sentrio.cluster.operator.admin.fixing import (
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.diagnosis import OPEN, blocking, diagnose
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.names import find_master
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.ranges import format_ranges
+from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.resharding.data_types import check_moves
+from sentrio.cluster.operator.resharding.fixing import (
     apply_repairs,
     describe_repairs,
     examine,
     settle,
     show_repairs,
 )
-from sentrio.cluster.operator.admin.journal import ReshardJournal
-from sentrio.cluster.operator.admin.loads import measure_loads
-from sentrio.cluster.operator.admin.move_options import MoveOptions
-from sentrio.cluster.operator.admin.mover import MoveResult, execute_moves
-from sentrio.cluster.operator.admin.names import find_master
-from sentrio.cluster.operator.admin.planning import (
+from sentrio.cluster.operator.resharding.journal import ReshardJournal
+from sentrio.cluster.operator.resharding.loads import measure_loads
+from sentrio.cluster.operator.resharding.move_options import MoveOptions
+from sentrio.cluster.operator.resharding.mover import MoveResult, execute_moves
+from sentrio.cluster.operator.resharding.planning import (
     Move,
     compute_shares,
     exceeds_threshold,
@@ -36,13 +42,7 @@ from sentrio.cluster.operator.admin.planning import (
     remaining,
     select_masters,
 )
-from sentrio.cluster.operator.admin.repair import Repair, slots_to_examine
-from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.diagnosis import OPEN, blocking, diagnose
-from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.ranges import format_ranges
-from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.resharding.repair import Repair, slots_to_examine
 
 T = TypeVar("T")
 

@@ -9,12 +9,12 @@ import pytest
 import trio
 import trio.testing
 
-from sentrio.cluster.operator.admin.batches import ROUND_SECONDS
-from sentrio.cluster.operator.admin.move_options import MoveOptions
-from sentrio.cluster.operator.admin.mover import Mover
-from sentrio.cluster.operator.admin.planning import Move
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.resharding.batches import ROUND_SECONDS
+from sentrio.cluster.operator.resharding.move_options import MoveOptions
+from sentrio.cluster.operator.resharding.mover import Mover
+from sentrio.cluster.operator.resharding.planning import Move
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection

@@ -8,12 +8,6 @@ from typing import Any, Final
 
 import trio
 
-from sentrio.cluster.operator.admin.atomic_moves import await_jobs
-from sentrio.cluster.operator.admin.data_types import check_moves
-from sentrio.cluster.operator.admin.move_options import MoveOptions
-from sentrio.cluster.operator.admin.mover import Mover, execute_moves
-from sentrio.cluster.operator.admin.planning import Move
-from sentrio.cluster.operator.admin.repair import Repair, plan_repairs, slots_to_examine
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.diagnosis import (
     EPOCHS,
@@ -32,6 +26,12 @@ from sentrio.cluster.operator.deployment.node_pool import (
 from sentrio.cluster.operator.deployment.ranges import format_ranges
 from sentrio.cluster.operator.deployment.retries import StaleTopology
 from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.resharding.atomic_moves import await_jobs
+from sentrio.cluster.operator.resharding.data_types import check_moves
+from sentrio.cluster.operator.resharding.move_options import MoveOptions
+from sentrio.cluster.operator.resharding.mover import Mover, execute_moves
+from sentrio.cluster.operator.resharding.planning import Move
+from sentrio.cluster.operator.resharding.repair import Repair, plan_repairs, slots_to_examine
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Request, Word
 from sentrio.node.client.errors import ErrorReply, Unreachable

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from sentrio.cluster.operator.admin.batches import MAX_KEYS, ROUND_BYTES
+from sentrio.cluster.operator.resharding.batches import MAX_KEYS, ROUND_BYTES
 
 STALL_TIMEOUT_SECONDS: Final = 30.0
 """Seconds without progress after which a move gives up."""

@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.cluster.operator.admin.planning import (
+from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.resharding.planning import (
     Move,
     apportion,
     compute_shares,
@@ -21,7 +22,6 @@ from sentrio.cluster.operator.admin.planning import (
     select_masters,
     split_groups,
 )
-from sentrio.cluster.operator.deployment.errors import Refused
 
 COUNT = 60
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sentrio.cluster.operator.admin.loads import MEASURES, compute_loads, parse_slot_stats
+from sentrio.cluster.operator.resharding.loads import MEASURES, compute_loads, parse_slot_stats
 
 
 def test_a_load_is_the_mean_of_shares() -> None:

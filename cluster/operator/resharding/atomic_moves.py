@@ -17,13 +17,13 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.admin.planning import split_groups
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.retries import FATAL, StaleTopology, classify
 from sentrio.cluster.operator.deployment.slot_jobs import REDIS, VALKEY, Dialect, SlotJob
 from sentrio.cluster.operator.deployment.topology import Member
+from sentrio.cluster.operator.resharding.planning import split_groups
 from sentrio.node.client.codec import Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info

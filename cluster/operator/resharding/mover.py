@@ -30,17 +30,8 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.admin.atomic_moves import AtomicMover
-from sentrio.cluster.operator.admin.batches import (
-    KeyBatch,
-    RoundSizer,
-    make_batches,
-    take_round,
-)
-from sentrio.cluster.operator.admin.handover import await_claim, await_epoch
-from sentrio.cluster.operator.admin.move_options import OWNER, STRAY, MoveOptions
-from sentrio.cluster.operator.admin.planning import Move, group_by_route, remaining, split_groups
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
+from sentrio.cluster.operator.cli.replies import format_key
 from sentrio.cluster.operator.deployment.diagnosis import blocking, diagnose
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.deployment.node_pool import NodePool
@@ -55,6 +46,21 @@ from sentrio.cluster.operator.deployment.retries import (
     classify,
 )
 from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.cluster.operator.resharding.atomic_moves import AtomicMover
+from sentrio.cluster.operator.resharding.batches import (
+    KeyBatch,
+    RoundSizer,
+    make_batches,
+    take_round,
+)
+from sentrio.cluster.operator.resharding.handover import await_claim, await_epoch
+from sentrio.cluster.operator.resharding.move_options import OWNER, STRAY, MoveOptions
+from sentrio.cluster.operator.resharding.planning import (
+    Move,
+    group_by_route,
+    remaining,
+    split_groups,
+)
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request, Word
 from sentrio.node.client.connection import AsyncConnection
@@ -97,11 +103,6 @@ class _KeyRoute:
     def from_owner(self) -> bool:
         """Whether the source owns the slots. The side that is not the owner needs ASKING."""
         return self.trusted is not None
-
-
-def format_key(key: bytes) -> str:
-    """Format a key for display."""
-    return repr(key)[1:]
 
 
 def format_typed_keys(types: Mapping[bytes, bytes]) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.cluster.operator.admin.repair import (
+from sentrio.cluster.operator.resharding.repair import (
     Repair,
     SlotState,
     decide,

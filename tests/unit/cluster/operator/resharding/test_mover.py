@@ -6,9 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.operator.admin.journal import ReshardJournal
-from sentrio.cluster.operator.admin.mover import successor
-from sentrio.cluster.operator.admin.planning import Move
 from sentrio.cluster.operator.cli.display import format_seconds
 from sentrio.cluster.operator.deployment.retries import (
     BUSY_KEY,
@@ -17,6 +14,9 @@ from sentrio.cluster.operator.deployment.retries import (
     TRANSIENT,
     classify,
 )
+from sentrio.cluster.operator.resharding.journal import ReshardJournal
+from sentrio.cluster.operator.resharding.mover import successor
+from sentrio.cluster.operator.resharding.planning import Move
 from sentrio.node.protocol.slots import key_slot
 from tests.unit.cluster.operator.deployment.drawn import Node, node_id, topology
 
