@@ -8,4 +8,4 @@ repos:
         entry: ./run check --fix
         language: system
         pass_filenames: false
-        files: '\.(py|pyi|c|h)$|^(run|pyproject\.toml|\.clang-format)$'
+        files: '\.(py|pyi|c|h|sh)$|^(run|pyproject\.toml|\.clang-format)$'

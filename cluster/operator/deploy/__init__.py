@@ -3,7 +3,7 @@
 - :mod:`.plan` decides what runs where, and with how much memory.
 - :mod:`.services` turns a host's part of the plan into processes and their config files.
 - :mod:`.systemd` and :mod:`.compose` generate the files that run these processes.
-- :mod:`.installer` generates the script that installs the files on a host.
+- :mod:`.installer` provides the script that installs the files on a host.
 - :mod:`.address` adds one virtual IP address for all routers.
 - :mod:`.folder` writes the generated files, and :mod:`.rollout` installs them over ssh.
 - :mod:`.command` is the command line.

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import click
 import trio
@@ -21,12 +21,12 @@ from sentrio.cluster.operator.cli.options import ParsedType, confirmation_option
 from sentrio.cluster.operator.cli.run import run_command
 from sentrio.cluster.operator.deploy.folder import (
     ADMIN_NAME,
-    INSTALLER_NAME,
     PLAN_NAME,
     format_url,
     read_plan,
     write_folder,
 )
+from sentrio.cluster.operator.deploy.installer import INSTALLER_NAME
 from sentrio.cluster.operator.deploy.modules import add_modules, check_module
 from sentrio.cluster.operator.deploy.plan import (
     ROUTER_PORT,
@@ -50,18 +50,35 @@ DEFAULT_FOLDER: Final = Path("sentrio-deployment")
 DEFAULT_IMAGE: Final = "sentrio:latest"
 SECRET_BYTES: Final = 24
 NAME: Final = re.compile(r"[a-z0-9]([a-z0-9._-]*[a-z0-9])?", re.IGNORECASE)
+USER: Final = re.compile(r"\w[\w.@-]*", re.ASCII)  # ssh would take a leading hyphen for an option
 SIZE: Final = re.compile(r"(\d+(?:\.\d+)?) ?([mgt])i?b?", re.IGNORECASE)
 ARCHIVE: Final = re.compile(r"(s3://|/)\w[\w./-]*", re.ASCII)
 FIXED_OPTIONS: Final = ("replicas", "tls", "compose", "image")
 """The options that all hosts of a deployment have in common."""
 
 
-def parse_host(text: str) -> tuple[str, str]:
-    """Parse `HOST` or `HOST=ZONE`. Raises ValueError."""
+class HostArgument(NamedTuple):
+    """A host on the command line. ``user`` and ``zone`` are empty unless they were given."""
+
+    name: str
+    user: str
+    zone: str = ""
+
+
+def parse_login(text: str) -> HostArgument:
+    """Parse `[USER@]HOST`. Raises ValueError."""
+    user, separator, name = text.rpartition("@")
+    if separator and not USER.fullmatch(user):
+        raise ValueError(f"'{user}' is not the name of a user. Write USER@HOST, or only HOST.")
+    return HostArgument(parse_name(name), user)
+
+
+def parse_host(text: str) -> HostArgument:
+    """Parse `[USER@]HOST[=ZONE]`. Raises ValueError."""
     name, separator, zone = text.partition("=")
     if separator and not NAME.fullmatch(zone):
         raise ValueError(f"'{zone}' is not the name of a zone. Use letters, digits and hyphens.")
-    return parse_name(name), zone
+    return parse_login(name)._replace(zone=zone)
 
 
 def parse_name(text: str) -> str:
@@ -74,7 +91,7 @@ def parse_name(text: str) -> str:
     else:
         if not address.is_unspecified and "%" not in text:
             return str(address)
-    raise ValueError(f"'{text}' is not an IP address or a host name. Leave out ports and users.")
+    raise ValueError(f"'{text}' is not an IP address or a host name. Leave out ports.")
 
 
 def parse_ip(text: str) -> str:
@@ -106,7 +123,7 @@ def parse_size(text: str) -> int:
 class DeployRequest:
     """The arguments of `sentrio deploy`. ``given`` names the options that were set explicitly."""
 
-    hosts: Sequence[tuple[str, str]]
+    hosts: Sequence[HostArgument]
     folder: Path
     memory: int
     shards: int | None
@@ -120,16 +137,16 @@ class DeployRequest:
     source: Path | None
     modules: Sequence[Path]
     add: bool
-    replaced: Sequence[tuple[str, tuple[str, str]]]
-    removed: Sequence[str]
+    replaced: Sequence[tuple[HostArgument, HostArgument]]
+    removed: Sequence[HostArgument]
     overwrite: bool
     yes: bool
     dry_run: bool
     given: frozenset[str]
 
     @property
-    def leaving(self) -> list[str]:
-        """The names of the hosts that are replaced or removed."""
+    def leaving(self) -> list[HostArgument]:
+        """The hosts that are replaced or removed."""
         return [*(old for old, _ in self.replaced), *self.removed]
 
     @property
@@ -231,7 +248,7 @@ class DeployRequest:
 @click.option(
     "--replace",
     "replaced",
-    type=(ParsedType("host", parse_name), ParsedType("host", parse_host)),
+    type=(ParsedType("host", parse_login), ParsedType("host", parse_host)),
     multiple=True,
     metavar="OLD NEW",
     help="Move the processes of a host, dead or alive, to a new one. Needs --install. Can be "
@@ -240,7 +257,7 @@ class DeployRequest:
 @click.option(
     "--remove",
     "removed",
-    type=ParsedType("host", parse_name),
+    type=ParsedType("host", parse_login),
     multiple=True,
     metavar="HOST",
     help="Move the data off a host, dead or alive, and stop it. Uses ssh. Can be repeated.",
@@ -256,8 +273,8 @@ def deploy(context: click.Context, /, **options: Any) -> None:
     """Configure, install, upgrade or change a cluster on three hosts or more.
 
     HOSTS are the addresses or names at which the hosts reach each other, each optionally followed
-    by =ZONE. The copies of a shard never share a host or a zone. Without --install or --remove, the
-    command connects to no host, and prints what is left to do.
+    by =ZONE, and preceded by USER@ for ssh. The copies of a shard never share a host or a zone.
+    Without --install or --remove, the command connects to no host, and prints what is left to do.
     """
     given = [n for n in options if context.get_parameter_source(n) is ParameterSource.COMMANDLINE]
     request = DeployRequest(**options, given=frozenset(given))
@@ -330,17 +347,17 @@ def make_plan(request: DeployRequest) -> tuple[DeploymentPlan, Sequence[Host]]:
 
 def _retire_hosts(request: DeployRequest, plan: DeploymentPlan) -> DeploymentPlan:
     """Apply --replace and --remove, skipping hosts that have left the plan. Raises Refused."""
-    for name, successor in request.replaced:
-        if (old := _find_host(plan, name)) in plan.hosts:
+    for leaving, successor in request.replaced:
+        if (old := _find_host(plan, leaving.name)) in plan.hosts:
             memory = request.memory if "memory" in request.given else old.memory
             plan = replace_host(plan, old, *_resolve_hosts([successor], memory))
-        elif not any(successor[0] in (host.name, host.ip) for host in plan.hosts):
+        elif not any(successor.name in (host.name, host.ip) for host in plan.hosts):
             raise Refused(
-                f"{name} has already left the plan. To bring in {successor[0]}, use --add, or "
-                "replace the host that has taken its place."
+                f"{leaving.name} has already left the plan. To bring in {successor.name}, use "
+                "--add, or replace the host that has taken its place."
             )
-    for name in request.removed:
-        if (old := _find_host(plan, name)) in plan.hosts:
+    for leaving in request.removed:
+        if (old := _find_host(plan, leaving.name)) in plan.hosts:
             plan = remove_host(plan, old)
     return plan
 
@@ -382,10 +399,10 @@ def _draft_plan(request: DeployRequest, old: DeploymentPlan | None) -> Deploymen
 
 
 def _complete_host(host: Host, request: DeployRequest, old: DeploymentPlan) -> Host:
-    """Return the host with its zone and memory from ``old``, unless the request sets them."""
+    """Return the host with its zone, memory and user from ``old``, unless the request sets them."""
     known = next((each for each in old.hosts if each.ip == host.ip), host)
     memory = host.memory if "memory" in request.given else known.memory
-    return replace(host, zone=host.zone or known.zone, memory=memory)
+    return replace(host, zone=host.zone or known.zone, memory=memory, user=host.user or known.user)
 
 
 def _add_names(plan: DeploymentPlan, names: Sequence[str]) -> DeploymentPlan:
@@ -394,28 +411,31 @@ def _add_names(plan: DeploymentPlan, names: Sequence[str]) -> DeploymentPlan:
     return replace(plan, client_names=tuple(dict.fromkeys((*plan.client_names, *names))))
 
 
-def _resolve_hosts(names: Sequence[tuple[str, str]], memory: int) -> tuple[Host, ...]:
-    """Return a Host for each name and zone. Raises Refused.
+def _resolve_hosts(names: Sequence[HostArgument], memory: int) -> tuple[Host, ...]:
+    """Return a Host for each argument. Raises Refused.
 
     The names are resolved on this machine and not on the hosts, since a host may resolve its own
     name to a loopback address.
     """
     hosts = []
-    for name, zone in names:
+    for name, user, zone in names:
         try:
             ip = trio.run(resolve_host, name)
         except Unreachable as error:
             raise Refused(f"{error}. Give the host's IP address instead.") from None
         if ip != name and ipaddress.ip_address(ip).is_loopback:
             raise Refused(f"{name} is {ip} here. Give the address at which other hosts reach it.")
-        hosts.append(Host(name, ip, memory, zone))
+        hosts.append(Host(name, ip, memory, zone, user=user))
     return tuple(hosts)
 
 
 async def roll_out(request: DeployRequest, plan: DeploymentPlan, display: Display) -> None:
     """Show the plan, and bring the folder, the hosts and the cluster into line with it."""
-    leaving = [_find_host(plan, name) for name in request.leaving]
-    new = [_find_host(plan, name) for _, (name, _) in request.replaced]
+    leaving = []
+    for given in request.leaving:
+        host = _find_host(plan, given.name)
+        leaving.append(replace(host, user=given.user or host.user))
+    new = [_find_host(plan, successor.name) for _, successor in request.replaced]
     rollout = Rollout(request.folder, plan, request.source, leaving, display)
     show_plan(request, plan, display, "The plan for")
     for path in request.modules:
@@ -474,9 +494,10 @@ def show_commands(request: DeployRequest, hosts: Sequence[Host], display: Displa
         "and run:"
     )
     for host in hosts:
-        target = f"[{host.name}]:" if ":" in host.name else f"{host.name}:"
+        name = f"[{host.name}]" if ":" in host.name else host.name
+        target = f"{replace(host, name=name).login}:"
         copy = shlex.join(["scp", "-r", str(request.folder / host.name), target])
-        display.say(f"  {copy} && ssh {host.name} sudo ./{host.name}/{INSTALLER_NAME}{source}")
+        display.say(f"  {copy} && ssh {host.login} sudo ./{host.name}/{INSTALLER_NAME}{source}")
     display.step("\nThe cluster forms itself once the hosts are up. To wait for that:")
     display.say(f"  {_format_login(request)} && sentrio status --wait 120")
 

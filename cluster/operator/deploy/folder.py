@@ -22,7 +22,7 @@ from urllib.parse import quote
 
 from sentrio.cluster.operator.deploy.address import list_address_files
 from sentrio.cluster.operator.deploy.compose import format_compose_file
-from sentrio.cluster.operator.deploy.installer import format_installer
+from sentrio.cluster.operator.deploy.installer import INSTALLER_NAME, list_installer_files
 from sentrio.cluster.operator.deploy.modules import copy_to_host
 from sentrio.cluster.operator.deploy.plan import FIRST_NODE_PORT, DeploymentPlan, Host
 from sentrio.cluster.operator.deploy.services import (
@@ -43,7 +43,6 @@ from sentrio.node.system.replacement import replace_file
 PLAN_NAME: Final = "deployment.json"
 ADMIN_NAME: Final = "admin.env"
 AUTHORITY_NAMES: Final = ("ca.crt", "ca.key")
-INSTALLER_NAME: Final = "install"
 CERTIFICATE_DAYS: Final = 2 * 365
 
 
@@ -134,7 +133,7 @@ def _list_host_files(
     texts["form.env"] = format_form_environment(plan)
     if any(service.kind == "archiver" for service in services):
         texts["archiver.env"] = format_archiver_environment(plan, _read_archive_variables(folder))
-    texts[INSTALLER_NAME] = format_installer(plan, host, services)
+    texts |= list_installer_files(plan, host, services)
     if plan.image:
         texts["compose.yml"] = format_compose_file(plan, services)
     else:

@@ -33,7 +33,10 @@ MIN_MAXMEMORY: Final = 64 * MIB
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """A machine. ``name`` is the host name or IP address that the operator gave."""
+    """A machine. ``name`` is the host name or IP address that the operator gave.
+
+    ``user`` is the user that ssh logs in as, or empty to leave that to ssh's configuration.
+    """
 
     name: str
     ip: str
@@ -41,6 +44,12 @@ class Host:
     zone: str = ""
     nodes: int = 0
     has_sentinel: bool = False
+    user: str = ""
+
+    @property
+    def login(self) -> str:
+        """The host's destination for ssh."""
+        return f"{self.user}@{self.name}" if self.user else self.name
 
     @property
     def domain(self) -> str:

@@ -26,7 +26,8 @@ import trio
 from sentrio.cluster.operator.admin import forming, membership, quorum
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deploy.address import ADDRESS_UNIT
-from sentrio.cluster.operator.deploy.folder import AUTHORITY_NAMES, INSTALLER_NAME
+from sentrio.cluster.operator.deploy.folder import AUTHORITY_NAMES
+from sentrio.cluster.operator.deploy.installer import INSTALLER_NAME
 from sentrio.cluster.operator.deploy.plan import FIRST_NODE_PORT, ROUTER_PORT, DeploymentPlan, Host
 from sentrio.cluster.operator.deploy.systemd import TARGET
 from sentrio.cluster.operator.deployment.encryption import open_network
@@ -237,7 +238,7 @@ class Rollout:
         """Run a shell command on a host, and show its output to the operator. Raises Failed."""
         try:
             done = await trio.run_process(
-                [*SSH, host.name, script], stdin=given or subprocess.DEVNULL, check=False
+                [*SSH, host.login, script], stdin=given or subprocess.DEVNULL, check=False
             )
         except OSError as error:
             raise Failed(f"ssh cannot be started: {error.strerror}") from None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import stat
 import subprocess
 from collections import Counter
@@ -31,7 +32,7 @@ from sentrio.cluster.operator.deploy.plan import (
     remove_host,
     replace_host,
 )
-from sentrio.cluster.operator.deploy.services import CONFIG_FOLDER, list_services
+from sentrio.cluster.operator.deploy.services import list_services
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.node.config import make_config
 from tests.conftest import require_program
@@ -208,7 +209,7 @@ def test_starting_over_keeps_what_clients_depend_on(tmp_path: Path) -> None:
         ("", 2, "Name the hosts"),
         ("10.0.0.1 10.0.0.2", 4, "at least 3 hosts"),
         ("10.0.0.1 10.0.0.2 10.0.0.1", 4, "10.0.0.1 twice"),
-        ("10.0.0.1 10.0.0.2 root@10.0.0.3", 2, "Leave out ports and users"),
+        ("10.0.0.1 10.0.0.2 a;b@10.0.0.3", 2, "not the name of a user"),
         ("10.0.0.1 10.0.0.2 ../x", 2, "not an IP address or a host name"),
         ("10.0.0.1 10.0.0.2 10.0.0.256", 2, "not an IP address or a host name"),
         ("10.0.0.1 10.0.0.2 localhost", 4, "at which other hosts reach it"),
@@ -227,29 +228,27 @@ def test_bad_requests_write_nothing(tmp_path: Path, words: str, code: int, text:
     assert not (tmp_path / "out").exists()
 
 
-@pytest.mark.parametrize(
-    ("installed", "is_refused"),
-    [("0", False), ("300mb", False), ("9gb", True), (f"{9 << 30}", True)],
-)
-def test_the_installer_never_sets_a_limit_below_maxmemory(
-    tmp_path: Path, installed: str, is_refused: bool
-) -> None:
-    assert run(tmp_path / "out", *HOSTS, "--memory", "4gb").exit_code == 0
-    script = (tmp_path / "out" / HOSTS[0] / "install").read_text()
-    check = script[script.index("for path in") :].partition("\ndone\n")[0] + "\ndone"
-    (tmp_path / "node-7001.conf").write_text(
-        f"maxmemory-policy noeviction\nmaxmemory {installed}\n"
-    )
-    text = 'fail() { echo "$*"; exit 1; }\n' + check.replace(CONFIG_FOLDER, str(tmp_path))
-    done = subprocess.run(["sh", "-euc", text], capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr) == (is_refused, "")
-    assert ("CONFIG SET maxmemory" in done.stdout) == is_refused
+def test_the_plan_remembers_the_users_for_ssh(tmp_path: Path) -> None:
+    done = run(tmp_path, "ops@fd00::1=a", "root@fd00::2=b", "fd00::3=c")
+    assert "'ops@[fd00::1]:' && ssh ops@fd00::1 sudo ./fd00::1/install" in done.output
+    assert run(tmp_path, "fd00::1", "admin@fd00::2", "fd00::3", "--overwrite").exit_code == 0
+    plan = read_plan(tmp_path)
+    assert plan is not None
+    assert [host.login for host in plan.hosts] == ["ops@fd00::1", "admin@fd00::2", "fd00::3"]
+
+
+@pytest.mark.parametrize("words", [(), ("--compose",)])
+def test_the_installer_gets_all_its_variables(tmp_path: Path, words: tuple[str, ...]) -> None:
+    """Shellcheck assumes that uppercase variables are set."""
+    assert run(tmp_path, *HOSTS, *words).exit_code == 0
+    files = read_all(tmp_path / HOSTS[0])
+    used = set(re.findall(rb"\$\{?([A-Z_]+)", files["install"] + files["runtime.sh"]))
+    assert used <= {line.partition(b"=")[0] for line in files["install.env"].splitlines()}
 
 
 def test_compose_runs_what_systemd_runs(tmp_path: Path) -> None:
     for name, words in (("units", ()), ("compose", ("--compose",))):
         assert run(tmp_path / name, *HOSTS, "--tls", "--archive", "/mnt/a", *words).exit_code == 0
-        subprocess.run(["sh", "-n", tmp_path / name / HOSTS[0] / "install"], check=True)
     services = yaml.safe_load((tmp_path / "compose" / HOSTS[0] / "compose.yml").read_text())[
         "services"
     ]
@@ -398,7 +397,6 @@ def test_one_address_for_all_routers(tmp_path: Path, words: tuple[str, ...]) -> 
     certificate = x509.load_pem_x509_certificate(files["tls/tls.crt"])
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert [str(name.value) for name in names] == [HOSTS[0], "10.0.0.100"]
-    subprocess.run(["sh", "-n", tmp_path / HOSTS[0] / "install"], check=True)
 
 
 def test_an_archiver_that_moves_keeps_the_keys_of_its_store(

@@ -8,6 +8,7 @@ from __future__ import annotations
 import fcntl
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -70,13 +71,16 @@ class Host:
 
     def start(self, *words: str, failing: str = "", interrupted: str = "") -> subprocess.Popen[str]:
         """Start the script. The patterns select the steps at which it fails or is killed."""
-        script = self.deployment / HOSTS[0] / "install"
-        text = SYSTEM_PATHS.sub(f"{self.root}/", script.read_text())
-        text = SYSTEM + text.replace("\nlogs=", f"{STAND_INS}logs=")
+        folder = self.root / "copy"
+        shutil.copytree(self.deployment / HOSTS[0], folder, dirs_exist_ok=True)
+        for name, added in (("install", ""), ("install.env", ""), ("runtime.sh", STAND_INS)):
+            path = folder / name
+            path.write_text(SYSTEM_PATHS.sub(f"{self.root}/", path.read_text()) + added)
+        script = folder / "install"
         (self.root / "steps").write_text("")
         variables = {"ROOT": str(self.root), "FAILING": failing, "INTERRUPTED": interrupted}
         return subprocess.Popen(
-            ["sh", "-c", text, script, *words],
+            ["sh", "-c", SYSTEM + script.read_text(), script, *words],
             cwd=self.root,
             env=os.environ | variables,
             stdout=subprocess.PIPE,
@@ -152,3 +156,27 @@ def test_an_installation_waits_for_one_that_has_outlived_its_ssh(host: Host) -> 
         assert host.list_steps() == []
     process.communicate(timeout=scale_timeout(30))
     assert (process.returncode, host.read_version()) == (0, "new")
+
+
+@pytest.mark.parametrize(
+    ("installed", "is_refused"),
+    [("0", False), ("300mb", False), ("9gb", True), (f"{9 << 30}", True)],
+)
+def test_no_limit_is_set_below_maxmemory(host: Host, installed: str, is_refused: bool) -> None:
+    config = host.root / "etc/sentrio/node-7001.conf"
+    config.write_text(f"maxmemory-policy noeviction\nmaxmemory {installed}\n")
+    host.install(error="CONFIG SET maxmemory" if is_refused else "")
+
+
+def test_optional_files_are_installed(host: Host) -> None:
+    module, config = host.root / "shop.py", host.root / "etc/sentrio/node-7000.conf"
+    module.touch()
+    current = host.root / "opt/sentrio/current"
+    config.write_text(f'loadmodule "{current}/modules/former.py"\n')
+    options = ("--overwrite", "--tls", "--archive", "/var/archive", "--module", str(module))
+    assert run(host.deployment, *HOSTS, *options).exit_code == 0
+    host.install("new")
+    for name in ("etc/sentrio/tls/tls.key", "etc/sentrio/archiver.env", "var/archive"):
+        assert (host.root / name).exists()
+    assert (current / "modules.conf").read_text() == f"loadmodule {current}/modules/shop.py\n"
+    assert not config.read_text()

@@ -1,0 +1,61 @@
+# The part of install.sh for a host on which the servers run in containers.
+# shellcheck shell=sh
+# shellcheck disable=SC2034,SC2154  # install.sh sets $source, $mode and $wait, and reads the rest.
+
+compose() {
+    docker compose --file "$CONFIG/compose.yml" "$@"
+}
+
+# Build $source as a release, whose program is an image and not in its folder: build RELEASE
+build() {
+    wheels=
+    ! ls "$source"/dist/*.whl >/dev/null 2>&1 || wheels=dist
+    docker build --file "$source/deploy/Dockerfile" --build-arg "WHEELS=$wheels" \
+        --tag "sentrio-release:${1##*/}" "$source" && install -d "$1"
+}
+
+# Run a command of a release against the cluster: operate RELEASE WORD...
+# shellcheck disable=SC2086  # The unquoted variables are lists of words.
+operate() {
+    tag=sentrio-release:${1##*/} && shift
+    docker run --rm --network host --env-file "$FORM_ENVIRONMENT" --env SENTRIO_URL="$NODES" \
+        --volume "$CONFIG:$CONFIG:ro" --volume "$DATA/router:$DATA/router:ro" \
+        "$tag" sentrio "$@" $TLS_OPTIONS
+}
+
+activate() {
+    docker tag "sentrio-release:${1##*/}" "$IMAGE"
+}
+
+# Before an upgrade, no container is replaced, since the host still has its masters.
+# shellcheck disable=SC2086  # The unquoted variables are lists of words.
+start() {
+    put root 644 compose.yml "$CONFIG/compose.yml"
+    if [ "$mode" = prepare ]; then
+        compose up --detach --no-recreate $SERVER_NAMES
+    elif [ "${1-}" = before_upgrade ]; then
+        compose up --detach --no-recreate
+    else
+        compose up --detach
+    fi
+}
+
+is_running() {
+    for name in $SERVER_NAMES; do
+        [ -n "$(compose ps --quiet --status running "$name")" ] || return
+    done
+}
+
+# A container cannot hand over its sockets, so the address moves to another host first. Two releases
+# that differ only in their modules have the same image, for which Compose would replace nothing.
+restart() {
+    systemctl stop "$ADDRESS_UNIT" 2>/dev/null || true
+    compose up --detach --force-recreate
+}
+
+restart_router() {
+    compose restart router
+}
+
+logs="docker compose -p sentrio logs"
+owner=$IMAGE_USER

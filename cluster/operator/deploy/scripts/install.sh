@@ -1,0 +1,220 @@
+#!/bin/sh
+# Installs and starts Sentrio on the host that install.env describes. Run it there, as root:
+#
+#   ./install SOURCE      Install the program from a checkout, or upgrade it. Without containers,
+#                         SOURCE may also be a wheel or a folder of wheels.
+#   ./install --rollback  Go back to the version before the last upgrade.
+#   ./install             Renew certificates and addresses, and start what is not running.
+#
+#   --wait SECONDS        How long the cluster may take to become healthy in an upgrade (600).
+#   --prepare             Only start the servers: upgrade nothing, and do not join the cluster.
+#
+# Data is never replaced, and in config files only addresses are, since the servers maintain them.
+set -eu
+umask 022
+
+fail() {
+    echo "install: $*" >&2
+    exit 1
+}
+
+# Copy a file so that it is never seen incomplete: put OWNER MODE FROM TO
+put() {
+    install -o "$1" -g "$owner" -m "$2" "$3" "$4.new"
+    mv -f "$4.new" "$4"
+}
+
+# Copy one line to an installed file, and fail if the file already has it: adopt PREFIX FROM TO
+# The file is written in place, since a container may have mounted it.
+adopt() {
+    line=$(grep "^$1" "$2")
+    grep -qxF "$line" "$3" && return 1
+    text=$(awk -v prefix="$1" -v line="$line" '{ print index($0, prefix) == 1 ? line : $0 }' "$3")
+    printf '%s\n' "$text" >"$3"
+}
+
+[ "$(id -u)" = 0 ] || fail "This needs root. Run it with sudo."
+# This file defines all variables with uppercase names.
+# shellcheck source=/dev/null
+. "$(dirname "$0")/install.env"
+source='' mode='' wait=600
+while [ $# -gt 0 ]; do
+    case $1 in
+        --rollback | --prepare) mode=${1#--} ;;
+        --wait) wait=${2:?needs a number of seconds} && shift ;;
+        -*) fail "Usage: ./install [--wait SECONDS] [--prepare] [SOURCE | --rollback]" ;;
+        *) source=$(realpath -e "$1") || fail "Copy $SOURCE_KINDS to this host first." ;;
+    esac
+    shift
+done
+[ "$mode" != rollback ] || [ -z "$source" ] || fail "--rollback takes no SOURCE."
+cd "$(dirname "$0")"
+
+# An installation goes on after its ssh has been interrupted, and so may overlap with the next one.
+exec 9>/run/sentrio-install.lock
+flock --nonblock 9 || { echo "Waiting for another installation on $HOST_NAME to end" && flock 9; }
+
+ip -o address | grep -qF " $IP/" ||
+    fail "This folder is for $IP, which is not an address of this host."
+memory=$(awk '$1 == "MemTotal:" { print int($2 / 1024) }' /proc/meminfo)
+[ "$memory" -ge "$MIN_MEMORY_MB" ] ||
+    fail "The limits are for $MEMORY_MB MB of memory, but this host has $memory." \
+        "Run sentrio deploy again with --overwrite and a lower --memory."
+if [ -n "$ADDRESS" ] && ! { [ -x /usr/sbin/keepalived ] && [ -x /usr/bin/curl ]; }; then
+    fail "The address $ADDRESS needs keepalived and curl: apt install keepalived curl"
+fi
+
+# The limits of the processes are replaced, but the config files are not.
+for path in $CONFIGS; do
+    [ -e "$path" ] || continue
+    size=$(awk '$1 == "maxmemory" { size = toupper($2) } END { print size ? size : 0 }' "$path")
+    [ "$(numfmt --from=iec "${size%B}")" -lt "$NODE_MEMORY_BYTES" ] ||
+        fail "The maxmemory in $path exceeds the node's new memory limit. Nothing was changed." \
+            "First run CONFIG SET maxmemory $MAXMEMORY and CONFIG REWRITE on all nodes."
+done
+
+# This is systemd.sh or compose.sh. Both define the same functions, $logs and $owner.
+# shellcheck source-path=SCRIPTDIR source=systemd.sh
+. ./runtime.sh
+
+# Make the modules a part of a release: add_modules RELEASE
+add_modules() {
+    [ -d modules ] || return 0
+    cp -R modules "$1" && chmod -R a+rX "$1/modules" &&
+        find modules -mindepth 1 -maxdepth 1 | sort |
+        sed "s|^|loadmodule $RELEASES/current/|" >"$1/modules.conf"
+}
+
+# Let the servers run a release from their next start on: choose RELEASE
+choose() {
+    # CONFIG REWRITE has listed the modules of the former release, which the new one may lack.
+    for path in $CONFIGS; do
+        [ ! -e "$path" ] || sed -i "\\|^loadmodule \"*$RELEASES/current/|d" "$path"
+    done
+    activate "$1"
+    ln -sfn "$1" "$RELEASES/current"
+}
+
+# Each release has a folder of its own, so that running servers never see their code change. It is
+# named after its source and modules, so that installing the same ones again restarts nothing.
+current=$(readlink "$RELEASES/current" || true)
+release=$current
+if [ "$mode" = rollback ]; then
+    release=$(readlink "$RELEASES/previous") || fail "This host has not been upgraded yet."
+elif [ -n "$source" ]; then
+    digest=$(find "$source" -name .git -prune -o -type f -exec sha256sum {} + | cut -c 1-64 | sort)
+    [ ! -d modules ] || digest=$digest$(find modules -type f -exec sha256sum {} + | sort)
+    release=$RELEASES/$(echo "$digest" | sha256sum | cut -c 1-12)
+    if [ ! -e "$release/complete" ]; then
+        echo "Installing $source into $release"
+        if ! { build "$release" && add_modules "$release"; }; then
+            rm -rf "$release"
+            fail "$source cannot be installed. Nothing was changed."
+        fi
+        touch "$release/complete"
+    fi
+    [ -n "$current" ] || { choose "$release" && current=$release; }
+fi
+
+install -d -m 755 "$CONFIG" "$DATA"
+for name in $SERVICE_NAMES; do
+    install -d -o "$owner" -g "$owner" -m 750 "$DATA/$name"
+done
+for path in $CONFIGS; do
+    [ -e "$path" ] || put "$owner" 600 "$(basename "$path")" "$path"
+done
+[ -e "$FORM_ENVIRONMENT" ] || put root 600 form.env "$FORM_ENVIRONMENT"
+grep -qxF "$FOLLOW_LINE" "$FORM_ENVIRONMENT" || echo "$FOLLOW_LINE" >>"$FORM_ENVIRONMENT"
+adopt 'cluster ' router.conf "$CONFIG/router.conf" || true
+# The file `rebind` makes the next run restart the router if this one is interrupted.
+grep -qxF "$(grep '^bind ' router.conf)" "$CONFIG/router.conf" || touch "$CONFIG/rebind"
+adopt 'bind ' router.conf "$CONFIG/router.conf" || true
+
+# Without this, the kernel may refuse the fork for a snapshot.
+install -d /etc/sysctl.d
+echo 'vm.overcommit_memory = 1' >/etc/sysctl.d/60-sentrio.conf
+sysctl -q -p /etc/sysctl.d/60-sentrio.conf || echo "install: Set vm.overcommit_memory by hand." >&2
+
+if [ -n "$ARCHIVER_ENVIRONMENT" ]; then
+    [ -e "$ARCHIVER_ENVIRONMENT" ] || put root 600 archiver.env "$ARCHIVER_ENVIRONMENT"
+    grep -qxF "$FOLLOW_LINE" "$ARCHIVER_ENVIRONMENT" ||
+        echo "$FOLLOW_LINE" >>"$ARCHIVER_ENVIRONMENT"
+    adopt SENTRIO_URL= archiver.env "$ARCHIVER_ENVIRONMENT" || true
+fi
+if [ -n "$ARCHIVE_FOLDER" ]; then
+    [ -d "$ARCHIVE_FOLDER" ] || install -d -o "$owner" -g "$owner" -m 700 "$ARCHIVE_FOLDER"
+fi
+
+if [ -n "$TLS_FOLDER" ]; then
+    install -d -g "$owner" -m 750 "$TLS_FOLDER"
+    for name in ca.crt tls.key tls.crt; do
+        put root 640 "tls/$name" "$TLS_FOLDER/$name"
+    done
+fi
+
+if [ -n "$ADDRESS" ]; then
+    # The router listens at the address before its host holds it.
+    echo "net.$ADDRESS_FAMILY.ip_nonlocal_bind = 1" >/etc/sysctl.d/60-sentrio-address.conf
+    sysctl -q -p /etc/sysctl.d/60-sentrio-address.conf
+    interface=$(ip -o address | awk -v address=" $IP/" 'index($0, address) { print $2; exit }')
+    sed "s/INTERFACE/$interface/" keepalived.conf >keepalived.conf.local
+    install -m 644 "systemd/$ADDRESS_UNIT" /etc/systemd/system/
+    systemctl daemon-reload
+    if ! cmp -s keepalived.conf.local "$CONFIG/keepalived.conf"; then
+        put root 644 keepalived.conf.local "$CONFIG/keepalived.conf"
+        ! systemctl is-active --quiet "$ADDRESS_UNIT" || systemctl reload "$ADDRESS_UNIT"
+    fi
+fi
+
+if [ -e "$CONFIG/rebind" ]; then
+    restart_router || fail "The router cannot listen at its new address. See: $logs"
+    rm "$CONFIG/rebind"
+fi
+if [ "$mode" = prepare ]; then
+    start
+    exit
+fi
+
+# The file `unfinished` makes the next run continue one that was interrupted. A rollback must not
+# depend on the release that it leaves, which may not even start.
+unfinished=$RELEASES/unfinished
+
+# Fail if the cluster needs this host. A host whose servers are down has to restart in any case.
+hand_over() {
+    operate "$1" cluster failover --evacuate "$IP" --yes || ! is_running ||
+        fail "The cluster cannot do without this host now. Once it can, install again."
+}
+
+if [ "$release" != "$current" ]; then
+    if [ "$mode" != rollback ] && [ ! -e "$unfinished" ]; then
+        start before_upgrade
+        operate "$release" status --wait "$wait" >/dev/null ||
+            fail "The cluster is not healthy: see sentrio status. This host was not upgraded."
+        ln -sfn "$current" "$RELEASES/previous"
+    fi
+    operate "$release" cluster failover --evacuate "$IP" --yes ||
+        fail "The cluster cannot do without this host now. Its version has not changed."
+    touch "$unfinished"
+    choose "$release"
+elif [ -e "$unfinished" ]; then
+    hand_over "$release"
+fi
+if [ -e "$unfinished" ]; then
+    echo "Restarting the servers with $release"
+    previous=$(readlink "$RELEASES/previous")
+    if ! { restart && operate "$release" status --wait "$wait"; }; then
+        [ "$release" != "$previous" ] || fail "The cluster is not healthy yet. See: $logs"
+        echo "install: The cluster did not become healthy. Going back to $previous" >&2
+        hand_over "$previous"
+        choose "$previous"
+        { restart && operate "$previous" status --wait "$wait"; } ||
+            fail "The cluster is not healthy with the previous version either. See: $logs"
+        has_failed=yes
+    fi
+    rm "$unfinished"
+fi
+start
+[ -z "$ADDRESS" ] || systemctl enable --quiet --now "$ADDRESS_UNIT"
+
+[ -z "${has_failed-}" ] || fail "The upgrade failed, and the previous version runs again: $logs"
+echo "Sentrio is running on $HOST_NAME. Its logs: $logs"

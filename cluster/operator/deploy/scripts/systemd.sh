@@ -1,0 +1,73 @@
+# The part of install.sh for a host on which systemd runs the servers.
+# shellcheck shell=sh
+# shellcheck disable=SC2034,SC2154  # install.sh sets $source, $mode and $wait, and reads the rest.
+
+# Install $source as a release: build RELEASE
+build() {
+    python3 -m venv "$1" || return
+    # A checkout has the versions of the dependencies with which it was tested.
+    if [ -f "$source/constraints.txt" ]; then
+        cp "$source/constraints.txt" "$1"
+        export PIP_CONSTRAINT="$1/constraints.txt" PIP_BUILD_CONSTRAINT="$1/constraints.txt"
+    fi
+    if [ -d "$source" ] && [ ! -f "$source/pyproject.toml" ]; then
+        "$1/bin/pip" install -q --no-index --find-links "$source" 'sentrio[search]'
+    else
+        "$1/bin/pip" install -q "${source}[search]"
+    fi && "$1/bin/sentrio" --version
+}
+
+# Run a command of a release against the cluster: operate RELEASE WORD...
+# shellcheck disable=SC2086  # The unquoted variables are lists of words.
+operate() (
+    program=$1/bin/sentrio && shift
+    # shellcheck source=/dev/null
+    set -a && . "$FORM_ENVIRONMENT"
+    SENTRIO_URL="$NODES" exec "$program" "$@" $TLS_OPTIONS
+)
+
+activate() {
+    ln -sf "$RELEASES/current/bin/sentrio" /usr/local/bin/sentrio
+}
+
+# shellcheck disable=SC2086  # The unquoted variables are lists of words.
+start() {
+    install -m 644 systemd/* /etc/systemd/system/
+    systemctl daemon-reload
+    systemctl enable --quiet "$TARGET"
+    if [ "$mode" = prepare ]; then
+        systemctl start $SERVER_UNITS
+    else
+        systemctl start "$TARGET" $UNITS
+    fi
+}
+
+is_running() {
+    for unit in $SERVER_UNITS; do
+        systemctl is-active --quiet "$unit" || return
+    done
+}
+
+# shellcheck disable=SC2086  # The unquoted variables are lists of words.
+restart() {
+    timeout "$wait" systemctl restart $RESTARTED_UNITS && restart_router
+}
+
+# The router hands its sockets to a successor, so it refuses no connection. If the successor fails,
+# the main process stays the same.
+restart_router() {
+    old=$(systemctl show --value --property MainPID sentrio-router)
+    systemctl reload-or-restart sentrio-router || return
+    for _ in $(seq "$ROUTER_TIMEOUT_SECONDS"); do
+        [ "$(systemctl show --value --property MainPID sentrio-router)" = "$old" ] || return 0
+        sleep 1
+    done
+    return 1
+}
+
+logs="journalctl -u 'sentrio-*'"
+[ -n "$source" ] || [ -x "$RELEASES/current/bin/sentrio" ] ||
+    fail "Sentrio is not installed yet. Name $SOURCE_KINDS: ./install SOURCE"
+owner=sentrio
+id sentrio >/dev/null 2>&1 ||
+    useradd --system --user-group --home-dir "$DATA" --shell /bin/false sentrio
