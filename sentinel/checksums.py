@@ -34,7 +34,7 @@ PARTS: Final = {
 PER_NAME: Final = frozenset(
     (
         *(b"monitor", b"config-epoch", b"leader-epoch"),
-        *(b"known-replica", b"known-sentinel", b"known-cluster-node"),
+        *(b"known-replica", b"known-sentinel", b"known-catalog", b"known-cluster-node"),
     )
 )
 # Directives that restrict access. If one of them is lost, the sentinel may be open to anyone.

@@ -89,16 +89,16 @@ class MonitoredClusterCommands(Component):
         if cluster is None:
             raise ReplyError(NO_SUCH_CLUSTER)
         shards: list[Reply] = [
-            _map(self._describe_shard(ctx, cluster, master)) for master in cluster.masters(state)
+            _map(self._describe_shard(ctx, master)) for master in cluster.masters()
         ]
         return _map([*self._describe(ctx, cluster), ("shards", shards)])
 
     def _describe(self, ctx: Session, cluster: MonitoredCluster) -> list[tuple[str, Reply]]:
         state = self._machine.state
         options = cluster.options
-        masters = cluster.masters(state)
+        masters = cluster.masters()
         down = [master for master in masters if master.has(S_DOWN | O_DOWN)]
-        last = max((record.at for record in cluster.failovers.values()), default=0)
+        last = max((each.last_failover.at for each in masters if each.last_failover), default=0)
         flags = [
             name
             for name, flag in (
@@ -108,9 +108,9 @@ class MonitoredClusterCommands(Component):
             )
             if any(master.has(flag) for master in masters)
         ]
-        if not cluster.views:
+        reachable = sum(n.link.commands_open and not n.has(S_DOWN) for n in cluster.instances())
+        if not reachable:
             flags.append("disconnected")
-        nodes = cluster.topology.nodes.values()
         host, port = state.announced_address_for(ctx.socket.address, cluster.address)
         return [
             ("name", encode(cluster.name)),
@@ -120,24 +120,21 @@ class MonitoredClusterCommands(Component):
             ("quorum", options.quorum),
             ("num-shards", len(masters)),
             ("num-down-shards", len(down)),
-            ("num-nodes", len(nodes)),
-            ("num-reachable-nodes", len(cluster.views)),
+            ("num-nodes", len(cluster.topology.nodes)),
+            ("num-reachable-nodes", reachable),
             ("num-other-sentinels", min((len(m.peers) for m in masters), default=0)),
-            ("slots-covered", cluster.topology.covered.bit_count()),
-            ("cluster-epoch", max((node.epoch for node in nodes), default=0)),
+            ("slots-covered", cluster.topology.slots.bit_count()),
+            ("cluster-epoch", max((master.config_epoch for master in masters), default=0)),
             ("sentinel-epoch", state.current_epoch),
             ("last-failover-time", self._driver.now() - last if last else -1),
             ("down-after-milliseconds", options.down_after),
             ("failover-timeout", options.failover_timeout),
             ("parallel-syncs", options.parallel_syncs),
+            ("problem", encode(cluster.problem)),
         ]
 
-    def _describe_shard(
-        self, ctx: Session, cluster: MonitoredCluster, master: Master
-    ) -> list[tuple[str, Reply]]:
-        shard = cluster.shard(master)
-        slots = shard.slots if shard is not None else 0
-        record = cluster.failovers.get(master.name)
+    def _describe_shard(self, ctx: Session, master: Master) -> list[tuple[str, Reply]]:
+        slots, record = master.slots, master.last_failover
         failover: Reply = None
         if record is not None:
             failover = _map(

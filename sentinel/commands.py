@@ -44,7 +44,7 @@ GROUP.container(
 )
 
 NO_SUCH_MASTER: Final = b"ERR No such master with that name"
-NO_SHARDS: Final = b"ERR No shard of that cluster is known yet"
+NO_SHARDS: Final = "ERR No shard of that cluster is known yet."
 IS_SHARD: Final = b"ERR A single shard cannot be removed. Remove its cluster instead"
 NOT_SAVED: Final = b"ERR Failed to save config file"
 
@@ -177,9 +177,9 @@ class SentinelCommands(Component):
         cluster = self._state.clusters.get(decode(name))
         if cluster is None:
             return [self._find(name)]
-        masters = cluster.masters(self._state)
+        masters = cluster.masters()
         if not masters:
-            raise ReplyError(NO_SHARDS)
+            raise ReplyError(encode(f"{NO_SHARDS} {cluster.problem}".rstrip()))
         return masters
 
     def _saved(self) -> Status:
@@ -215,12 +215,13 @@ class SentinelCommands(Component):
         if state.clusters:
             fields.append(("sentinel_clusters", len(state.clusters)))
         for number, cluster in enumerate(state.clusters.values()):
-            masters = cluster.masters(state)
+            masters = cluster.masters()
             down = sum(master.has(S_DOWN | O_DOWN) for master in masters)
+            status = "down" if down else "ok" if masters else "unknown"
             text = (
-                f"name={cluster.name},status={'down' if down else 'ok'},shards={len(masters)},"
+                f"name={cluster.name},status={status},shards={len(masters)},"
                 f"down={down},nodes={len(cluster.topology.nodes)},"
-                f"slots={cluster.topology.covered.bit_count()}"
+                f"slots={cluster.topology.slots.bit_count()}"
             )
             fields.append((f"cluster{number}", text))
         return fields

@@ -39,6 +39,7 @@ from sentrio.node.system.log import once_per_text
 from sentrio.node.system.replacement import read_file, replace_file
 from sentrio.sentinel.checksums import add_checksums, find_damage, remove_checksums
 from sentrio.sentinel.monitor.hello import MAX_EPOCH
+from sentrio.sentinel.monitor.shards import locate_shards
 from sentrio.sentinel.monitor.state import (
     DEFAULT_DOWN_AFTER_MS,
     DEFAULT_FAILOVER_TIMEOUT_MS,
@@ -49,10 +50,8 @@ from sentrio.sentinel.monitor.state import (
     Master,
     MonitoredCluster,
     MonitorOptions,
-    ReplicaInstance,
     SentinelState,
 )
-from sentrio.sentinel.monitor.topology import MergedNode
 from sentrio.sentinel.monitor.translation import parse_translation
 
 if TYPE_CHECKING:
@@ -76,11 +75,14 @@ MAX_CACHED_LINES: Final = 4096
 # The phases in which statements are applied.
 GLOBAL: Final = 0
 MASTERS: Final = 1
-NODES: Final = 2
+CLUSTERS: Final = 2
 DETAILS: Final = 3
 
 Resolve = Callable[[str], str]
 """Returns the IP of a host, or "" if it cannot be resolved."""
+
+Step = tuple["Statement", Callable[[Sequence[str]], None]]
+"""A statement, and the method that applies its arguments."""
 
 # Aliases of statements and options: Redis's old name and Valkey's name.
 SYNONYMS: Final = {
@@ -103,7 +105,7 @@ PER_MASTER: Final = frozenset(
         *("notification-script", "client-reconfig-script", "auth-pass", "auth-user"),
         *("master-reboot-down-after-period", "config-epoch", "leader-epoch"),
         *("known-replica", "known-sentinel", "rename-command"),
-        *("monitor-cluster", "known-cluster-node", "sync-vote", "sync-catalog"),
+        *("monitor-cluster", "known-catalog", "known-cluster-node", "sync-vote", "sync-catalog"),
     )
 )
 
@@ -185,8 +187,6 @@ class ConfigReader:
         self.state = state
         self._resolve = resolve
         self._now = now
-        # Maps (cluster name, shard name) to the shard's nodes, each as (ID, address, is master).
-        self._nodes: dict[tuple[str, str], list[tuple[str, InstanceAddress, bool]]] = {}
         # Maps each statement's name to its phase, its valid argument counts, and the method that
         # applies it.
         self.known: dict[str, tuple[int, tuple[int, ...], Callable[[Sequence[str]], None]]] = {
@@ -205,7 +205,8 @@ class ConfigReader:
             "sync-catalog": (GLOBAL, (2,), self._add_catalog),
             "monitor": (MASTERS, (4,), self._monitor),
             "monitor-cluster": (MASTERS, (4,), self._monitor_cluster),
-            "known-cluster-node": (NODES, (6,), self._add_cluster_node),
+            "known-catalog": (CLUSTERS, (2,), self._set_catalog),
+            "known-cluster-node": (CLUSTERS, (6,), self._infer_catalog),
             "down-after-milliseconds": (DETAILS, (2,), self._set_down_after),
             "failover-timeout": (DETAILS, (2,), self._set_failover_timeout),
             "parallel-syncs": (DETAILS, (2,), self._set_parallel_syncs),
@@ -223,7 +224,7 @@ class ConfigReader:
 
     def read(self, statements: Sequence[Statement]) -> None:
         """Apply all statements. Raises ConfigFileError, which names file, line and reason."""
-        plan: list[list[tuple[Statement, Callable[[Sequence[str]], None]]]] = [[], [], [], []]
+        plan: list[list[Step]] = [[], [], [], []]
         for statement in statements:
             if not statement.words:
                 continue  # a bare --sentinel flag, which redis-server requires
@@ -232,22 +233,13 @@ class ConfigReader:
             if entry is None or len(statement.words) - 1 not in entry[1]:
                 raise statement.refuse(UNRECOGNIZED)
             plan[entry[0]].append((statement, entry[2]))
-        for number, phase in enumerate(plan):
-            if number == DETAILS:
-                # Apply the options of clusters first, because each shard starts with a copy of its
-                # cluster's options, which its own statements then override.
-                phase.sort(key=lambda step: step[0].words[1] not in self.state.clusters)
-            for statement, apply in phase:
-                name = statement.words[1]
-                if number == DETAILS and self._nodes and name not in self.state.clusters:
-                    self._begin_shards()
-                if number == DETAILS and self._is_of_lost_shard(name):
-                    continue
-                try:
-                    apply(statement.words[1:])
-                except ValueError as error:
-                    raise statement.refuse(str(error)) from None
-        self._begin_shards()
+        _apply([*plan[GLOBAL], *plan[MASTERS], *plan[CLUSTERS]])
+        # Each shard starts with a copy of its cluster's options, which its own statements override.
+        clusters = self.state.clusters
+        _apply([step for step in plan[DETAILS] if step[0].words[1] in clusters])
+        for cluster in clusters.values():
+            self._add_shards(cluster)
+        _apply([step for step in plan[DETAILS] if self._is_for_master(step[0].words[1])])
 
     def address(self, host: str, port: str) -> InstanceAddress:
         """Parse an address. Raises ValueError if the port is invalid or the host unusable."""
@@ -275,28 +267,30 @@ class ConfigReader:
         name, host, port, quorum = words
         self.state.add_cluster(name, self.address(host, port), _quorum(quorum))
 
-    def _add_cluster_node(self, words: Sequence[str]) -> None:
-        name, shard, node_id, host, port, role = words
-        if name not in self.state.clusters or not shard.startswith(f"{name}{SEPARATOR}"):
+    def _find_cluster(self, name: str) -> MonitoredCluster:
+        if name not in self.state.clusters:
             raise ValueError(NO_SUCH_MASTER)
-        if role not in ("master", "slave"):
-            raise ValueError("The role of a node must be master or slave.")
-        nodes = self._nodes.setdefault((name, shard), [])
-        nodes.append((node_id, self.address(host, port), role == "master"))
+        return self.state.clusters[name]
 
-    def _begin_shards(self) -> None:
-        """Add the shards of all clusters, once their nodes and the clusters' options are known."""
-        for (name, shard), nodes in self._nodes.items():
-            cluster = self.state.clusters[name]
-            _restore_shard(self.state, cluster, shard, nodes, self._now)
-            if shard in self.state.masters:
-                self.state.masters[shard].options.assign(cluster.options)
-        self._nodes.clear()
+    def _set_catalog(self, words: Sequence[str]) -> None:
+        self._find_cluster(words[0]).catalog = words[1]
 
-    def _is_of_lost_shard(self, name: str) -> bool:
-        """Return whether ``name`` names a cluster shard whose nodes were removed from the file."""
-        cluster, separator, _ = name.partition(SEPARATOR)
-        return bool(separator) and cluster in self.state.clusters and name not in self.state.masters
+    def _infer_catalog(self, words: Sequence[str]) -> None:
+        """Read ``known-cluster-node``, which older files have instead of ``known-catalog``."""
+        cluster = self._find_cluster(words[0])
+        cluster.catalog = cluster.catalog or self.state.find_catalog(cluster, words[1])
+
+    def _add_shards(self, cluster: MonitoredCluster) -> None:
+        """Add the masters in a cluster's catalog. `SentinelMachine.begin` adds their replicas."""
+        if self.state.has_catalog(cluster.catalog):
+            cluster.topology = self.state.catalogs[cluster.catalog].topology
+        for shard, nodes in locate_shards(self.state, cluster, self._resolve).items():
+            if address := nodes.get(cluster.topology.shards[shard].master):
+                self.state.add_shard(cluster, shard, address, self._now)
+
+    def _is_for_master(self, name: str) -> bool:
+        """Return whether ``name`` is neither a cluster, nor a shard that the catalog lacks."""
+        return name in self.state.masters or name.partition(SEPARATOR)[0] not in self.state.clusters
 
     # Global options.
 
@@ -433,35 +427,12 @@ class ConfigReader:
         renamed[old] = words[2]
 
 
-def _restore_shard(
-    state: SentinelState,
-    cluster: MonitoredCluster,
-    name: str,
-    nodes: Iterable[tuple[str, InstanceAddress, bool]],
-    now: int,
-) -> None:
-    """Add a shard from the config file. Each node is given as (ID, address, is master).
-
-    A shard that has no master is skipped.
-    """
-    known = list(nodes)
-    master_id = next((node_id for node_id, _, is_master in known if is_master), "")
-    if not master_id:
-        return
-    cluster.registry.restore(name, master_id, [node_id for node_id, _, _ in known])
-    for node_id, address, is_master in sorted(known, key=lambda each: not each[2]):
-        node = MergedNode(node_id, address.ip or address.host, address.port)
-        node.master = "" if node_id == master_id else master_id
-        cluster.topology.nodes[node_id] = node
-        instance: Master | ReplicaInstance
-        if node_id == master_id:
-            instance = state.add_master(name, address, cluster.options.quorum, now)
-            instance.cluster = cluster
-        elif is_master:
-            raise ValueError("A shard can have only one master.")
-        else:
-            instance = state.add_replica(state.masters[name], address, now)
-        instance.node_id = node_id
+def _apply(steps: Iterable[Step]) -> None:
+    for statement, apply in steps:
+        try:
+            apply(statement.words[1:])
+        except ValueError as error:
+            raise statement.refuse(str(error)) from None
 
 
 def _yes_or_no(word: str, what: str) -> bool:
@@ -562,19 +533,8 @@ def _format_cluster(state: SentinelState, cluster: MonitoredCluster) -> Iterator
     entry = _format_address(state, cluster.address)
     yield _line(True, "monitor-cluster", name, *entry, str(cluster.options.quorum))
     yield from _format_options(name, cluster.options, None)
-    for shard in cluster.registry.shards.values():
-        master = state.masters.get(shard.name)
-        if master is None:
-            continue
-        # During a failover, the promoted replica is saved as the master, and the old master as a
-        # replica.
-        nodes: list[tuple[str, InstanceAddress]] = [(master.node_id, master.address)]
-        nodes += [(replica.node_id, replica.address) for replica in master.replicas.values()]
-        for node_id, address in nodes:
-            role = "master" if address.is_same(master.current_address) else "slave"
-            if node_id:
-                words = (shard.name, node_id, *_format_address(state, address), role)
-                yield _line(True, "known-cluster-node", name, *words)
+    if cluster.catalog:
+        yield _line(True, "known-catalog", name, cluster.catalog)
 
 
 def _format_master(state: SentinelState, master: Master) -> Iterator[Line]:
@@ -586,7 +546,8 @@ def _format_master(state: SentinelState, master: Master) -> Iterator[Line]:
         )
     common = master.cluster.options if master.cluster is not None else None
     yield from _format_options(name, master.options, common)
-    yield _line(True, "config-epoch", name, str(master.config_epoch))
+    if master.cluster is None:
+        yield _line(True, "config-epoch", name, str(master.config_epoch))
     yield _line(True, "leader-epoch", name, str(master.leader_epoch))
     for replica in master.replicas.values() if master.cluster is None else ():
         address = replica.address

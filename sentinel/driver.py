@@ -98,6 +98,7 @@ class SentinelDriver(Component):
         random = self.engine.keyspace.random
         self.file = _check_file(server, scrub)
         state = SentinelState("")
+        state.uses_tls = self._config.boolean("tls-replication")
         self.machine = SentinelMachine(state, timings, self, random)
         ConfigReader(state, self._resolve_at_start, self.now()).read(
             self._config.statements("sentinel")
@@ -105,7 +106,6 @@ class SentinelDriver(Component):
         self.resolver.enabled = state.resolve_hostnames
         state.my_id = state.my_id or f"{random.getrandbits(160):040x}"
         state.port = self._config.integer("port")
-        state.uses_tls = self._config.boolean("tls-replication")
         if state.uses_tls and self._config.integer("tls-port"):
             state.port = self._config.integer("tls-port")
         state.requirepass = self._config.raw_bytes("requirepass").decode("utf-8", "replace")

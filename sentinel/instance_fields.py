@@ -113,7 +113,7 @@ def describe_router(
         ("runid", ""),
         ("flags", "master,router"),
         ("num-slaves", 0),
-        ("num-other-sentinels", max((len(m.peers) for m in cluster.masters(state)), default=0)),
+        ("num-other-sentinels", max((len(m.peers) for m in cluster.masters()), default=0)),
         ("quorum", cluster.options.quorum),
     ]
     return Map([encode(str(part)) for field in fields for part in field])

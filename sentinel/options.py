@@ -143,7 +143,7 @@ class OptionCommands(Component):
         """Take one option with its values, and set it. Raises ReplyError."""
         targets = [subject.options]
         if isinstance(subject, MonitoredCluster):
-            targets += [master.options for master in subject.masters(self._machine.state)]
+            targets += [master.options for master in subject.masters()]
         name = decode(args.take())
         option = SYNONYMS.get(name.lower(), name.lower())
         if option == "rename-command" and args.remaining() >= 2:

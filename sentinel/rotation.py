@@ -27,8 +27,7 @@ class SentinelRotation(CredentialRotation):
 
     def _list_options(self) -> list[MonitorOptions]:
         state = self._driver.state
-        probes = [probe for each in state.clusters.values() for probe in each.probes.values()]
-        options = [master.options for master in (*state.masters.values(), *probes)]
+        options = [master.options for master in state.masters.values()]
         options += [cluster.options for cluster in state.clusters.values()]
         return [each for each in options if each.auth_user in DEFAULT_NAMES]
 

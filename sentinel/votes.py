@@ -198,7 +198,7 @@ class VoteCommands(Component):
         name = decode_text(argv[2])
         state = self._driver.state
         if name in state.catalogs:
-            if any(each.catalog == name and each.is_cataloged for each in state.clusters.values()):
+            if any(each.catalog == name for each in state.clusters.values()):
                 raise ReplyError(b"ERR A monitored cluster uses that catalog. Remove it first.")
             del state.catalogs[name]
             self._driver.machine.save()

@@ -1,24 +1,16 @@
 """Cluster monitoring: each shard is a monitored master, added and updated automatically.
 
-An operator names one node of a cluster. From then on the sentinel asks all nodes for their views of
-the cluster (:mod:`.polling`), merges the views into a topology (:mod:`.topology`), and names the
-shards (:mod:`.shards`). Each shard that owns slots is then a monitored master like any other, with
-the same PING, INFO and hellos, the same SDOWN and ODOWN, and the same election and replica
-selection. The differences are:
+The topology comes from the cluster's catalog, which this sentinel stores (:mod:`.seeds`,
+:mod:`.shards`). It is read when it changes, and no node is asked for it. Each shard that owns slots
+is a monitored master like any other with an in-sync set, with the same PING and INFO, the same
+SDOWN and ODOWN, and the same election and replica selection. The differences are:
 
-- The cluster's topology alone decides which nodes are the shard's master and replicas. If INFO or
-  another sentinel's hello disagrees, the sentinel polls the nodes again at once.
-- A replica is promoted by CLUSTER FAILOVER TAKEOVER (:mod:`.takeover`). The sentinel does not
-repoint the other replicas, because the nodes of a cluster find the new owner of the slots
-  themselves.
-- Operators, reshards and Redis Cluster's own failover change the cluster, too. Each such change has
-  a greater config epoch, and the sentinel adopts it (+switch-master).
+- The catalog alone decides which nodes are the shard's master and replicas, whatever INFO or a
+  hello says. A failover ends when the catalog names the new master (+switch-master).
+- A replica is promoted by CLUSTER FAILOVER (:mod:`.takeover`). The sentinel does not repoint the
+  other replicas, because they find the new master themselves.
 
-With synchronous replication, the topology is not merged from views. It comes from the cluster's
-catalog, which this sentinel stores, as long as the catalog lists all nodes.
-
-As soon as a sentinel can reach a shard's new master, it reports the new master to clients. Nodes
-are identified by their IDs: a node that returns at another address is the same node.
+Nodes are identified by their IDs: a node that returns at another address is the same node.
 """
 
 # Compiled by mypyc.
@@ -27,49 +19,36 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.catalog.topology import MAX_MESHED_NODES
+from sentrio.node.protocol.slots import find_ranges
 from sentrio.sentinel.monitor import election
-from sentrio.sentinel.monitor.in_sync import is_synchronous
-from sentrio.sentinel.monitor.polling import ViewPoller
 from sentrio.sentinel.monitor.routers import RouterPoller
-from sentrio.sentinel.monitor.shards import MonitoredShard, ShardChanges
+from sentrio.sentinel.monitor.seeds import CatalogFinder
+from sentrio.sentinel.monitor.shards import locate_shards
 from sentrio.sentinel.monitor.state import (
     FAILOVER_IN_PROGRESS,
     S_DOWN,
-    SEND_SLAVEOF_NOONE,
     SEPARATOR,
+    WAIT_PROMOTION,
     FailoverRecord,
     InstanceAddress,
     Master,
     MonitoredCluster,
     ReplicaInstance,
 )
-from sentrio.sentinel.monitor.topology import (
-    MergedNode,
-    compare,
-    convert_catalog,
-    find_outdated,
-    format_slots,
-    merge,
-)
+from sentrio.sentinel.monitor.timing import PROMOTION_MS
 
 if TYPE_CHECKING:
     from sentrio.catalog.messages import CatalogRequest
-    from sentrio.catalog.topology import CatalogTopology
-    from sentrio.sentinel.monitor.hello import Hello
     from sentrio.sentinel.monitor.machine import SentinelMachine
-
-# The minimum interval between the polls of all nodes that `ClusterMonitor.suspect` triggers.
-MIN_POLL_ALL_INTERVAL_MS: Final = 200
 
 # This value times the number of nodes is the minimum interval between notifications to the nodes
 # that the cluster's catalog (its list of nodes and slots) has changed.
 ANNOUNCEMENT_MS_PER_NODE: Final = 3
 # In a large cluster, how long after a master's SDOWN the notification of a catalog change may be
 # delayed to wait for that master's failover.
-MAX_ANNOUNCEMENT_DELAY_MS: Final = 1_000
-# How long a node must be SDOWN before replies to SYNC-CATALOG report it to the other nodes. Most
-# failovers take less time than this.
-REPORT_DELAY_MS: Final = 1_000
+MAX_ANNOUNCEMENT_DELAY_MS: Final = PROMOTION_MS
+# How long a node must be SDOWN before replies to SYNC-CATALOG report it to the other nodes.
+REPORT_DELAY_MS: Final = PROMOTION_MS
 
 
 class ClusterMonitor:
@@ -77,7 +56,7 @@ class ClusterMonitor:
 
     def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
-        self.poller = ViewPoller(machine, self)
+        self.finder = CatalogFinder(machine)
         self._routers = RouterPoller(machine)
 
     # Operator commands.
@@ -100,9 +79,9 @@ class ClusterMonitor:
         """Stop monitoring a cluster. Raises KeyError if there is no such cluster."""
         machine = self._machine
         cluster = machine.state.clusters[name]
-        self.poller.release_probes(cluster)
-        for master in cluster.masters(machine.state):
-            machine.remove(master.name, machine.now)
+        self.finder.disconnect(cluster)
+        for shard in list(cluster.shards):
+            machine.remove(cluster.shards.pop(shard).name, machine.now)
         self.emit_event(cluster, "-monitor-cluster")
         del machine.state.clusters[name]
         machine.save()
@@ -118,124 +97,57 @@ class ClusterMonitor:
 
         If ``credentials`` have changed, reconnect to the nodes.
         """
-        for probe in cluster.probes.values():
-            probe.options.auth_user = cluster.options.auth_user
-            probe.options.auth_pass = cluster.options.auth_pass
-            self._machine.links.renew(probe.link)
-        for master in cluster.masters(self._machine.state):
+        if cluster.seed is not None:
+            self._machine.links.renew(cluster.seed.link)
+        for master in cluster.masters():
             self._machine.changed(master, self._machine.now, credentials=credentials)
         self._machine.save()
 
     # Events.
 
     def tick(self) -> None:
-        """Poll the nodes of all clusters and publish hellos, where these are due."""
+        """Send the requests that are due for each cluster as a whole."""
         for cluster in self._machine.state.clusters.values():
-            self.poller.advance(cluster)
+            if not cluster.catalog:
+                self.finder.advance(cluster)
+                continue
             self._routers.advance(cluster)
             self._announce_epoch(cluster)
             self._machine.hello.publish_in_cluster(cluster)
 
-    def suspect(self, master: Master) -> None:
-        """Recheck the topology of a master's cluster, for example after an INFO contradicts it.
-
-        Poll all nodes now, unless that was just done, or the topology comes from the cluster's
-        catalog on this sentinel.
-        """
-        cluster = master.cluster
-        now = self._machine.now
-        if cluster is not None:
-            cluster.dirty = True
-            self.poller.refresh_soon(cluster)
-            if cluster.is_cataloged:
-                return
-            if not 0 <= now - cluster.suspected_at < MIN_POLL_ALL_INTERVAL_MS:
-                cluster.suspected_at = now
-                self.poller.ask_all(cluster)
-
-    # Hello messages from other sentinels.
-
-    def find_master(self, hello: Hello) -> Master | None:
-        """Return the master that a hello is about, or None if no shard has its address or name.
-
-        If the other sentinel uses a different name for the shard, the shard may be renamed.
-        """
-        masters = self._machine.state.masters
-        cluster = self._machine.state.clusters.get(hello.master_name.partition(SEPARATOR)[0])
-        if cluster is None:
-            return None
-        node = self._locate(cluster, hello)
-        shard = cluster.registry.of(node.id) if node is not None else None
-        if node is None or shard is None:
-            return masters.get(hello.master_name)
-        # Reconcile the shard's name only if both sentinels consider this node the shard's master.
-        # Otherwise one of the two sentinels is out of date.
-        if shard.master == node.id:
-            names = cluster.registry.reconcile_name(hello.master_name, node.id, cluster.shard_ids)
-            self._rename(cluster, names)
-        return masters.get(shard.name)
-
-    def process_configuration(self, master: Master, hello: Hello) -> None:
-        """Process another sentinel's report of a shard's master and its config epoch.
-
-        If the report differs from what this sentinel knows, poll the cluster. Adopt the report
-        directly only if this sentinel can reach none of the nodes, and does not take the topology
-        from the cluster's catalog.
-        """
-        address = master.current_address
-        same = hello.master_port == address.port and self._machine.is_host(
-            address, hello.master_host
-        )
-        if same and hello.config_epoch <= master.config_epoch:
-            return
-        if hello.config_epoch < master.config_epoch:
-            return
-        self.suspect(master)
-        cluster = master.cluster
-        if cluster is None or cluster.views or same or master.has(FAILOVER_IN_PROGRESS):
-            return
-        if cluster.is_cataloged:
-            return
-        node = self._locate(cluster, hello)
-        if node is not None and hello.config_epoch > master.config_epoch:
-            self._switch(cluster, master, node, self._address(node))
-            master.config_epoch = hello.config_epoch
-
-    def _locate(self, cluster: MonitoredCluster, hello: Hello) -> MergedNode | None:
-        """Return the cluster node at the master address that a hello announces, or None."""
-        ip = self._machine.resolve(hello.master_host) or hello.master_host
-        return cluster.topology.at(ip, hello.master_port)
-
-    # Catalogs: the lists of clusters' nodes and slots that the sentinels store.
+    def find_shard(self, name: str) -> Master | None:
+        """Return the shard that a hello names, whose cluster may not have found its catalog yet."""
+        state = self._machine.state
+        cluster = state.clusters.get(name.partition(SEPARATOR)[0])
+        if cluster is not None and not cluster.catalog:
+            self.finder.note_shard(cluster, name)
+        return state.masters.get(name)
 
     def process_catalog_request(
         self, request: CatalogRequest, has_changed: bool
     ) -> tuple[str, ...]:
         """React to a node's SYNC-CATALOG request, updating the topology if the catalog changed.
 
-        The catalog is the list of a cluster's nodes and slots that the sentinels store. The request
-        also shows which catalog the node's cluster uses. Return the IDs of the cluster's nodes that
-        have been SDOWN for at least REPORT_DELAY_MS.
+        Return the IDs of the cluster's nodes that have been SDOWN for at least REPORT_DELAY_MS.
         """
         machine = self._machine
-        for cluster in machine.state.clusters.values():
-            if request.node in cluster.topology.nodes and request.known.epoch:
-                has_changed |= cluster.catalog != request.catalog
-                cluster.catalog = request.catalog
-            if cluster.catalog == request.catalog:
-                if has_changed:
-                    self.follow(cluster)
-                    self._announce_epoch(cluster)
-                    machine.wake_soon()
-                since = machine.now - REPORT_DELAY_MS
-                return tuple(
-                    node.node_id
-                    for master in machine.state.masters.values()
-                    if master.cluster is cluster
-                    for node in (master, *master.replicas.values())
-                    if node.flags & S_DOWN and node.s_down_since <= since
-                )
-        return ()
+        clusters = machine.state.clusters.values()
+        users = [cluster for cluster in clusters if cluster.catalog == request.catalog]
+        if not users:
+            for cluster in clusters:
+                if cluster.seed is not None and machine.state.has_catalog(request.catalog):
+                    self.finder.note_request(cluster.seed, request.catalog)
+            return ()
+        if has_changed:
+            for cluster in users:
+                self.follow(cluster)
+                self._announce_epoch(cluster)
+        since = machine.now - REPORT_DELAY_MS
+        return tuple(
+            node.node_id
+            for node in users[0].instances()
+            if node.flags & S_DOWN and node.s_down_since <= since
+        )
 
     def _announce_epoch(self, cluster: MonitoredCluster) -> None:
         """Notify the nodes of a new epoch of the catalog (the cluster's list of nodes and slots).
@@ -251,7 +163,7 @@ class ClusterMonitor:
             # In a large cluster, wait for the other failovers in progress. Otherwise all nodes
             # would fetch the catalog after each promotion, while the sentinels are busy with the
             # next failover.
-            for master in cluster.masters(machine.state):
+            for master in cluster.masters():
                 if master.flags & S_DOWN and not master.promotion_recorded_at:
                     due = max(due, master.s_down_since + MAX_ANNOUNCEMENT_DELAY_MS)
         if machine.now < due:
@@ -259,278 +171,103 @@ class ClusterMonitor:
             return
         cluster.announced_epoch, cluster.announced_at = acceptor.catalog.epoch, machine.now
         words = [b"CATALOG", cluster.catalog.encode(), b"%d" % cluster.announced_epoch]
-        for node in cluster.instances(machine.state):
+        for node in cluster.instances():
             if node.sync is not None and node.link.commands_open and not node.has(S_DOWN):
                 machine.request(node, [machine.command(node, "CLUSTER"), *words], is_urgent=True)
 
-    def _find_catalog(self, cluster: MonitoredCluster) -> CatalogTopology | None:
-        """Return the topology of a cluster's catalog, or None if it does not cover the cluster.
-
-        The catalog is the list of nodes and slots that the sentinels store. It covers the cluster
-        if it has an IP for each of its nodes, and knows every node and every slot-owning shard in
-        the latest reply to CLUSTER NODES.
-        """
-        state = self._machine.state
-        acceptor = state.catalogs.get(cluster.catalog)
-        if acceptor is None or not is_synchronous(cluster, state):
-            return None
-        catalog = acceptor.topology
-        views = list(cluster.own_views().values())
-        if not all(node.ip for node in catalog.nodes.values()) or not (
-            views or cluster.is_cataloged
-        ):
-            return None
-        for line in views[-1].lines.values() if views else ():
-            node = catalog.nodes.get(line.id)
-            if line.id not in catalog.removed and (
-                node is None or (line.slots and node.shard not in catalog.shards)
-            ):
-                return None
-        return catalog
-
-    # Applying the nodes' views (CLUSTER NODES) to the monitored masters.
+    # Applying the catalog to the monitored masters.
 
     def follow(self, cluster: MonitoredCluster) -> None:
-        """Rebuild a cluster's topology, and update the monitored masters and replicas to match.
+        """Update a cluster's monitored masters and replicas to match its catalog.
 
-        The topology comes from the cluster's catalog on this sentinel if the catalog lists all
-        nodes. Otherwise it is merged from the nodes' replies to CLUSTER NODES (their views).
+        A sentinel that has discarded a damaged catalog keeps them until a node sends it again.
         """
         machine = self._machine
-        cluster.dirty = False
-        before = cluster.topology
-        views = cluster.own_views()
-        catalog = self._find_catalog(cluster)
-        cluster.is_cataloged = catalog is not None
-        topology = (
-            merge(views, before)
-            if catalog is None
-            else convert_catalog(catalog, is_tls=machine.state.uses_tls)
-        )
-        difference = compare(before, topology)
-        for node_id in (*difference.promoted, *difference.demoted, *difference.repointed):
-            cluster.shard_ids.pop(node_id, None)
-        if catalog is not None:
-            cluster.shard_ids = {name: node.shard for name, node in catalog.nodes.items()}
-        cluster.topology = topology
-        old_slots = {shard.name: shard.slots for shard in cluster.registry.shards.values()}
-        changes = cluster.registry.update(topology, cluster.shard_ids)
-        if difference or changes:
-            self._prune(cluster)
-            machine.save()
-        if catalog is None and (difference or changes or find_outdated(views)):
-            self.poller.refresh_soon(cluster)
-        for shard in changes.removed:
-            self._remove_shard(cluster, shard)
-        failing = [each for each in cluster.masters(machine.state) if each.flags]
-        for shard in cluster.registry.shards.values():
-            self._follow_shard(cluster, shard, failing)
-        self._emit_slot_changes(cluster, old_slots)
-        self.advance_takeovers(cluster)
-
-    def _prune(self, cluster: MonitoredCluster) -> None:
-        """Discard what is known about nodes that have left the cluster."""
-        known = cluster.topology.nodes
-        for node_id in cluster.shard_ids.keys() - known.keys():
-            del cluster.shard_ids[node_id]
-        used = {instance.node_id for instance in cluster.instances(self._machine.state)}
-        used.update(known)
-        for key in cluster.polls.keys() - used:
-            if not any(key == str(probe.address) for probe in cluster.probes.values()):
-                del cluster.polls[key]
-
-    def advance_takeovers(self, cluster: MonitoredCluster) -> None:
-        """Advance the cluster's replica promotions, after a node has replied to CLUSTER NODES."""
-        machine = self._machine
-        for shard in cluster.registry.shards.values():
-            master = machine.state.masters.get(shard.name)
-            if master is not None and master.has(FAILOVER_IN_PROGRESS):
-                if not machine.is_tilted(master):
-                    machine.failover.takeovers.advance(master)
-
-    def switched(self, master: Master) -> None:
-        """Update the node IDs of a shard's master and replicas after a switch to a new master."""
-        cluster = master.cluster
-        if cluster is None:
+        if not machine.state.has_catalog(cluster.catalog):
             return
-        for instance in (master, *master.replicas.values()):
-            node = cluster.topology.at(instance.address.ip, instance.address.port)
-            if node is not None:
-                instance.node_id = node.id
-        cluster.dirty = True
-        self.poller.refresh_soon(cluster)
-
-    def _remove_shard(self, cluster: MonitoredCluster, shard: MonitoredShard) -> None:
-        cluster.failovers.pop(shard.name, None)
-        if shard.name in self._machine.state.masters:
-            self._machine.remove(shard.name, self._machine.now)
-
-    def _rename(self, cluster: MonitoredCluster, changes: ShardChanges) -> None:
-        """Rename the monitored masters to match their renamed shards. Two shards may swap names."""
-        if not changes.renamed:
-            return
-        machine = self._machine
-        masters = machine.state.masters
-        taken = [(masters.pop(old, None), cluster.failovers.pop(old, None), old, shard.name)
-                 for old, shard in changes.renamed]  # fmt: skip
-        for master, record, old, name in taken:
-            if record is not None:
-                cluster.failovers[name] = record
-            if master is not None:
-                master.name = name
-                masters[name] = master
-                machine.emit_event("warning", "+shard-renamed", master, f" was {old}")
-        machine.save()
-
-    def _emit_slot_changes(self, cluster: MonitoredCluster, old_slots: dict[str, int]) -> None:
-        """Emit +slots for each shard whose slots differ from those in ``old_slots``."""
-        for name, slots in old_slots.items():
-            shard = cluster.registry.shards.get(name)
-            master = self._machine.state.masters.get(name)
-            if shard is None or master is None or not slots or shard.slots == slots:
-                continue
-            text = f" {shard.slots.bit_count()} slots"
-            for sign, some in (("+", shard.slots & ~slots), ("-", slots & ~shard.slots)):
-                if some:
-                    text += f" {sign}{format_slots(some).replace(' ', ',')}"
-            self._machine.emit_event("notice", "+slots", master, text)
-
-    # Updating a single shard.
+        cluster.topology = machine.state.catalogs[cluster.catalog].topology
+        shards = locate_shards(machine.state, cluster, machine.resolve)
+        for shard in [each for each in cluster.shards if each not in shards]:
+            machine.remove(cluster.shards.pop(shard).name, machine.now)
+        for shard, nodes in shards.items():
+            self._follow_shard(cluster, shard, nodes)
+        cluster.shards = {each: cluster.shards[each] for each in shards if each in cluster.shards}
 
     def _follow_shard(
-        self, cluster: MonitoredCluster, shard: MonitoredShard, failing: list[Master]
+        self, cluster: MonitoredCluster, shard: str, nodes: dict[str, InstanceAddress]
     ) -> None:
         machine = self._machine
-        node = cluster.topology.nodes.get(shard.master)
-        if node is None or not node.port or not node.host:
-            return
-        master = machine.state.masters.get(shard.name)
-        address = self._address(node)
-        if self._is_address_in_failover(failing, shard, address):
-            cluster.dirty = True
-            return
+        entry = cluster.topology.shards[shard]
+        master = cluster.shards.get(shard)
+        address = nodes.get(entry.master)
         if master is None:
-            master = self._add_shard(cluster, shard, node)
-        if not self._may_follow(master, node):
-            cluster.dirty = True
-            return
-        if not master.address.is_same(address):
-            self._switch(cluster, master, node, address)
-        elif master.node_id != node.id:
-            # Another node has replaced the old master at the same address.
-            self._record_failover(cluster, master, node)
-            master.node_id = node.id
-            machine.save()
-        if master.config_epoch != shard.epoch:
-            master.config_epoch = shard.epoch
-            machine.save()
-        self._follow_replicas(cluster, master, shard)
+            if address is None:
+                return
+            master = machine.state.add_shard(cluster, shard, address, machine.now)
+            machine.emit_event("warning", "+monitor", master, f" quorum {master.options.quorum}")
+            machine.wake()
+            # Announce this shard to the other sentinels now, not with the next round of hellos.
+            cluster.hellos_sent = 0
+        assert machine.state.masters[master.name] is master
+        assert master.sync_shard == shard, "a monitored master stays with its shard"
+        master.config_epoch = entry.config_epoch
+        if address and not (master.node_id == entry.master and master.address.is_same(address)):
+            self._switch(master, entry.master, address)
+        self._follow_replicas(master, nodes)
+        self._follow_slots(master, entry.slots)
 
-    def _is_address_in_failover(
-        self, failing: list[Master], shard: MonitoredShard, address: InstanceAddress
-    ) -> bool:
-        """Return whether another shard has a failover in progress for a master at this address.
-
-        Sentinels vote by address, so two masters with one address could get two votes per epoch.
-        """
-        return any(
-            master.name != shard.name
-            and master.has(FAILOVER_IN_PROGRESS)
-            and master.address.is_same(address)
-            for master in failing
-        )
-
-    def _add_shard(
-        self, cluster: MonitoredCluster, shard: MonitoredShard, node: MergedNode
-    ) -> Master:
-        """Start to monitor a shard."""
+    def _switch(self, master: Master, node_id: str, address: InstanceAddress) -> None:
+        """Switch a shard to a new master, or to its master's new address. Any failover ends."""
         machine = self._machine
-        address = self._address(node)
-        master = machine.monitor(shard.name, address, cluster.options.quorum, machine.now)
-        master.cluster = cluster
-        master.node_id = node.id
-        master.config_epoch = shard.epoch
-        master.options.assign(cluster.options)
-        # Announce this shard to the other sentinels now, not with the next round of hellos.
-        cluster.hellos_sent = 0
-        return master
-
-    def _may_follow(self, master: Master, node: MergedNode) -> bool:
-        """Return whether to accept ``node``, the shard's master in the topology, as master now.
-
-        During a failover that this sentinel leads, return False if the topology shows the old
-        master or the promoted replica. If it shows any other master, abort the failover and return
-        True.
-        """
-        if not master.has(FAILOVER_IN_PROGRESS):
-            return True
-        if node.id == master.node_id and master.address.is_same(self._address(node)):
-            return False  # the topology still shows the old master
-        promoted = master.promoted
-        if promoted is not None and promoted.node_id == node.id:
-            return False  # the failover itself adopts the promoted replica
-        if node.id == master.node_id and master.failover_state > SEND_SLAVEOF_NOONE:
-            return False  # the old master changed its address after the promotion began
-        self._machine.failover.abort(
-            master, "-failover-abort-master-changed", election.MASTER_CHANGED
-        )
-        return True
-
-    def _switch(
-        self, cluster: MonitoredCluster, master: Master, node: MergedNode, address: InstanceAddress
-    ) -> None:
-        """Switch a shard to its master's new address, and record a failover if the node changed."""
-        machine = self._machine
-        if master.node_id != node.id:
-            self._record_failover(cluster, master, node)
-        old = master.address
-        machine.master_switch.switch(master, address)
-        machine.master_switch.run_script(master, "observer", "start", old, address)
-        master.node_id = node.id
-
-    def _record_failover(self, cluster: MonitoredCluster, master: Master, node: MergedNode) -> None:
-        cluster.failovers[master.name] = FailoverRecord(
-            self._machine.now, master.node_id, node.id, node.epoch, led=False
-        )
-
-    def _follow_replicas(
-        self, cluster: MonitoredCluster, master: Master, shard: MonitoredShard
-    ) -> None:
-        """Add, move and remove replicas, so that there is one for each other node of the shard."""
-        machine = self._machine
-        wanted: dict[str, InstanceAddress] = {}
-        taken = [master.address]
-        nodes = [cluster.topology.nodes.get(node_id) for node_id in sorted(shard.members)]
-        # If several nodes have the same address, only the first is monitored. So sort the reachable
-        # nodes first.
-        for node in sorted(filter(None, nodes), key=lambda node: not node.own):
-            address = self._address(node)
-            if node.id == shard.master or not node.port or not node.host:
-                continue
-            if not any(place.is_same(address) for place in taken):
-                wanted[node.id] = address
-                taken.append(address)
-        for replica in list(master.replicas.values()):
-            if not replica.node_id:
-                replica.node_id = next(
-                    (i for i, address in wanted.items() if address.is_same(replica.address)), ""
+        promoted = master.promoted if master.failover_state == WAIT_PROMOTION else None
+        is_leader = promoted is not None and promoted.node_id == node_id
+        if master.node_id != node_id:
+            master.last_failover = FailoverRecord(
+                machine.now, master.node_id, node_id, master.config_epoch, is_leader
+            )
+            master.node_id = node_id
+        if is_leader and promoted is not None and promoted.address.is_same(address):
+            machine.failover.promoted(master, promoted)
+        else:
+            if master.has(FAILOVER_IN_PROGRESS):
+                machine.failover.abort(
+                    master, "-failover-abort-master-changed", election.MASTER_CHANGED
                 )
-            place = wanted.get(replica.node_id)
-            if place is None or not place.is_same(replica.address):
-                self._drop(master, replica)
-            else:
-                del wanted[replica.node_id]
-        for node_id, address in wanted.items():
-            added = machine.discovery.add_replica(master, address.host, address.port)
-            if added is not None:
-                added.node_id = node_id
+            old = master.address
+            machine.master_switch.switch(master, address)
+            machine.master_switch.run_script(master, "observer", "start", old, address)
+        assert master.current_address.is_same(address), "clients get the catalog's master"
 
-    def _drop(self, master: Master, replica: ReplicaInstance) -> None:
+    def _follow_replicas(self, master: Master, nodes: dict[str, InstanceAddress]) -> None:
+        """Monitor one replica at each address of the shard's nodes, except at the master's."""
+        for address in nodes.values():
+            self._machine.discovery.add_replica(master, address.host, address.port)
+        for replica in list(master.replicas.values()):
+            found = [key for key, address in nodes.items() if address.is_same(replica.address)]
+            if found:
+                replica.node_id = found[0]
+            else:
+                self._drop(replica)
+
+    def _drop(self, replica: ReplicaInstance) -> None:
         """Remove a replica that has left the shard or moved to another address."""
         machine = self._machine
+        if replica is replica.master.promoted:
+            machine.failover.abort(
+                replica.master, "-failover-abort-slave-timeout", election.REPLICA_FAILED
+            )
         machine.emit_event("notice", "-slave", replica)
         machine.discovery.forget_replica(replica)
-        machine.save()
 
-    def _address(self, node: MergedNode) -> InstanceAddress:
-        return InstanceAddress(node.host, node.port, self._machine.resolve(node.host))
+    def _follow_slots(self, master: Master, slots: int) -> None:
+        """Set a shard's slots, and emit +slots if they have changed."""
+        assert slots, "only shards with slots are monitored"
+        old, master.slots = master.slots, slots
+        if old == slots:
+            return
+        text = f" {slots.bit_count()} slots"
+        for sign, some in (("+", slots & ~old), ("-", old & ~slots)):
+            if some:
+                ranges = [str(a) if a == b else f"{a}-{b}" for a, b in find_ranges(some)]
+                text += f" {sign}{','.join(ranges)}"
+        self._machine.emit_event("notice", "+slots", master, text)

@@ -61,6 +61,7 @@ class InstanceDiscovery:
         address = machine.locate(host, port)
         if address is None:
             return None
+        assert run_id != self._state.my_id, "own hellos are dropped when they are received"
         known = master.peers.get(run_id)
         if known is not None and known.address.is_same(address):
             return known

@@ -35,6 +35,7 @@ from sentrio.sentinel.monitor.state import (
     Master,
     count_sentinels,
 )
+from sentrio.sentinel.monitor.timing import PROMOTION_MS
 
 if TYPE_CHECKING:
     from sentrio.sentinel.monitor.machine import SentinelMachine
@@ -53,7 +54,7 @@ FIRST_TURN_FACTOR: Final = 3
 MEMBER_BACKOFF_DIVISOR: Final = 8  # the backoff after a lost election is divided by this
 # The delay before retrying the promotion of the same in-sync replica, or before starting a failover
 # after voting for another sentinel.
-MEMBER_RETRY_MS: Final = 1_000
+MEMBER_RETRY_MS: Final = PROMOTION_MS
 
 # The reasons why a failover attempt can end. `LeaderElection._may_start` uses the reason to decide
 # whether to retry earlier than after twice the failover-timeout.
@@ -83,11 +84,12 @@ class LeaderElection:
         """
         machine = self._machine
         machine.learn_epoch(master, epoch)
-        # The current epoch is shared by all masters. Ignore it for a shard with an in-sync set, so
+        # The current epoch is shared by all masters. Ignore it for the shards of a cluster, so
         # that elections for shards that fail together do not invalidate each other.
-        is_exempt = master.cluster is not None and has_in_sync_set(master)
+        is_exempt = master.cluster is not None
         if master.leader_epoch >= epoch or (self._state.current_epoch > epoch and not is_exempt):
             return
+        assert epoch <= self._state.current_epoch, "an epoch is saved with the vote in it"
         master.leader = run_id
         master.leader_epoch = epoch
         machine.save()
@@ -131,11 +133,14 @@ class LeaderElection:
         if now < master.turn_at:
             machine.wake_at(master.turn_at)
             return
+        assert master.has(S_DOWN), "ODOWN includes this sentinel's own report"
+        assert not machine.is_tilted(master), "nothing starts in TILT"
         self.start(master)
 
     def start(self, master: Master) -> None:
         """Begin a failover in a new epoch, and ask for votes (``sentinelStartFailover``)."""
         machine = self._machine
+        assert not master.has(FAILOVER_IN_PROGRESS), "a master has one failover at a time"
         self._state.current_epoch += 1
         epoch = self._state.current_epoch
         master.failover_state = WAIT_START
@@ -253,6 +258,7 @@ class LeaderElection:
         return votes + (master.leader == me and master.leader_epoch == epoch)
 
     def _votes_needed(self, master: Master) -> int:
+        assert self._state.my_id not in master.peers, "a sentinel counts itself once"
         voters = len(master.peers) + 1
         return max(voters // 2 + 1, master.options.quorum)
 

@@ -15,7 +15,8 @@ The states, with Redis's names:
 Each state ends as soon as its condition is met, not at the next tick.
 
 With an in-sync set, the promotion is complete when the replica reports that the shard's record
-names it as the master. :mod:`.records` then takes the place of step 5.
+names it as the master. :mod:`.records` then takes the place of step 5. In a cluster, it is complete
+when the catalog names the replica (:mod:`.clusters`), and there is no step 5.
 """
 
 # Compiled by mypyc.
@@ -23,6 +24,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.replication.sync.protocol.machine import PROMOTION_TIMEOUT_MS
 from sentrio.sentinel.monitor import election
 from sentrio.sentinel.monitor.handover import Handovers
 from sentrio.sentinel.monitor.in_sync import (
@@ -34,7 +36,7 @@ from sentrio.sentinel.monitor.in_sync import (
 from sentrio.sentinel.monitor.promotion import Promotion
 from sentrio.sentinel.monitor.selection import is_reachable, is_up, select_replica
 from sentrio.sentinel.monitor.state import (
-    COORDINATED_FAILOVER,
+    FAILOVER_FLAGS,
     FAILOVER_IN_PROGRESS,
     FORCE_FAILOVER,
     HANDOVER,
@@ -53,17 +55,18 @@ from sentrio.sentinel.monitor.state import (
     Master,
     ReplicaInstance,
 )
-from sentrio.sentinel.monitor.takeover import ClusterPromotion
+from sentrio.sentinel.monitor.takeover import request_takeover
+from sentrio.sentinel.monitor.timing import PERIOD_MS
 
 if TYPE_CHECKING:
     from sentrio.sentinel.monitor.machine import SentinelMachine
 
 # How long to wait for the replicas to report their offsets after the master has failed.
 FRESH_INFO_TIMEOUT_MS: Final = 500
-RETRY_INTERVAL_MS: Final = 1_000  # the delay before retrying a promotion that had no effect
+RETRY_INTERVAL_MS: Final = PERIOD_MS  # the delay before retrying a promotion that had no effect
 # How long to wait until the sentinels have recorded the selected in-sync replica as the shard's
-# master, before another in-sync replica is tried. The replica itself gives up after 5 s.
-RECORD_TIMEOUT_MS: Final = 6_000
+# master, before another in-sync replica is tried. The replica itself has given up by then.
+RECORD_TIMEOUT_MS: Final = PROMOTION_TIMEOUT_MS + PERIOD_MS
 
 
 class FailoverLeader:
@@ -77,13 +80,8 @@ class FailoverLeader:
     def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
         self._timings = machine.timings
-        self._plain = Promotion(machine)
-        self._handovers = Handovers(machine, self._plain)
-        self.takeovers = ClusterPromotion(machine)
-
-    def promotion_of(self, master: Master) -> Promotion:
-        """Return the promotion strategy for a master: SLAVEOF, or a takeover in a cluster."""
-        return self._plain if master.cluster is None else self.takeovers
+        self.promotion = Promotion(machine)
+        self._handovers = Handovers(machine, self.promotion)
 
     def advance(self, master: Master) -> None:
         """Take all steps of a master's failover that are possible now."""
@@ -103,6 +101,7 @@ class FailoverLeader:
                 return
 
     def _enter(self, master: Master, state: int) -> None:
+        assert state == NONE or state >= master.failover_state, "a failover never steps back"
         master.failover_state = state
         master.failover_state_since = self._machine.now
 
@@ -114,9 +113,10 @@ class FailoverLeader:
 
         ``reason`` is a constant of :mod:`.election`. It determines when the next attempt may begin.
         """
+        assert master.has(FAILOVER_IN_PROGRESS)
         self._machine.emit_event("warning", event, master)
         self._handovers.cancel(master)
-        master.flags &= ~(FAILOVER_IN_PROGRESS | FORCE_FAILOVER | COORDINATED_FAILOVER)
+        master.flags &= ~FAILOVER_FLAGS
         if master.promoted is not None:
             master.promoted.flags &= ~PROMOTED
             if reason == election.REPLICA_FAILED:
@@ -156,9 +156,12 @@ class FailoverLeader:
         replica = select_replica(master, self._timings, machine.now)
         if replica is None:
             if is_demoted_member(master):
-                self._plain.propose(master)
+                self.promotion.propose(master)
             self.abort(master, "-failover-abort-no-good-slave", election.NO_GOOD_REPLICA)
             return
+        assert master.promoted is None, "a failover promotes only one replica"
+        assert not replica.has(S_DOWN)
+        assert not has_in_sync_set(master) or replica in list_members(master)
         machine.emit_event("warning", "+selected-slave", replica)
         replica.flags |= PROMOTED
         master.promoted = replica
@@ -210,7 +213,13 @@ class FailoverLeader:
             if self._handovers.is_wanted(master):
                 self._handovers.begin(replica)
             else:
-                self.promotion_of(master).begin(replica)
+                self._promote(replica, is_retry=False)
+
+    def _promote(self, replica: ReplicaInstance, *, is_retry: bool) -> None:
+        if replica.master.cluster is None:
+            self.promotion.begin(replica)
+        else:
+            request_takeover(self._machine, replica, is_retry=is_retry)
 
     def _wait_promotion(self, master: Master) -> None:
         """Abort or repeat the promotion if necessary. :meth:`promoted` ends this state."""
@@ -231,7 +240,7 @@ class FailoverLeader:
             # A newer INFO shows that the request has had no effect. It may have been lost with its
             # connection, so send it again.
             replica.promotion_sent_at = machine.now
-            self.promotion_of(master).begin(replica)
+            self._promote(replica, is_retry=True)
 
     def _has_failed(self, replica: ReplicaInstance) -> bool:
         """Return whether the replica being promoted has left the in-sync set or is too slow.
@@ -250,7 +259,9 @@ class FailoverLeader:
     def promoted(self, master: Master, replica: ReplicaInstance) -> None:
         """Continue after a successful promotion: save and announce the new configuration."""
         machine = self._machine
-        master.config_epoch = self.promotion_of(master).epoch(replica)
+        assert replica is master.promoted
+        if master.cluster is None:
+            master.config_epoch = master.failover_epoch
         self._enter(master, RECONF_SLAVES)
         machine.save()
         machine.emit_event("warning", "+promoted-slave", replica)
@@ -258,11 +269,11 @@ class FailoverLeader:
             machine.driver.crash()
         machine.emit_event("warning", "+failover-state-reconf-slaves", master)
         self._handovers.complete(replica)
-        is_recorded = replica.sync is not None and master.cluster is None
+        is_recorded = replica.sync is not None or master.cluster is not None
         if master.link.commands_open and master.is_identified and not is_recorded:
             # Demote the old master now. Otherwise its clients would keep writing to it until a
             # sentinel notices its wrong role.
-            self.promotion_of(master).point(master, replica.address)
+            self.promotion.point(master, replica.address)
             master.awaits_replies = True
         machine.master_switch.run_script(master, "leader", "start", master.address, replica.address)
         machine.hello.publish_soon(master)
@@ -274,13 +285,11 @@ class FailoverLeader:
         machine = self._machine
         promoted = master.promoted
         assert promoted is not None
-        promotion = self.promotion_of(master)
+        assert master.cluster is None, "cluster nodes find their new master themselves"
         in_progress = sum(
             replica.has(RECONF_SENT | RECONF_INPROG) for replica in master.replicas.values()
         )
         for replica in master.replicas.values():
-            if not promotion.repairs:
-                break
             if replica.has(PROMOTED | RECONF_DONE):
                 continue
             if replica.has(RECONF_SENT):
@@ -302,10 +311,10 @@ class FailoverLeader:
             replica.reconf_sent_at = machine.now
             in_progress += 1
             machine.emit_event("notice", "+slave-reconf-sent", replica)
-            promotion.point(replica, promoted.address)
-        self._detect_end(master, promoted, promotion)
+            self.promotion.point(replica, promoted.address)
+        self._detect_end(master, promoted)
 
-    def _detect_end(self, master: Master, promoted: ReplicaInstance, promotion: Promotion) -> None:
+    def _detect_end(self, master: Master, promoted: ReplicaInstance) -> None:
         machine = self._machine
         left = [
             replica
@@ -314,17 +323,17 @@ class FailoverLeader:
         ]
         timeout = self._age(master) > master.options.failover_timeout
         # If the new master is down already, end this failover, so that the next one can begin.
-        if not timeout and not promoted.has(S_DOWN) and not promotion.is_settled(master, left):
+        if not timeout and not promoted.has(S_DOWN) and not self.promotion.is_settled(master, left):
             return
         if timeout:
             machine.emit_event("warning", "+failover-end-for-timeout", master)
         machine.emit_event("warning", "+failover-end", master)
         self._enter(master, UPDATE_CONFIG)
-        if timeout and promotion.repairs:
+        if timeout:
             for replica in left:
                 is_due = not replica.has(RECONF_SENT) and replica.is_identified
                 if is_due and replica.link.commands_open:
-                    promotion.point(replica, promoted.address)
+                    self.promotion.point(replica, promoted.address)
                     machine.emit_event("notice", "+slave-reconf-sent-be", replica)
                     replica.flags |= RECONF_SENT
 

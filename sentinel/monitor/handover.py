@@ -69,6 +69,8 @@ class Handovers:
         """Ask the master to hand its role over to a replica."""
         machine = self._machine
         master = replica.master
+        assert replica is master.promoted
+        assert not master.has(HANDOVER), "FAILOVER is sent once"
         master.flags |= HANDOVER
         master.handover_accepted = False
         master.handover_ended_at = 0

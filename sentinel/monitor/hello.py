@@ -5,14 +5,10 @@ then the master's name, IP, port and config epoch. A sentinel publishes hellos t
 ``__sentinel__:hello`` of all masters and replicas, to which the other sentinels are subscribed. It
 also sends them to the other sentinels directly, by PUBLISH.
 
-The nodes of a cluster forward published messages to each other. So the hellos of all shards are
-published together at one node, and the nodes take turns.
-
-A sentinel that monitors one shard of a cluster monitors them all. With synchronous replication,
-hellos serve only to announce that the sentinel monitors the cluster, so one hello covers all
-shards. This hello is also sent directly to the other sentinels. The nodes of a large cluster do not
-forward hellos, so a sentinel publishes at a node only while it cannot reach all other sentinels
-directly.
+In a cluster, a hello only announces that its sender monitors the cluster, so one hello covers all
+shards. It is sent directly to the other sentinels, and published at one master, which forwards it
+to the other nodes. The masters take turns. The nodes of a large cluster do not forward hellos, so
+there a sentinel publishes at a node only while it cannot reach all other sentinels directly.
 """
 
 # Compiled by mypyc.
@@ -25,7 +21,6 @@ from sentrio.catalog.topology import MAX_MESHED_NODES
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.sentinel.monitor import election
-from sentrio.sentinel.monitor.in_sync import is_synchronous
 from sentrio.sentinel.monitor.links import HELLO_CHANNEL
 from sentrio.sentinel.monitor.state import (
     FAILOVER_IN_PROGRESS,
@@ -139,50 +134,40 @@ class Hellos:
     def publish_if_due(self, instance: Instance) -> None:
         """Publish a hello to an instance once per period.
 
-        The nodes of a cluster are skipped, and so are its sentinels if it uses synchronous
-        replication. :meth:`publish_in_cluster` sends their hellos.
+        The nodes and sentinels of a cluster are left to :meth:`publish_in_cluster`.
         """
-        cluster = _master_of(instance).cluster
-        if cluster is not None and (_master_of(instance).sync or not isinstance(instance, Peer)):
+        if _master_of(instance).cluster is not None:
             return
         since = self._machine.now - instance.last_hello_sent
         if since >= self._machine.timings.publish_period or not instance.last_hello_sent:
             self.publish(instance)
 
     def publish_in_cluster(self, cluster: MonitoredCluster) -> None:
-        """Publish the hellos of a cluster's shards at one of its nodes, if they are due."""
+        """Publish a cluster's hello, if it is due."""
         now = self._machine.now
         since = now - cluster.hellos_sent
         if 0 <= since < self._machine.timings.publish_period - self._machine.early_send_ms:
             return
-        masters = cluster.masters(self._state)
-        is_sync = is_synchronous(cluster, self._state)
-        if masters and is_sync:
-            # One hello is enough for the whole cluster. Pick a random shard for it each time, so
-            # that the sentinels eventually agree on the name of every shard.
-            masters = [self._machine.random.choice(masters)]
+        masters = cluster.masters()
+        if not masters:
+            return
+        peers = [peer for peer in masters[0].peers.values() if not peer.has(S_DOWN)]
+        for peer in peers:
             cluster.hellos_sent = now
-            peers = [peer for peer in masters[0].peers.values() if not peer.has(S_DOWN)]
-            for peer in peers:
-                self.publish(peer)
-            acceptor = self._state.catalogs.get(cluster.catalog)
-            if acceptor and len(acceptor.topology.nodes) > MAX_MESHED_NODES:
-                if len(peers) + 1 >= len(acceptor.catalog.voters):
-                    return
+            self.publish(peer)
+        acceptor = self._state.catalogs.get(cluster.catalog)
+        if acceptor and len(acceptor.topology.nodes) > MAX_MESHED_NODES:
+            if len(peers) + 1 >= len(acceptor.catalog.voters):
+                return
         nodes = [
             node
-            for node in cluster.instances(self._state)
-            if node.link.commands_open
-            and not node.hello_pending
-            and not node.has(S_DOWN)
-            and (node.link.listens or not is_sync)
+            for node in masters
+            if not (node.link.is_disconnected or node.hello_pending or node.has(S_DOWN))
         ]
         if nodes:
-            cluster.hellos_sent = now
             node = min(nodes, key=lambda node: node.last_hello_sent)
-            node.last_hello_sent = now
-            for master in masters:
-                self._send(node, master)
+            cluster.hellos_sent = node.last_hello_sent = now
+            self.publish(node)
 
     def publish(self, instance: Instance) -> None:
         """Publish a hello to an instance, unless the previous hello is still awaiting a reply.
@@ -229,11 +214,9 @@ class Hellos:
     def publish_soon(self, master: Master) -> None:
         """Announce a master's changed configuration now, to its servers and the other sentinels.
 
-        Nothing is sent for a cluster whose topology comes from its catalog, which the sentinels
-        store.
+        Nothing is sent for a shard, since the other sentinels learn its master from the catalog.
         """
-        is_cataloged = master.cluster is not None and master.cluster.is_cataloged
-        for instance in () if is_cataloged else master.instances():
+        for instance in master.instances() if master.cluster is None else ():
             instance.last_hello_sent = 0
             self.publish(instance)
 
@@ -253,24 +236,25 @@ class Hellos:
         if hello is None or hello.run_id == self._state.my_id:
             return
         master = self._state.masters.get(hello.master_name)
-        if master is None or master.cluster is not None:
-            master = machine.cluster_monitor.find_master(hello)
+        if master is None:
+            master = machine.cluster_monitor.find_shard(hello.master_name)
         if master is None or not machine.identities.trusts(master, hello, link):
             return
         if len(self._recent) >= MAX_RECENT_HELLOS:
             self._recent.clear()
         self._recent[payload] = machine.now
+        is_new = hello.run_id not in master.peers
         peer = machine.discovery.meet(master, hello.run_id, hello.host, hello.port)
         machine.learn_epoch(master, hello.current_epoch)
         if peer is None:
             return
         peer.last_hello_received = machine.now
         if master.cluster is not None:
-            is_for_all = is_synchronous(master.cluster, self._state)
-            for other in master.cluster.masters(self._state) if is_for_all else ():
+            if is_new:
+                master.cluster.hellos_sent = 0  # the sender may have missed our last hello
+            for other in master.cluster.masters():
                 if known := machine.discovery.meet(other, hello.run_id, hello.host, hello.port):
                     known.last_hello_received = machine.now
-            machine.cluster_monitor.process_configuration(master, hello)
         elif hello.config_epoch > master.config_epoch:
             self._update(master, peer, hello)
         elif hello.config_epoch and hello.config_epoch == master.config_epoch:
@@ -303,6 +287,7 @@ class Hellos:
     def _update(self, master: Master, peer: Peer, hello: Hello) -> None:
         """Adopt the master's address from a peer that has a greater config epoch for it."""
         machine = self._machine
+        assert master.cluster is None, "a hello never changes the master of a shard"
         address = machine.locate(hello.master_host, hello.master_port)
         if address is None:
             return

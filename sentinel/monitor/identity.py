@@ -2,7 +2,7 @@
 
 A *group* is a master with its replicas. Addresses are reused, so a foreign server may appear at a
 monitored address. It must not be given to clients, be promoted, or be made a replica, which would
-delete its data. Nodes of a cluster are recognized by their node IDs (:mod:`.polling`). Other
+delete its data. Nodes of a cluster are recognized by the shard ID in their INFO. Other
 servers get a new run ID and often a new replication ID when they restart, so unknown IDs prove
 nothing. A server is foreign if it has unknown IDs *and* belongs elsewhere:
 
@@ -48,17 +48,20 @@ class Identities:
         down.
         """
         master = instance.master if isinstance(instance, ReplicaInstance) else instance
-        if master.cluster is not None:
-            return True
-        is_foreign = self._is_foreign(master, instance, info)
+        if master.cluster is None:
+            is_foreign = self._is_foreign(master, instance, info)
+            remedy = f"If it does after all, run SENTINEL RESET {master.name}."
+        else:
+            # A node that is loading its data reports no shard yet.
+            is_foreign = info.sync is None or info.sync.shard not in ("", master.sync_shard)
+            remedy = "If the cluster was created anew, run SENTINEL REMOVE and MONITOR-CLUSTER."
         link = instance.link
         if is_foreign != link.reaches_other_node:
             link.reaches_other_node = is_foreign
             if is_foreign:
                 self._machine.log(
                     "warning",
-                    f"The server at {instance.address} does not belong to {master.name}. If it "
-                    f"does after all, run SENTINEL RESET {master.name}.",
+                    f"The server at {instance.address} does not belong to {master.name}. {remedy}",
                 )
             self._machine.monitoring.ping(instance)
         return not is_foreign

@@ -8,13 +8,7 @@ node is promoted only by a compare-and-set on the record.
 # Compiled by mypyc.
 from __future__ import annotations
 
-from sentrio.sentinel.monitor.state import (
-    S_DOWN,
-    Master,
-    MonitoredCluster,
-    ReplicaInstance,
-    SentinelState,
-)
+from sentrio.sentinel.monitor.state import S_DOWN, Master, ReplicaInstance
 from sentrio.sentinel.monitor.sync_status import SyncStatus
 
 
@@ -41,13 +35,10 @@ def is_async(master: Master) -> bool:
     return bool(master.info_refreshed) and master.sync is None
 
 
-def is_synchronous(cluster: MonitoredCluster, state: SentinelState) -> bool:
-    """Return whether a cluster uses synchronous replication: no master has reported otherwise."""
-    return not any(is_async(each) for each in state.masters.values() if each.cluster is cluster)
-
-
 def has_in_sync_set(master: Master) -> bool:
     """Return whether only the members of an in-sync set may replace a master."""
+    if master.cluster is not None:
+        return True
     known = [(status.epoch, status.has_set) for status in _list_statuses(master)]
     # Ignore this sentinel's record of the in-sync set if the master now replicates asynchronously.
     # The record is then left over from before the master was restarted without synchronous

@@ -22,6 +22,7 @@ class InstanceInfo:
         "failover_state",
         "has_keys",
         "ids",
+        "is_cluster_node",
         "master_host",
         "master_lacks_history",
         "master_link_down_time",
@@ -40,6 +41,7 @@ class InstanceInfo:
         self.run_id = ""
         self.ids: list[str] = []  # the run ID, and the current and previous replication ID
         self.role = ""
+        self.is_cluster_node = False
         self.replicas: list[Address] = []  # the replicas that a master lists in its INFO
         self.master_link_down_time = 0  # milliseconds; negative if the link has never been up
         self.failover_state = ""  # the state of the FAILOVER command; "" before Redis 6.2
@@ -70,6 +72,7 @@ def parse_instance_info(reply: bytes | str) -> InstanceInfo:
     for role in ("master", "slave"):
         if fields.get("role", "").startswith(role):
             info.role = role
+    info.is_cluster_node = fields.get("cluster_enabled") == "1"
     info.failover_state = fields.get("master_failover_state", "")
     info.replicas = list_replicas(fields)
     info.has_keys = bool(count_keys(fields))

@@ -24,7 +24,7 @@ from sentrio.sentinel.monitor.state import (
     InstanceLink,
     Master,
     Peer,
-    ReplicaInstance,
+    Seed,
 )
 
 if TYPE_CHECKING:
@@ -128,6 +128,9 @@ class InstanceLinks:
             link.auth_request = self._auth_request(instance)
             for argv in (*link.auth_request, self._setname_request(instance, "cmd")):
                 self._machine.request(instance, argv)
+            if isinstance(instance, Seed):
+                self._machine.cluster_monitor.finder.ask(instance)
+                return
             self._machine.monitoring.ping(instance)
             if not isinstance(instance, Peer):
                 # Request INFO at once, since the instance may have restarted in another role.
@@ -153,9 +156,7 @@ class InstanceLinks:
             if not password:
                 user, password = "", state.requirepass
         else:
-            assert isinstance(instance, Master | ReplicaInstance)
-            master = instance.master if isinstance(instance, ReplicaInstance) else instance
-            user, password = master.options.auth_user, master.options.auth_pass
+            user, password = instance.options.auth_user, instance.options.auth_pass
         if not password:
             return ()
         words = [user, password] if user else [password]
@@ -268,8 +269,8 @@ class InstanceLinks:
 
 
 def _is_without_hellos(instance: Instance) -> bool:
-    """Return whether an instance is a cluster master with synchronous replication.
+    """Return whether an instance is the master of a cluster's shard.
 
     No hellos are expected on the pub/sub connection to such a master.
     """
-    return isinstance(instance, Master) and bool(instance.cluster and instance.sync)
+    return isinstance(instance, Master) and instance.cluster is not None

@@ -68,6 +68,8 @@ from sentrio.sentinel.monitor.roles import Roles
 from sentrio.sentinel.monitor.selection import may_have_candidate
 from sentrio.sentinel.monitor.state import (
     COORDINATED_FAILOVER,
+    DEFAULT_DOWN_AFTER_MS,
+    DEFAULT_FAILOVER_TIMEOUT_MS,
     FAILOVER_IN_PROGRESS,
     FORCE_FAILOVER,
     NONE,
@@ -81,15 +83,15 @@ from sentrio.sentinel.monitor.state import (
     ReplicaInstance,
     SentinelState,
 )
+from sentrio.sentinel.monitor.timing import TICK_MS
 
-TICK_MS: Final = 100  # the maximum interval between ticks, unless all instances are healthy
 # With more masters than this, healthy masters are checked at most once per TICK_MS, even if a
 # failover causes more frequent ticks.
 MAX_MASTERS_PER_TICK: Final = 8
 # A tick that is overdue by more than this means that the sentinel itself was stalled. Instances
 # that seem silent are then not marked as down yet.
-STALL_THRESHOLD_MS: Final = 100
-TICK_AFTER_STALL_MS: Final = 20  # the delay from an overdue tick to the next tick
+STALL_THRESHOLD_MS: Final = TICK_MS
+TICK_AFTER_STALL_MS: Final = TICK_MS // 5  # the delay from an overdue tick to the next tick
 
 ConnectionType = Literal["commands", "messages"]
 ReplyHandler = Callable[[Reply], None]
@@ -201,8 +203,8 @@ class Timings:
         self.ping_period = 1_000
         self.ask_period = 1_000
         self.publish_period = 2_000
-        self.default_down_after = 30_000
-        self.default_failover_timeout = 180_000
+        self.default_down_after = DEFAULT_DOWN_AFTER_MS
+        self.default_failover_timeout = DEFAULT_FAILOVER_TIMEOUT_MS
         self.tilt_trigger = 2_000
         self.tilt_period = 30_000
         self.slave_reconf_timeout = 10_000
@@ -314,13 +316,9 @@ class SentinelMachine:
 
     def _is_steady(self) -> bool:
         """Return whether all is healthy, so that no tick is needed until the next PING is due."""
-        return (
-            not self.tilt
-            and all(map(self.cluster_monitor.poller.is_steady, self.state.clusters.values()))
-            and all(
-                master.failover_state == NONE and all(map(self._is_healthy, master.instances()))
-                for master in self.state.masters.values()
-            )
+        return not self.tilt and all(
+            master.failover_state == NONE and all(map(self._is_healthy, master.instances()))
+            for master in self.state.masters.values()
         )
 
     def _is_healthy(self, instance: Instance) -> bool:
@@ -358,6 +356,7 @@ class SentinelMachine:
 
     def _advance(self, master: Master) -> None:
         """Take every step that is possible now for a master: SDOWN, ODOWN, election, failover."""
+        master.check()
         self.records.advance(master)
         if self.is_tilted(master):
             return
@@ -379,7 +378,7 @@ class SentinelMachine:
 
     def _tilt(self) -> None:
         masters = self.state.masters.values()
-        if masters and all(map(has_in_sync_set, masters)):
+        if (masters or self.state.clusters) and all(map(has_in_sync_set, masters)):
             return
         self.tilt = True
         self.tilt_since = self.now
@@ -400,8 +399,6 @@ class SentinelMachine:
         system's text for the error.
         """
         self._enter(now)
-        if connection_type == "commands":
-            self.cluster_monitor.poller.lost(link)
         self.links.lost(link, connection_type, reason)
         self.links.maintain(link.users[0])
         self.wake_at(now + TICK_MS)
@@ -528,6 +525,8 @@ class SentinelMachine:
             )
         for master in self.state.masters.values():
             self.emit_event("warning", "+monitor", master, f" quorum {master.options.quorum}")
+        for cluster in self.state.clusters.values():
+            self.cluster_monitor.follow(cluster)
         self.wake()
 
     def remove(self, name: str, now: int) -> None:
@@ -540,6 +539,7 @@ class SentinelMachine:
             self.cluster_monitor.remove(name)
             return
         master = self.state.masters[name]
+        assert master.cluster is None or master.sync_shard not in master.cluster.shards
         self.emit_event("warning", "-monitor", master)
         del self.state.masters[name]
         for instance in list(master.instances()):
@@ -563,9 +563,10 @@ class SentinelMachine:
                     self.discovery.forget_peer(peer)
                 self.master_switch.forget(master)
                 master.known_ids.clear()
-                self.cluster_monitor.suspect(master)
                 self.emit_event("warning", "+reset-master", master)
                 count += 1
+        for cluster in self.state.clusters.values():
+            self.cluster_monitor.follow(cluster)
         if count:
             self.save()
             self.wake()
@@ -728,9 +729,7 @@ class SentinelMachine:
         """Return the command name after rename-command (``sentinelInstanceMapCommand``)."""
         if isinstance(instance, Peer):
             return name.encode()
-        assert isinstance(instance, Master | ReplicaInstance)
-        master = instance.master if isinstance(instance, ReplicaInstance) else instance
-        return master.options.renamed_commands.get(name, name).encode()
+        return instance.options.renamed_commands.get(name, name).encode()
 
     def request(
         self,

@@ -48,12 +48,11 @@ class MasterSwitch:
         if not old.is_same(address):
             replicas.append(old)
         kept: list[ReplicaInstance] = []
-        if has_in_sync_set(master):
+        if master.cluster is None and has_in_sync_set(master):
             machine.records.persist_roles_soon(master)
-            if master.cluster is None:
-                # Keep the replicas' connections open, so that they can be pointed to the new master
-                # at once.
-                kept = [r for r in master.replicas.values() if not r.address.is_same(address)]
+            # Keep the replicas' connections open, so that they can be pointed to the new master at
+            # once.
+            kept = [r for r in master.replicas.values() if not r.address.is_same(address)]
         self.forget(master, kept)
         master.address = master.link.address = address
         master.o_down_since = 0
@@ -71,7 +70,7 @@ class MasterSwitch:
             if added is not None and each is old:
                 added.is_deposed = master.cluster is not None
                 added.is_outdated = master.cluster is None
-        machine.cluster_monitor.switched(master)
+        master.check()
         machine.save()
         machine.wake()
 

@@ -39,15 +39,16 @@ from sentrio.sentinel.monitor.state import (
     Peer,
     ReplicaInstance,
 )
+from sentrio.sentinel.monitor.timing import PERIOD_MS, TICK_MS
 
 if TYPE_CHECKING:
     from sentrio.sentinel.monitor.machine import SentinelMachine
 
 MAX_PENDING_COMMANDS: Final = 100  # the limit for unanswered requests, per instance on a link
-BUSY_PING_PERIOD_MS: Final = 100  # the PING period while an instance replies BUSY
-FAST_INFO_PERIOD_MS: Final = 1_000  # the INFO period while a role or master may change
-PROMOTION_INFO_PERIOD_MS: Final = 100  # the INFO period for the replica being promoted
-RECONF_INFO_PERIOD_MS: Final = 200  # the INFO period for replicas being repointed
+BUSY_PING_PERIOD_MS: Final = TICK_MS  # the PING period while an instance replies BUSY
+FAST_INFO_PERIOD_MS: Final = PERIOD_MS  # the INFO period while a role or master may change
+PROMOTION_INFO_PERIOD_MS: Final = TICK_MS  # the INFO period for the replica being promoted
+RECONF_INFO_PERIOD_MS: Final = 2 * TICK_MS  # the INFO period for replicas being repointed
 # With synchronous replication, the initial INFO period for a replica that is being promoted, or
 # whose master refuses connections. The period then grows.
 MIN_INFO_PERIOD_MS: Final = 10

@@ -16,10 +16,6 @@ if TYPE_CHECKING:
 class Promotion:
     """Uses SLAVEOF to promote replicas, and to point other replicas to a master."""
 
-    # Whether the sentinel reconfigures replicas itself: it corrects a wrong role or master, and
-    # points the other replicas to the promoted replica. In a cluster, the nodes do this.
-    repairs = True
-
     def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
 
@@ -42,10 +38,6 @@ class Promotion:
     def is_done(self, replica: ReplicaInstance) -> bool:
         """Return whether the promotion is complete, given that INFO just reported role:master."""
         return replica.sync is None or replica.sync.is_recorded_master
-
-    def epoch(self, replica: ReplicaInstance) -> int:
-        """Return the config epoch of a replica that has been promoted."""
-        return replica.master.failover_epoch
 
     def is_settled(self, master: Master, left: list[ReplicaInstance]) -> bool:
         """Return whether the failover is complete.

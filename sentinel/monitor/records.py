@@ -7,7 +7,7 @@ the sentinels' election. The master is the server that acts as master with the g
 ``sync_master_epoch``.
 
 - Each sentinel switches to that server as soon as it sees it, with a new config epoch so that
-  Redis's sentinels follow. In a cluster, the sentinel asks that node for its view instead.
+  Redis's sentinels follow. In a cluster, it waits for the catalog to name that node.
 - Since the master is certain, all other servers are pointed to it at once, regardless of
   ``parallel-syncs``. The new master's first write has to wait for its in-sync replicas.
 - Nodes notify the sentinels of each new record, and the sentinels then send INFO to all servers of
@@ -43,11 +43,11 @@ from sentrio.sentinel.monitor.selection import may_have_candidate
 from sentrio.sentinel.monitor.state import (
     FAILOVER_IN_PROGRESS,
     S_DOWN,
-    SEPARATOR,
     Master,
     ReplicaInstance,
 )
 from sentrio.sentinel.monitor.sync_status import LOADING, SyncStatus
+from sentrio.sentinel.monitor.timing import PROMOTION_MS
 
 if TYPE_CHECKING:
     from sentrio.node.replication.sync.protocol.messages import VoteRequest
@@ -56,7 +56,7 @@ if TYPE_CHECKING:
 REWRITE_DELAY_MS: Final = 500  # the delay between a role change and CONFIG REWRITE
 # How long to wait for a node's INFO to show it as the master, after the sentinels have recorded its
 # promotion.
-SUCCESSOR_TIMEOUT_MS: Final = 1_000
+SUCCESSOR_TIMEOUT_MS: Final = PROMOTION_MS
 # A master's requests to change its in-sync set (ballots) are ignored once it has left a PING
 # unanswered for this long.
 PROBE_TIMEOUT_MS: Final = 250
@@ -127,7 +127,7 @@ class RecordFollower:
         """Reload a shard's record (its master and in-sync set) after a SYNC-VOTE request."""
         machine = self._machine
         for master in list(self._state.masters.values()):
-            if self._find_shard(master) != shard:
+            if (master.sync_shard or master.name) != shard:
                 continue
             if self.load_record(master) or is_new_client:
                 # The record has changed or a node has just started. Request INFO now instead of
@@ -142,7 +142,7 @@ class RecordFollower:
 
         The record names the shard's master and its in-sync set.
         """
-        master.sync_shard = self._find_shard(master)
+        master.sync_shard = master.sync_shard or master.name
         vote = self._state.acceptor.votes.get(master.sync_shard)
         old, new = master.record, None if vote is None else vote.record
         if new is old:
@@ -151,12 +151,6 @@ class RecordFollower:
         if old is not None and new is not None and new.master_epoch > old.master_epoch:
             master.promotion_recorded_at = self._machine.now
         return True
-
-    def _find_shard(self, master: Master) -> str:
-        if master.sync_shard or master.cluster is None:
-            return master.sync_shard or master.name
-        digits = master.name.partition(SEPARATOR)[2]  # a prefix of the shard's ID
-        return next((name for name in self._state.acceptor.votes if name.startswith(digits)), "")
 
     def note_status(self, server: Master | ReplicaInstance, status: SyncStatus | None) -> None:
         """Record what a server's INFO says about synchronous replication."""
@@ -214,6 +208,7 @@ class RecordFollower:
 
     def _switch(self, master: Master, successor: ReplicaInstance) -> None:
         machine = self._machine
+        assert master.cluster is None, "the catalog names the master of a shard"
         if successor is master.promoted:
             machine.failover.promoted(master, successor)
         else:
@@ -273,8 +268,9 @@ class RecordFollower:
     # Persisting roles in the servers' config files.
 
     def persist_roles_soon(self, master: Master) -> None:
-        """Schedule CONFIG REWRITE on a master and its replicas, unless they are in a cluster."""
-        if master.cluster is None and not master.rewrite_at:
+        """Schedule CONFIG REWRITE on a standalone master and its replicas."""
+        assert master.cluster is None, "cluster nodes save their roles themselves"
+        if not master.rewrite_at:
             master.rewrite_at = self._machine.now + REWRITE_DELAY_MS
             self._machine.wake_at(master.rewrite_at)
 

@@ -32,6 +32,7 @@ from sentrio.sentinel.monitor.state import (
     Master,
     ReplicaInstance,
 )
+from sentrio.sentinel.monitor.timing import PERIOD_MS, TICK_MS
 
 if TYPE_CHECKING:
     from sentrio.sentinel.monitor.machine import SentinelMachine
@@ -41,9 +42,9 @@ if TYPE_CHECKING:
 CONVERT_DELAY_PERIODS: Final = 4
 # The minimum interval between two corrections of a replica's role or master. It is just below the
 # one-second INFO period of such a replica, so that each periodic INFO can trigger a retry.
-MIN_REPAIR_INTERVAL_MS: Final = 900
+MIN_REPAIR_INTERVAL_MS: Final = PERIOD_MS - TICK_MS
 # The time that a failover's leader may need to notice that its promotion has succeeded.
-PROMOTION_DETECTION_MS: Final = 1_000
+PROMOTION_DETECTION_MS: Final = PERIOD_MS
 
 
 class Roles:
@@ -56,6 +57,14 @@ class Roles:
     def refresh(self, instance: Master | ReplicaInstance, info: InstanceInfo) -> None:
         """Record what an instance reports about itself, and correct a wrong role or master."""
         machine = self._machine
+        is_standalone = isinstance(instance, Master) and instance.cluster is None
+        if is_standalone and info.is_cluster_node and info.run_id != instance.run_id:
+            machine.log(
+                "warning",
+                f"The master {instance.name} at {instance.address} is a cluster node, which "
+                "`sentinel monitor` cannot fail over. Use `sentinel monitor-cluster` for a managed "
+                "cluster. A plain cluster needs no sentinels.",
+            )
         self._note_run_id(instance, info.run_id)
         machine.records.note_status(instance, info.sync)
         if isinstance(instance, Master):
@@ -63,8 +72,6 @@ class Roles:
             if instance.cluster is None:
                 for host, port in info.replicas:
                     machine.discovery.add_replica(instance, host, port)
-            elif info.role == "slave":
-                machine.cluster_monitor.suspect(instance)
         else:
             instance.master_link_down_time = info.master_link_down_time
             instance.master_lacks_history = info.master_lacks_history
@@ -92,17 +99,26 @@ class Roles:
             machine.emit_event("verbose", event, instance, f" new reported role is {role}")
         if isinstance(instance, Master) or machine.is_tilted(instance.master):
             return
-        if instance.master.cluster is None and machine.records.decides_roles(instance.master):
+        if instance.master.cluster is not None:
+            self._disconnect_if_deposed(instance)
+        elif machine.records.decides_roles(instance.master):
             return
-        if role == "master":
+        elif role == "master":
             self._handle_promotion(instance)
         else:
-            if machine.failover.promotion_of(instance.master).repairs:
-                self._repair(instance)
-            elif instance.is_deposed and not (info.sync and info.sync.is_holding_replies):
-                instance.is_deposed = False
-                machine.failover.takeovers.disconnect_clients(instance)
+            self._repair(instance)
             self._follow_reconfiguration(instance)
+
+    def _disconnect_if_deposed(self, node: ReplicaInstance) -> None:
+        """Disconnect the clients of a shard's former master, once it owes them no replies.
+
+        Clients that use sentinels do not follow MOVED, but ask again when they reconnect.
+        """
+        owes_replies = node.sync is not None and node.sync.is_holding_replies
+        if node.is_deposed and node.role_reported == "slave" and not owes_replies:
+            node.is_deposed = False
+            argv = [self._machine.command(node, "CLIENT"), b"KILL", b"TYPE", b"normal"]
+            self._machine.request(node, argv)
 
     def _note_run_id(self, instance: Master | ReplicaInstance, run_id: str) -> None:
         if not run_id or run_id == instance.run_id:
@@ -140,30 +156,27 @@ class Roles:
     def _handle_promotion(self, replica: ReplicaInstance) -> None:
         machine = self._machine
         master = replica.master
-        promotion = machine.failover.promotion_of(master)
         if (
             replica.has(PROMOTED)
             and master.has(FAILOVER_IN_PROGRESS)
             and master.failover_state == WAIT_PROMOTION
         ):
-            if promotion.is_done(replica):
+            if machine.failover.promotion.is_done(replica):
                 machine.failover.promoted(master, replica)
-        elif promotion.repairs and not replica.has(PROMOTED) and self._may_convert(replica):
+        elif not replica.has(PROMOTED) and self._may_convert(replica):
             self.point(replica)
-        elif not promotion.repairs:
-            machine.cluster_monitor.suspect(master)
-            if master.cluster is not None and replica.sync and replica.sync.is_recorded_master:
-                machine.cluster_monitor.poller.ask(master.cluster, replica)
 
     def point(self, replica: ReplicaInstance) -> None:
         """Point a replica to its master, at most once per MIN_REPAIR_INTERVAL_MS."""
         machine = self._machine
+        assert replica.master.cluster is None, "cluster nodes are never repointed"
+        assert not replica.link.reaches_other_node, "a foreign server keeps its data"
         if replica.repaired_at and machine.now - replica.repaired_at < MIN_REPAIR_INTERVAL_MS:
             return
         replica.repaired_at = machine.now
         event = "+convert-to-slave" if replica.role_reported == "master" else "+fix-slave-config"
         machine.emit_event("notice", event, replica)
-        machine.failover.promotion_of(replica.master).point(replica, replica.master.address)
+        machine.failover.promotion.point(replica, replica.master.address)
 
     def _may_convert(self, replica: ReplicaInstance) -> bool:
         """Return whether a replica that unexpectedly reports the master role may be demoted.

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.client.address import parse_address
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.sentinel.monitor.state import S_DOWN, InstanceAddress, MonitoredCluster
+from sentrio.sentinel.monitor.timing import PERIOD_MS
 
 if TYPE_CHECKING:
     from sentrio.sentinel.monitor.machine import SentinelMachine
 
-PERIOD_MS: Final = 1_000
 # The polling period after a NOPERM error. It is long because each denied request adds to the node's
 # ACL LOG.
 DENIED_PERIOD_MS: Final = 60_000
@@ -36,15 +36,15 @@ class RouterPoller:
         self._machine = machine
 
     def advance(self, cluster: MonitoredCluster) -> None:
-        """Send CLUSTER ROUTERS to a node if it is due. Redis and Valkey nodes are skipped."""
+        """Send CLUSTER ROUTERS to a node if it is due."""
         machine = self._machine
         if machine.now < cluster.routers_due - machine.early_send_ms:
             return
         cluster.routers_due = machine.now + PERIOD_MS
         # Always ask the first healthy node, since two nodes may see the same router at different
         # addresses.
-        for node in cluster.instances(machine.state):
-            if node.link.commands_open and not node.has(S_DOWN) and "sentrio_version:" in node.info:
+        for node in cluster.instances():
+            if node.link.commands_open and not node.has(S_DOWN) and node.is_identified:
                 request = [machine.command(node, "CLUSTER"), b"ROUTERS"]
                 machine.request(node, request, partial(self._choose, cluster), is_urgent=True)
                 return
@@ -61,7 +61,7 @@ class RouterPoller:
             # The node knows no live router, perhaps because it has just restarted, so keep the
             # current router. But if most nodes are down, this sentinel is probably cut off. Report
             # no router then, so that clients ask another sentinel.
-            down = [node.has(S_DOWN) for node in cluster.instances(machine.state)]
+            down = [node.has(S_DOWN) for node in cluster.instances()]
             if 2 * sum(down) > len(down):
                 cluster.router = None
             return

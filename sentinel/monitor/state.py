@@ -13,13 +13,12 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from sentrio.catalog.acceptor import CatalogAcceptor
+from sentrio.catalog.topology import CatalogTopology
 from sentrio.node.protocol.client_addresses import find_client
 from sentrio.node.replication.sync.protocol.acceptor import Acceptor
 from sentrio.node.replication.sync.protocol.messages import Runaway
 from sentrio.node.replication.sync.protocol.record import Record
-from sentrio.sentinel.monitor.shards import MonitoredShard, ShardRegistry
 from sentrio.sentinel.monitor.sync_status import SyncStatus
-from sentrio.sentinel.monitor.topology import MergedTopology, ReceivedView, is_of_cluster
 from sentrio.sentinel.monitor.translation import Translation
 
 # Flags of an instance.
@@ -36,6 +35,7 @@ SCRIPT_KILL_SENT: Final = 1 << 9  # SCRIPT KILL was sent, since a script blocks 
 MASTER_REBOOT: Final = 1 << 10  # the master restarted with another run ID, and may be loading
 COORDINATED_FAILOVER: Final = 1 << 11  # SENTINEL FAILOVER COORDINATED: no write may be lost
 HANDOVER: Final = 1 << 12  # the master has been asked to hand its role over (FAILOVER)
+FAILOVER_FLAGS: Final = FAILOVER_IN_PROGRESS | FORCE_FAILOVER | COORDINATED_FAILOVER | HANDOVER
 
 # States of a failover.
 NONE: Final = 0
@@ -61,6 +61,7 @@ DEFAULT_PARALLEL_SYNCS: Final = 1
 DEFAULT_REPLICA_PRIORITY: Final = 100
 RUN_ID_LENGTH: Final = 40
 SEPARATOR: Final = "/"  # separates the cluster's name from the shard's ID in a shard name
+SHARD_NAME_DIGITS: Final = 12  # how much of a shard's ID is in its name
 
 
 class InstanceAddress:
@@ -347,6 +348,8 @@ class Master(Instance):
         # When INFO showed that the FAILOVER command had ended without a swap of roles, or 0.
         self.handover_ended_at = 0
         self.cluster: MonitoredCluster | None = None  # the cluster whose shard the master leads
+        self.slots = 0  # the shard's slots; bit n stands for slot n
+        self.last_failover: FailoverRecord | None = None  # shards only
         # The state for the next failover attempt: when it is this sentinel's turn to start an
         # election (0 if not decided yet), the number of consecutive lost elections, and why the
         # last attempt ended (a constant of :mod:`.election`).
@@ -387,6 +390,18 @@ class Master(Instance):
             return self.promoted.address
         return self.address
 
+    def check(self) -> None:
+        """Assert that the flags and the selected replica agree with the state of the failover."""
+        if self.failover_state == NONE:
+            assert not self.flags & FAILOVER_FLAGS, "an ended failover leaves no flags"
+        else:
+            assert self.flags & FAILOVER_IN_PROGRESS
+        promoted = self.promoted
+        assert (promoted is not None) == (self.failover_state >= SEND_SLAVEOF_NOONE)
+        if promoted is not None:
+            assert promoted.flags & PROMOTED
+            assert self.replicas.get(promoted.name) is promoted, "only a replica is promoted"
+
     def instances(self) -> Iterator[Instance]:
         """Iterate over the master, its replicas and its other sentinels."""
         yield self
@@ -394,20 +409,15 @@ class Master(Instance):
         yield from self.peers.values()
 
 
-class Poll:
-    """The state of polling one cluster node with CLUSTER NODES."""
+class Seed(Instance):
+    """The node named in SENTINEL MONITOR-CLUSTER. Its ``info_`` fields refer to CLUSTER INFO."""
 
-    __slots__ = ("requested_at", "last_error", "last_answered", "link", "link_since", "pending")
+    kind = "cluster"
 
-    def __init__(self) -> None:
-        self.requested_at = 0  # when the node was last asked
-        self.pending = 0  # requests without a reply
-        self.last_answered = 0  # the serial number of the last request that has a reply
-        self.last_error = ""  # the last error in a reply, to be logged once; "" if there was none
-        # Identifies the connection on which the node was polled: the link, and the link's
-        # ``commands_since`` at that time.
-        self.link: InstanceLink | None = None
-        self.link_since = 0
+    def __init__(self, cluster: MonitoredCluster, now: int) -> None:
+        link = InstanceLink(cluster.address, now, listens=False)
+        super().__init__(cluster.name, cluster.address, link, now, cluster.options)
+        self.cluster = cluster
 
 
 class FailoverRecord:
@@ -431,7 +441,7 @@ class MonitoredCluster:
     """A monitored cluster.
 
     The masters of its shards are in ``SentinelState.masters`` under the shards' names, with
-    ``Master.cluster`` set. ``address`` is that of the entry node: the node that was named in
+    ``Master.cluster`` set. ``address`` is that of the seed: the node that was named in
     SENTINEL MONITOR-CLUSTER.
     """
 
@@ -439,54 +449,29 @@ class MonitoredCluster:
         self.name = name
         self.address = address
         self.options = MonitorOptions(quorum)
-        self.registry = ShardRegistry(name)
-        self.topology = MergedTopology()
-        # The ID of the catalog that the nodes last reported using. A catalog lists a cluster's
-        # nodes and slots, and is stored by the sentinels.
-        self.catalog = ""
+        self.catalog = ""  # the ID of the cluster's catalog; once set, it never changes
+        self.seed: Seed | None = None  # only while ``catalog`` is unknown
+        self.problem = ""  # why ``catalog`` is unknown, and the remedy
+        self.topology = CatalogTopology()  # shared with the stored catalog
+        self.shards: dict[str, Master] = {}  # by shard ID, in the order of their slots
         self.announced_epoch = 0  # the last catalog epoch that was announced to the nodes
         self.announced_at = 0
-        self.is_cataloged = False  # whether the catalog lists all nodes and supplies ``topology``
-        # The last CLUSTER NODES reply (view) of each reachable node, by node ID, oldest first, and
-        # when each node last replied. Both dicts have the same keys.
-        self.views: dict[str, ReceivedView] = {}
-        self.view_confirmed_at: dict[str, int] = {}
-        self.shard_ids: dict[str, str] = {}  # the reported shard ID by node ID; "" if none
-        self.polls: dict[str, Poll] = {}  # by node ID, or by address while the ID is unknown
-        # Connections to nodes that are not monitored as a master or replica: to the entry node
-        # while no monitored node can be reached, and to nodes of shards that have no name yet. The
-        # key is the node ID, or "" for the entry node.
-        self.probes: dict[str, Master] = {}
-        # The last failover of each shard, by shard name.
-        self.failovers: dict[str, FailoverRecord] = {}
-        self.fast_polling_until = 0  # until this time, all nodes are polled every second
-        self.polled_one_at = 0  # when a single node was last polled, between the polls of all nodes
-        self.hellos_sent = 0  # when the shards' hellos were last published at one of the nodes
-        # Set when the monitored masters and replicas may differ from the topology. The next reply
-        # to CLUSTER NODES is then evaluated even if it equals the node's previous reply.
-        self.dirty = False
-        self.suspected_at = 0  # when ``ClusterMonitor.suspect`` last asked all nodes
+        self.hellos_sent = 0  # when the cluster's hello was last published
         # The router address that clients get when they ask for a master with the cluster's name.
         self.router: InstanceAddress | None = None
         self.routers_due = 0  # when a node is next asked for the cluster's routers
 
-    def shard(self, master: Master) -> MonitoredShard | None:
-        """Return the shard that a monitored master leads."""
-        return self.registry.shards.get(master.name)
+    def name_shard(self, shard: str) -> str:
+        """Return the name of the shard with this ID, which is the same on all sentinels."""
+        return f"{self.name}{SEPARATOR}{shard[:SHARD_NAME_DIGITS]}"
 
-    def own_views(self) -> dict[str, ReceivedView]:
-        """Return the last CLUSTER NODES reply of each node that still belongs to this cluster."""
-        known = self.topology.nodes
-        return {node_id: v for node_id, v in self.views.items() if is_of_cluster(v, known)}
-
-    def masters(self, state: SentinelState) -> list[Master]:
+    def masters(self) -> list[Master]:
         """Return the monitored masters of the cluster, in the order of their slots."""
-        shards = sorted(self.registry.shards.values(), key=lambda s: (s.slots & -s.slots, s.name))
-        return [state.masters[s.name] for s in shards if s.name in state.masters]
+        return list(self.shards.values())
 
-    def instances(self, state: SentinelState) -> Iterator[Master | ReplicaInstance]:
+    def instances(self) -> Iterator[Master | ReplicaInstance]:
         """Iterate over the monitored nodes, each master before its replicas."""
-        for master in self.masters(state):
+        for master in self.shards.values():
             yield master
             yield from master.replicas.values()
 
@@ -494,8 +479,8 @@ class MonitoredCluster:
 class SentinelState:
     """The whole state of one sentinel. The config file holds the part that must survive a crash.
 
-    That part is the ID, the epochs, the options, and the addresses of all masters, replicas,
-    cluster nodes and other sentinels.
+    That part is the ID, the epochs, the options, the votes and catalogs, and the addresses of
+    standalone masters, their replicas and other sentinels.
     """
 
     def __init__(self, my_id: str) -> None:
@@ -506,8 +491,7 @@ class SentinelState:
         self.masters: dict[str, Master] = {}  # by name, the masters of shards included
         self.clusters: dict[str, MonitoredCluster] = {}  # by name; no master has the same name
         self.acceptor = Acceptor()  # the in-sync sets of shards with synchronous replication
-        # The catalogs (lists of nodes and slots) of clusters with synchronous replication, by
-        # catalog ID.
+        # The catalogs (lists of nodes and slots) of clusters, by catalog ID.
         self.catalogs: dict[str, CatalogAcceptor] = {}
         # Options of SENTINEL CONFIG. If announce_ip is "", hellos contain the local IP of the
         # connection. If announce_port is 0, they contain ``port``.
@@ -542,6 +526,19 @@ class SentinelState:
         latest = {" ".join(each.words[:3]): each for each in translations}
         self.translations = sorted(latest.values(), key=lambda each: each.rank)
 
+    def has_catalog(self, catalog: str) -> bool:
+        """Return whether this sentinel stores a decided epoch of the catalog with this ID."""
+        return catalog in self.catalogs and self.catalogs[catalog].catalog.epoch > 0
+
+    def find_catalog(self, cluster: MonitoredCluster, shard_name: str) -> str:
+        """Return the ID of the only catalog that has a shard of this name, or else ""."""
+        found = [
+            catalog
+            for catalog, acceptor in self.catalogs.items()
+            if shard_name in map(cluster.name_shard, acceptor.topology.shards)
+        ]
+        return found[0] if len(found) == 1 else ""
+
     # The methods below build the state, for the config file's reader and for the state machine.
     # Host names must have been looked up before. The methods emit no events and do not mark the
     # state as unsaved.
@@ -563,6 +560,23 @@ class SentinelState:
         cluster = MonitoredCluster(name, address, quorum)
         self.clusters[name] = cluster
         return cluster
+
+    def add_shard(
+        self, cluster: MonitoredCluster, shard: str, address: InstanceAddress, now: int
+    ) -> Master:
+        """Add the shard with this ID in the cluster's topology. ``address`` is its master's."""
+        assert shard not in cluster.shards, "a shard has one monitored master"
+        name = cluster.name_shard(shard)
+        if name in self.masters:
+            name += shard[SHARD_NAME_DIGITS:]
+        master = cluster.shards[shard] = self.add_master(name, address, cluster.options.quorum, now)
+        entry = cluster.topology.shards[shard]
+        master.cluster, master.sync_shard = cluster, shard
+        master.node_id, master.slots = entry.master, entry.slots
+        master.options.assign(cluster.options)
+        # This sentinel may have monitored the shard before, and must not vote twice in an epoch.
+        master.leader_epoch = self.current_epoch
+        return master
 
     def add_replica(self, master: Master, address: InstanceAddress, now: int) -> ReplicaInstance:
         """Add a replica to a master. Raises ValueError if the master has one of that name."""

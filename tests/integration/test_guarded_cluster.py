@@ -1,15 +1,16 @@
-"""Our sentinels monitor a cluster of our nodes, and one of redis-servers."""
+"""Sentinels monitor a managed cluster, and refuse a plain one."""
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Iterator
 from functools import partial
 
 import pytest
 
-from sentrio.testing import Cluster, ClusterNode, ServerProcess, free_port
+from sentrio.testing import Cluster, ClusterNode, SentinelProcess, ServerProcess, free_port
+from tests.conftest import require_oracle
 from tests.support.clients.wire import OK, Client, Error, call
-from tests.support.deployments.clusters import OURS, REAL
 from tests.support.deployments.sentinels import (
     DOWN_AFTER,
     NAME,
@@ -18,17 +19,14 @@ from tests.support.deployments.sentinels import (
     monitored_cluster,
     wait_for_cluster,
 )
-from tests.support.deployments.servers import node_command
+from tests.support.deployments.servers import node_command, sentinel_command
 
 
-@pytest.fixture(scope="module", params=[REAL, OURS])
-def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
     """Three masters with a replica each. Each test leaves the cluster healthy."""
-    with monitored_cluster(request.param, 3) as formed:
+    with monitored_cluster(3) as formed:
         yield formed
-
-
-only_real = pytest.mark.parametrize("cluster", [REAL], indirect=True)
 
 
 def follows(node: ClusterNode, master: str) -> bool:
@@ -88,7 +86,6 @@ def fail_over(cluster: Cluster, victims: list[ClusterNode]) -> None:
     wait_for_cluster(cluster)
 
 
-@only_real
 def test_sentinel_commands_describe_the_cluster(cluster: Cluster) -> None:
     first = fields(call(cluster.sentinels[0], "SENTINEL", "CLUSTER", NAME))
     assert (first["name"], first["num-shards"], first["num-nodes"]) == (NAME, 3, 6)
@@ -100,7 +97,7 @@ def test_sentinel_commands_describe_the_cluster(cluster: Cluster) -> None:
         row = fields(call(cluster.sentinels[1], "SENTINEL", "MASTER", name))
         assert row["cluster"] == NAME
         assert row["node-id"] == shard["master"]["id"]
-        assert row["down-after-milliseconds"] == str(DOWN_AFTER[REAL])
+        assert row["down-after-milliseconds"] == str(DOWN_AFTER)
     reply = call(cluster.sentinels[2], "SENTINEL", "CKQUORUM", NAME)
     assert reply == call(cluster.sentinels[2], "SENTINEL", "CKQUORUM", name)
     with Client(cluster.sentinels[0]) as client:
@@ -148,7 +145,6 @@ def test_sentinels_follow_external_failovers_and_slot_moves(cluster: Cluster) ->
     wait_for_cluster(cluster)
 
 
-@only_real
 def test_failover_on_request(cluster: Cluster) -> None:
     """A healthy master hands over by a manual failover, and becomes a replica."""
     old = cluster.owner_of(0)
@@ -188,11 +184,10 @@ def test_a_node_at_another_address_is_the_same_one(cluster: Cluster) -> None:
     fail_over(cluster, [master])
 
 
-@only_real
 def test_restarted_sentinel_remembers_its_cluster(cluster: Cluster) -> None:
     sentinel = cluster.sentinels[2]
     before = find_leaders(sentinel)
-    for path in ("known-cluster-node", "config-epoch", "leader-epoch", "known-sentinel"):
+    for path in ("sync-catalog", "leader-epoch", "known-sentinel"):
         assert sentinel.file.read_text().count(f"sentinel {path} ") >= 3
     sentinel.kill()
     sentinel.start()
@@ -202,7 +197,6 @@ def test_restarted_sentinel_remembers_its_cluster(cluster: Cluster) -> None:
     fail_over(cluster, [cluster.owner_of(5461)])
 
 
-@only_real
 def test_sentinel_monitors_a_standalone_master_and_a_cluster(cluster: Cluster) -> None:
     sentinel = cluster.sentinels[0]
     with ServerProcess(node_command()) as server, Client(sentinel) as client:
@@ -223,7 +217,6 @@ def test_sentinel_monitors_a_standalone_master_and_a_cluster(cluster: Cluster) -
     wait_for_cluster(cluster)
 
 
-@only_real
 def test_cluster_can_be_removed_and_monitored_again(cluster: Cluster) -> None:
     sentinel = cluster.sentinels[1]
     before = find_leaders(sentinel)
@@ -236,12 +229,11 @@ def test_cluster_can_be_removed_and_monitored_again(cluster: Cluster) -> None:
             b"ERR The name of a cluster cannot contain '/'."
         )
         assert client("SENTINEL", "MONITOR-CLUSTER", NAME, "127.0.0.1", entry, 2) == OK
-        assert client("SENTINEL", "SET", NAME, "down-after-milliseconds", DOWN_AFTER[REAL]) == OK
+        assert client("SENTINEL", "SET", NAME, "down-after-milliseconds", DOWN_AFTER) == OK
     wait_for_cluster(cluster)
-    assert find_leaders(sentinel) == before  # with the peers' names of the shards
+    assert find_leaders(sentinel) == before
 
 
-@only_real
 def test_master_that_restarts_with_a_new_id_is_replaced(cluster: Cluster) -> None:
     """It restarts before its failure is noticed, but with a new ID, so its replica is promoted.
 
@@ -251,7 +243,9 @@ def test_master_that_restarts_with_a_new_id_is_replaced(cluster: Cluster) -> Non
     name = name_shard(cluster, master)
     heir = find_replica(cluster, master)
     master.kill()
-    (master.folder / "nodes.conf").unlink()
+    for file in ("nodes.conf", "sync-state.json"):
+        (master.folder / file).unlink()
+    shutil.rmtree(master.folder / "appendonlydir")
     master.start()
     cluster.wait_until(lambda: heir.myself().slots, "the replica as master")
     cluster.wait_until(
@@ -261,5 +255,17 @@ def test_master_that_restarts_with_a_new_id_is_replaced(cluster: Cluster) -> Non
 
 
 def test_a_cluster_of_one_master() -> None:
-    with monitored_cluster(OURS, 1) as cluster:
+    with monitored_cluster(1) as cluster:
         fail_over(cluster, [cluster[0]])
+
+
+def test_a_plain_cluster_is_not_monitored() -> None:
+    with Cluster.of([require_oracle()]) as plain:
+        statement = f"monitor-cluster {NAME} {plain[0].ip} {plain[0].port} 1"
+        with SentinelProcess(sentinel_command(), [statement]) as sentinel:
+            plain.wait_until(lambda: "belongs to a plain cluster" in sentinel.log, "the warning")
+            assert "status=unknown" in sentinel.info("sentinel")["cluster0"]
+            with Client(sentinel) as client:
+                refusal = client("SENTINEL", "CKQUORUM", NAME)
+            assert isinstance(refusal, Error)
+            assert "sentrio migrate" in str(refusal)

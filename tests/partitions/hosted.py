@@ -113,10 +113,11 @@ class HostedTarget:
         group, shards = self.group, self.size.shards
         start_all(group.nodes)
         if isinstance(group, Cluster):
+            start_all(group.sentinels)
             group.form(shards, {n: n % shards for n in range(shards, len(group.nodes))})
         else:
             group.form()
-        start_all(group.sentinels)
+            start_all(group.sentinels)
 
     async def find_unsupported(self, kinds: Sequence[str]) -> dict[str, str]:
         return {kind: "is unknown here" for kind in kinds if kind not in (KILL, STOP, *SHAPES)}

@@ -7,6 +7,10 @@ from collections.abc import Sequence
 import pytest
 import trio
 
+from sentrio.catalog.contents import Batch
+from sentrio.catalog.messages import CatalogRequest, CatalogResponse
+from sentrio.node.client.info import parse_info
+from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.engine.component import find_component
 from sentrio.node.telemetry.telemetry import Telemetry
 from tests.simulation.everything import Helper
@@ -88,6 +92,13 @@ def test_a_sentinel_does_not_name_the_router_with_which_it_is_cut_off() -> None:
         ]
         cluster.sentinel = cluster.create("s2", "sentinel", lines)
         cluster.sentinel.start()
+        catalog = parse_info(await cluster.call(node, "CLUSTER", "INFO"))["cluster_catalog_id"]
+        request = CatalogRequest(catalog, "", Batch(0, 0, ()))
+        reply = await cluster.call(voter, "SENTINEL", "SYNC-CATALOG", encode(request))
+        snapshot = decode(CatalogResponse, reply).vote.record
+        assert snapshot is not None
+        request = CatalogRequest(catalog, "", snapshot)
+        await cluster.order(cluster.sentinel, "SENTINEL", "SYNC-CATALOG", encode(request))
         router = start_router(cluster, "r")
         await await_named(cluster, router)
         separate(cluster, [router, node, cluster.sentinel], [voter, *cluster.nodes[1:]])

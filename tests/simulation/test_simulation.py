@@ -35,9 +35,7 @@ from sentrio.node.replication.safeguard import Safeguard
 from sentrio.node.services.clients.pause import Pause
 from sentrio.sentinel.monitor import selection
 from sentrio.sentinel.monitor.election import LeaderElection
-from sentrio.sentinel.monitor.state import Master, MonitoredCluster, ReplicaInstance
-from sentrio.sentinel.monitor.takeover import ClusterPromotion
-from sentrio.sentinel.monitor.topology import ReceivedView
+from sentrio.sentinel.monitor.state import Master, ReplicaInstance
 from sentrio.testing import scale_timeout
 from tests.plugins.suites import long
 from tests.simulation.everything import Simulation, run_everything, run_workload
@@ -148,13 +146,6 @@ def _rank_by_id(replica: ReplicaInstance) -> tuple[int, str]:
     return replica.priority, replica.run_id
 
 
-def _block_nothing(
-    promotion: ClusterPromotion, cluster: MonitoredCluster, view: ReceivedView, age: float
-) -> int:
-    """Allow a takeover even if the replica's slots are outdated."""
-    return 0
-
-
 def _pause_nothing(moves: SlotMoves) -> None:
     """Let clients write to slots that are changing their owner."""
 
@@ -182,7 +173,6 @@ def run_until_broken(world: str) -> None:
         ("sentinel", selection, "_rank", _rank_by_id),
         ("moves", SlotMoves, "apply_pauses", _pause_nothing),
         ("moves", StoringPeer, "is_empty", _mix_old_keys),
-        ("guarded", ClusterPromotion, "_find_blocking_slots", _block_nothing),
     ],
 )
 def test_simulation_detects_an_injected_bug(

@@ -25,7 +25,6 @@ from tests.simulation.everything import (
     run_synchronous,
 )
 from tests.simulation.gray import run_gray
-from tests.simulation.guarded import GuardedWorld
 from tests.simulation.in_sync.world import SyncWorld
 from tests.simulation.moves import MovesWorld
 from tests.simulation.replication import run_replication
@@ -43,7 +42,6 @@ WORLDS: Final[dict[str, World]] = {
     "everything-sync": run_synchronous,
     "failovers": run_failovers,
     "gray": run_gray,
-    "guarded": GuardedWorld.run_seed,
     "kills": run_kills,
     "moves": MovesWorld.run_seed,
     "power-cuts": run_power_cuts,

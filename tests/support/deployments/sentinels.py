@@ -12,7 +12,7 @@ from sentrio.node.client.codec import parse_pairs
 from sentrio.testing import Cluster, SentinelProcess, Sentinels, scale_timeout
 from tests.conftest import require_oracle, require_oracle_sentinel
 from tests.support.clients.wire import Reply
-from tests.support.deployments.clusters import NODE_DIRECTIVES, OURS, REAL
+from tests.support.deployments.clusters import NODE_DIRECTIVES
 from tests.support.deployments.servers import node_command, sentinel_command
 
 NAME: Final = Sentinels.service
@@ -21,7 +21,7 @@ TIMEOUT: Final = 120.0
 # promotes none whose INFO is older than five ping periods.
 QUICK: Final = {"info-period": 500, "ping-period": 250, "ask-period": 150, "publish-period": 300}
 # For clusters. Long enough for a busy machine, and for nodes that are not compiled.
-DOWN_AFTER: Final = {REAL: round(scale_timeout(1000)), OURS: round(scale_timeout(2500))}
+DOWN_AFTER: Final = round(scale_timeout(2500))
 
 
 def start_monitored(
@@ -60,16 +60,12 @@ def wait_for_health(group: Sentinels) -> None:
 
 
 @contextmanager
-def monitored_cluster(kind: str, masters: int) -> Iterator[Cluster]:
-    """Run a cluster with a replica for each master, which only its three sentinels promote."""
-    commands = [require_oracle() if kind == REAL else node_command()] * (2 * masters)
-    directives = (*NODE_DIRECTIVES, "--cluster-replica-no-failover", "yes")
-    with Cluster.of(commands, *directives, graceful=True) as cluster:
-        cluster.form(masters, {masters + n: n for n in range(masters)}).monitor(
-            [sentinel_command()] * 3,
-            down_after_ms=DOWN_AFTER[kind],
-            failover_timeout_ms=round(scale_timeout(5000)),
-        )
+def monitored_cluster(masters: int) -> Iterator[Cluster]:
+    """Run a managed cluster with a replica for each master, and three sentinels."""
+    cluster = Cluster.of([node_command()] * (2 * masters), *NODE_DIRECTIVES, graceful=True)
+    timeout = round(scale_timeout(5000))
+    with cluster.with_sentinels(down_after_ms=DOWN_AFTER, failover_timeout_ms=timeout):
+        cluster.form(masters, {masters + n: n for n in range(masters)})
         wait_for_cluster(cluster)
         yield cluster
 

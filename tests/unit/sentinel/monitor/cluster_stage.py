@@ -1,223 +1,144 @@
-"""A sentinel's machine that monitors a cluster, whose nodes reply what the test prescribes."""
+"""A sentinel's machine that monitors a cluster, whose catalog and replies the test prescribes."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from random import Random
+from collections.abc import Iterator
+from contextlib import contextmanager
 
-from sentrio.node.protocol.resp import Error, Reply
-from sentrio.sentinel.monitor.machine import (
-    ConnectionType,
-    InstanceRequest,
-    SentinelMachine,
-    Timings,
-)
-from sentrio.sentinel.monitor.state import (
-    InstanceAddress,
-    InstanceLink,
-    Master,
-    MonitoredCluster,
-    SentinelState,
-)
-from tests.unit.sentinel.monitor.clusters import Told, node_id
-from tests.unit.sentinel.monitor.stage import (
-    IP,
-    ME,
-    START,
-    Stage,
-    master_info,
-    replica_info,
-    run_id,
-)
+from sentrio.catalog.acceptor import CatalogAcceptor
+from sentrio.catalog.messages import CatalogRequest
+from sentrio.catalog.topology import NodeEntry, ShardEntry, TopologyDraft
+from sentrio.node.config.settings import Statement
+from sentrio.node.protocol.resp import Reply
+from sentrio.node.protocol.slots import parse_slots
+from sentrio.node.protocol.words import split_words
+from sentrio.sentinel.config_file import ConfigReader, format_state
+from sentrio.sentinel.monitor.machine import InstanceRequest, SentinelMachine, Timings
+from sentrio.sentinel.monitor.state import InstanceLink, Master, MonitoredCluster, SentinelState
+from tests.unit.sentinel.monitor.stage import IP, ME, Stage, master_info, replica_info, run_id
+from tests.unit.sentinel.monitor.sync_stage import store_record, sync_info
 
-NO_SUBCOMMAND = Error(b"ERR unknown subcommand 'myshardid'. Try CLUSTER HELP.")
+CATALOG = "c" * 40
+FIRST, SECOND = "1" * 40, "2" * 40
+NAME = f"shop/{FIRST[:12]}"
+SEED = 7000
+CONFIG = [
+    f"sentinel myid {ME}",
+    f"sentinel monitor-cluster shop {IP} {SEED} 2",
+    "sentinel down-after-milliseconds shop 1000",
+]
 
 
 class ClusterStage(Stage):
-    """Monitors ``shop``, with the first node as entry. Letters name nodes, as in `Told`.
+    """Monitors ``shop``, which is not formed yet. A node's ID is the `run_id` of its first port."""
 
-    All nodes have the view ``told``, unless :meth:`say` has given some of them another one.
-    """
+    def __init__(self) -> None:
+        self.cluster_info: Reply = b"cluster_kind:managed\r\ncluster_catalog_id:\r\n"
+        super().__init__(peers=0)
+        self.up = {SEED}
+        self.restart(CONFIG)
 
-    def __init__(
-        self,
-        told: Sequence[Told],
-        *,
-        entry: str = "a",
-        shard_ids: dict[str, str] | None = None,
-        peers: int = 2,
-        state: SentinelState | None = None,
-        up: str = "",
-    ) -> None:
-        self.now = START
-        self.shard_ids = shard_ids or {}
-        self.views: dict[str, list[Told]] = {}
-        self.ports: dict[int, str] = {}
-        self.executes_takeover = True  # whether replicas execute CLUSTER FAILOVER TAKEOVER
-        self.up = set()
-        self.infos = {}
-        self.pongs = {}
-        self.silent = set()
-        self.events = []
-        self.logged = []
-        self.scripts = []
-        self.sent = []
-        self.hellos = []
-        self.count = {}
-        self.asked = []
-        self.opened = []
-        self.closed = []
-        self.resolver = {}
-        self.crashed = False
-        self.echo = True
-        self._due = []
-        self._answers = []
-        self._echoes = []
-        self.say(told, "".join(t.letter for t in told))
-        for t in told:
-            self.ports[t.port] = t.letter
-            if not up or t.letter in up:
-                self.up.add(t.port)
-        if state is None:
-            state = SentinelState(ME)
-            state.port = 26379
-            self.machine = SentinelMachine(state, Timings(), self, Random(1))
-            address = InstanceAddress(IP, self.port(entry))
-            self.machine.monitor_cluster("shop", address, 2, self.now)
-            options = self.cluster.options
-            options.down_after, options.failover_timeout = 1000, 20_000
-        else:
-            self.machine = SentinelMachine(state, Timings(), self, Random(1))
-            self.machine.begin(self.now)
-        self.run(300)
-        for i in range(peers):
-            for master in self.masters.values():
-                self.meet_shard(2000 + i, master)
-        self.run(3000)
-        self.events.clear()
-        self.sent.clear()
+    def restart(self, lines: list[str]) -> None:
+        """Replace the sentinel by one with this config file."""
+        statements = []
+        for number, line in enumerate(lines):
+            words = tuple(word.decode() for word in split_words(line.encode()) or ())
+            statements.append(Statement("sentinel", words[1:], "file", number, line))
+        state = SentinelState("")
+        ConfigReader(state, lambda host: host, self.now).read(statements)
+        self.machine = SentinelMachine(state, Timings(), self, self.machine.random)
+        self.machine.begin(self.now)
+        self.run(0)
 
-    # Nodes.
-
-    def say(self, told: Sequence[Told], letters: str) -> None:
-        """Give these nodes a view of the cluster."""
-        for letter in letters:
-            self.views[letter] = list(told)
-            myself = next(t for t in told if t.letter == letter)
-            port = myself.port
-            self.ports[port] = letter
-            if myself.master:
-                above = next(t.port for t in told if t.letter == myself.master)
-                self.infos[port] = replica_info(port, above)
-            else:
-                self.infos[port] = master_info(port)
-
-    def port(self, letter: str) -> int:
-        return next(t.port for t in self.views[letter] if t.letter == letter)
-
-    def take_over(self, letter: str) -> None:
-        """Change a replica's own view as CLUSTER FAILOVER TAKEOVER does."""
-        seen = self.views[letter]
-        me = next(t for t in seen if t.letter == letter)
-        old = next(t for t in seen if t.letter == me.master)
-        epoch = max(t.epoch for t in seen) + 1
-        after = []
-        for t in seen:
-            if t is me:
-                after.append(Told(letter, epoch, old.slots, port=me.port, host=me.host))
-            elif t is old:
-                flags = "fail" if old.port not in self.up else ""
-                after.append(Told(t.letter, t.epoch, "", port=t.port, host=t.host, flags=flags))
-            else:
-                after.append(t)
-        self.say(after, letter)
-
-    def spread(self, letter: str) -> None:
-        """Give all nodes the view of this one."""
-        self.say(self.views[letter], "".join(self.views))
-
-    # Sentinels.
-
-    def meet_shard(
-        self, peer: int, master: Master, name: str = "", port: int = 0, epoch: int = 0
-    ) -> None:
-        """Let another sentinel send a hello for a shard, by default with our own content."""
-        self.up.add(peer)
-        text = (
-            f"{IP},{peer},{run_id(peer)},0,{name or master.name},"
-            f"{IP},{port or master.current_address.port},{epoch or master.config_epoch}"
-        )
-        self.machine.process_hello(text.encode(), self.now)
-        self._settle()
-
-    # The machine.
+    def read_file(self) -> list[str]:
+        """Return the lines that the sentinel would save."""
+        return [text.decode() for _, text, force in format_state(self.machine.state) if force]
 
     @property
     def cluster(self) -> MonitoredCluster:
         return self.machine.state.clusters["shop"]
 
     @property
-    def masters(self) -> dict[str, Master]:
-        """The monitored masters, by their nodes' letters."""
-        return {
-            self.ports[master.current_address.port]: master
-            for master in self.machine.state.masters.values()
-        }
+    def first(self) -> Master:
+        return self.machine.state.masters[NAME]
 
-    def kill(self, *ports: int) -> None:
-        instances = [
-            instance
-            for master in self.machine.state.masters.values()
-            for instance in master.instances()
+    def list_ports(self) -> list[list[int]]:
+        """Return the monitored ports of each shard, the master's first."""
+        return [
+            [master.address.port, *sorted(each.address.port for each in master.replicas.values())]
+            for master in self.cluster.masters()
         ]
-        for port in ports:
-            self.up.discard(port)
-            for instance in instances:
-                link = instance.link
-                if link.address.port == port:
-                    halves: list[ConnectionType] = (
-                        ["commands", "messages"] if link.listens else ["commands"]
-                    )
-                    for connection_type in halves:
-                        self.machine.lost(link, connection_type, "reset", self.now)
-        self._settle()
 
-    def lead(self, letter: str) -> None:
-        """Kill a master, and let this sentinel win the election for its failover."""
-        self.kill(self.port(letter))
-        self.run(1001)
+    @contextmanager
+    def change(self, catalog: str = CATALOG) -> Iterator[TopologyDraft]:
+        """Let a node tell the sentinel that the changes to the draft have been decided."""
+        acceptor = self.machine.state.catalogs.setdefault(catalog, CatalogAcceptor())
+        draft = TopologyDraft(acceptor.topology)
+        yield draft
+        batch = acceptor.catalog.draft(draft.list_changes(), ("voter",))
+        request = CatalogRequest(catalog, "", batch)
+        acceptor.handle(request)
+        self.machine.process_catalog_request(request, True, self.now)
+        self.run(0)
+
+    def add_shard(self, draft: TopologyDraft, shard: str, slots: str, *ports: int) -> None:
+        """Start a master and its replicas, and enter them in the draft."""
+        self.up.update(ports)
+        for port in ports:
+            draft.add_node(run_id(port), NodeEntry(IP, port, 0, 0, "", "", "", shard, "", 0))
+        draft.shards[shard] = ShardEntry(run_id(ports[0]), 1, 1, 1, 0)
+        draft.assign(parse_slots(slots), shard)
+        self.record(shard, 1, *ports)
+
+    def record(self, shard: str, epoch: int, master: int, *replicas: int) -> None:
+        """Promote a node in its shard's record."""
+        self.infos[master] = master_info(master) + sync_info("serving", epoch, epoch, shard=shard)
+        for port in replicas:
+            status = sync_info("replica", epoch, epoch, shard=shard)
+            self.infos[port] = replica_info(port, master) + status
+        store_record(self, shard, epoch, epoch, master, *replicas)
+
+    def form(self) -> None:
+        """Create the cluster with two shards."""
+        self.cluster_info = f"cluster_kind:managed\r\ncluster_catalog_id:{CATALOG}\r\n".encode()
+        with self.change() as draft:
+            self.add_shard(draft, SECOND, "8001-16383", 7010, 7011)
+            self.add_shard(draft, FIRST, "0-8000", SEED, 7001, 7002)
+
+    def promote(self, master: int, *replicas: int) -> None:
+        """Promote a node of the first shard, in the record and in the catalog."""
+        self.record(FIRST, 3, master, *replicas)
+        with self.change() as draft:
+            draft.shards[FIRST] = ShardEntry(run_id(master), 3, 3, 3, draft.shards[FIRST].slots)
+
+    def greet(self, peer: int, master: int = SEED, epoch: int = 1) -> None:
+        """Let another sentinel send a hello for the first shard."""
+        self.up.add(peer)
+        text = f"{IP},{peer},{run_id(peer)},0,{NAME},{IP},{master},{epoch}"
+        self.machine.process_hello(text.encode(), self.now)
+        self.run(0)
+
+    def crash_master(self, shard: str) -> None:
+        """Kill a shard's master, so that its replicas lose their links."""
+        self.master = self.cluster.shards[shard]
+        for replica in self.master.replicas.values():
+            port = replica.address.port
+            self.infos[port] = self.infos[port].replace("link_status:up", "link_status:down")
+        self.kill(self.master.address.port)
+
+    def lead(self) -> None:
+        """Kill the first master, and win the election before down-after-milliseconds has passed."""
+        self.crash_master(FIRST)
+        self.run(10)
         self.agree()
-        while "+try-failover" not in self.names_of_events():
-            self.run(10)
+        self.run_until("+try-failover", 700)
         self.agree(self.machine.state.current_epoch)
 
-    # Outside.
-
     def send(self, link: InstanceLink, request: InstanceRequest) -> None:
-        words = [word.decode() for word in request.argv]
-        if words[0] != "CLUSTER":
-            super().send(link, request)
-            return
-        port = link.address.port
-        letter = self.ports[port]
-        reply: Reply = b"OK"
-        self.sent.append((port, " ".join(words)))
-        if words[1] == "NODES":
-            seen = self.views[letter]
-            reply = "".join(f"{t.line(t.letter == letter)}\n" for t in seen).encode()
-        elif words[1] == "MYSHARDID":
-            found = self.shard_ids.get(letter, "")
-            reply = found.encode() if found else NO_SUBCOMMAND
-        elif words[1] == "FAILOVER" and self.executes_takeover and words[2:] == ["TAKEOVER"]:
-            self.take_over(letter)
-        if port not in self.silent:
-            self._answers.append((link, request, reply))
+        super().send(link, request)
+        if list(request.argv) == [b"CLUSTER", b"INFO"]:
+            self._answers[-1] = (link, request, self.cluster_info)
 
-    def count_sent(self, letter: str, text: str) -> int:
-        """Count how often a request was sent to a node."""
-        return self.sent.count((self.port(letter), text))
-
-
-def shard_name(letter: str) -> str:
-    """Return the name of a shard whose smallest node ID is that of a letter."""
-    return f"shop/{node_id(letter)[:12]}"
+    def list_receivers(self, text: str) -> list[int]:
+        """Return the port of each request with this text."""
+        return [port for port, sent in self.sent if sent == text]

@@ -4,526 +4,210 @@ from __future__ import annotations
 
 import pytest
 
-from sentrio.node.config.settings import Statement
-from sentrio.node.protocol.words import split_words
-from sentrio.sentinel.config_file import ConfigReader, format_state
+from sentrio.node.protocol.slots import parse_slots
 from sentrio.sentinel.monitor.machine import CommandRefused
-from sentrio.sentinel.monitor.state import (
-    FAILOVER_IN_PROGRESS,
-    S_DOWN,
-    InstanceAddress,
-    SentinelState,
-)
-from tests.unit.sentinel.monitor.cluster_stage import ClusterStage, shard_name
-from tests.unit.sentinel.monitor.clusters import Told, node_id, slot_range
-from tests.unit.sentinel.monitor.stage import IP
+from sentrio.sentinel.monitor.state import FAILOVER_IN_PROGRESS, S_DOWN, InstanceAddress
+from tests.unit.sentinel.monitor.cluster_stage import FIRST, NAME, SECOND, ClusterStage
+from tests.unit.sentinel.monitor.stage import IP, master_info, replica_info, run_id
+from tests.unit.sentinel.monitor.sync_stage import sync_info
 
-
-def told(letter: str, epoch: int = 0, slots: str = "", master: str = "", port: int = 0) -> Told:
-    return Told(letter, epoch, slots, master=master, host=IP, port=port)
-
-
-FIRST = [
-    told("a", 1, "0-8000"),
-    told("b", 2, "8001-16383"),
-    told("c", 1, master="a"),
-    told("d", 2, master="b"),
-]
 TAKEOVER = "CLUSTER FAILOVER TAKEOVER"
-SEEN_BY_ALL = [
-    Told("a", 1, "", host=IP, flags="fail"),
-    FIRST[1],
-    told("c", 3, "0-8000"),
-    FIRST[3],
-]
+THIRD = "3" * 40
 
 
-def names(stage: ClusterStage) -> dict[str, str]:
-    return {master.name: letter for letter, master in stage.masters.items()}
-
-
-def test_each_shard_is_monitored() -> None:
-    stage = ClusterStage(FIRST)
-    assert names(stage) == {shard_name("a"): "a", shard_name("b"): "b"}
-    master = stage.masters["a"]
-    assert master.cluster is stage.cluster
-    options = master.options
-    assert (options.down_after, options.failover_timeout, options.quorum) == (1000, 20_000, 2)
-    assert (master.node_id, master.config_epoch) == (node_id("a"), 1)
-    assert [replica.node_id for replica in master.replicas.values()] == [node_id("c")]
-    assert len(master.peers) == 2
-    assert not stage.cluster.probes
-    ids = {"a": "f" * 40, "c": "f" * 40, "b": "0" * 40}
-    assert set(names(ClusterStage(FIRST, shard_ids=ids))) == {
-        "shop/" + "f" * 12,
-        "shop/" + "0" * 12,
-    }
-
-
-def test_how_often_nodes_are_asked() -> None:
-    stage = ClusterStage(FIRST)
-    stage.run(10_000)  # until nodes are asked at the slow pace again
+@pytest.fixture
+def stage() -> ClusterStage:
+    stage = ClusterStage()
+    stage.form()
+    stage.greet(2000)
+    stage.greet(2001)
+    stage.run(3000)
+    stage.events.clear()
     stage.sent.clear()
+    return stage
+
+
+def test_each_shard_is_monitored(stage: ClusterStage) -> None:
+    assert stage.list_ports() == [[7000, 7001, 7002], [7010, 7011]]
+    for master in stage.cluster.masters():
+        assert (master.options.down_after, master.options.quorum, len(master.peers)) == (1000, 2, 2)
+    assert all(node.node_id == run_id(node.address.port) for node in stage.cluster.instances())
+
+
+def test_no_node_is_asked_for_the_topology(stage: ClusterStage) -> None:
+    stage.run(30_000)
+    assert {text for _, text in stage.sent} == {"CLUSTER ROUTERS"}
+    assert stage.machine.steady
+
+
+def test_a_takeover_ends_when_the_catalog_names_the_replica(stage: ClusterStage) -> None:
+    stage.lead()
+    stage.record(FIRST, 3, 7001, 7002)
+    stage.run(2000)
+    assert stage.first.has(FAILOVER_IN_PROGRESS)
+    stage.promote(7001, 7002)
+    assert f"+switch-master {NAME} {IP} 7000 {IP} 7001" in stage.events
+    assert (stage.list_ports()[0], stage.first.config_epoch) == ([7001, 7000, 7002], 3)
+    last = stage.first.last_failover
+    assert last is not None
+    assert (last.old, last.new, last.epoch, last.led) == (run_id(7000), run_id(7001), 3, True)
+    stage.up.add(7000)  # still as a master
     stage.run(20_000)
-    asked = [stage.count_sent(letter, "CLUSTER NODES") for letter in "abcd"]
-    assert 18 <= sum(asked) <= 30
-    assert all(3 <= count <= 10 for count in asked)
-    assert not any("MYSHARDID" in text for _, text in stage.sent)
-    stage.kill(stage.port("a"))
-    stage.run(1100)
-    stage.sent.clear()
-    stage.run(5000)
-    assert [stage.count_sent(letter, "CLUSTER NODES") for letter in "abcd"] == [0, 5, 5, 5]
-
-
-def test_a_replica_takes_over() -> None:
-    stage = ClusterStage(FIRST)
-    old = stage.masters["a"]
-    stage.lead("a")
-    assert stage.count_sent("c", TAKEOVER) == 1
-    assert old.current_address.port == stage.port("c")
-    assert old.config_epoch == 3  # the cluster's, not the sentinels'
-    assert old.has(FAILOVER_IN_PROGRESS)  # the other nodes do not know the new master yet
-    assert "+switch-master" not in stage.names_of_events()
-    stage.spread("c")
-    stage.run(1000)
-    assert f"+switch-master {shard_name('a')} {IP} 7000 {IP} 7002" in stage.events
-    assert names(stage) == {shard_name("a"): "c", shard_name("b"): "b"}
-    master = stage.masters["c"]
-    assert master.node_id == node_id("c")
-    assert [replica.node_id for replica in master.replicas.values()] == [node_id("a")]
-    assert stage.count_sent("c", TAKEOVER) == 1
+    assert stage.list_receivers(TAKEOVER) == [7001]
     assert not any("SLAVEOF" in text or "CONFIG" in text for _, text in stage.sent)
-    record = stage.cluster.failovers[master.name]
-    assert (record.old, record.new, record.epoch, record.led) == (
-        node_id("a"),
-        node_id("c"),
-        3,
-        True,
-    )
-    # The old master returns. It follows the new one without a request from the sentinel.
-    stage.up.add(stage.port("a"))
-    stage.run(5000)
-    back = [told("a", 3, master="c"), *SEEN_BY_ALL[1:]]
-    stage.say(back, "abcd")
-    stage.run(20_000)
-    replica = next(iter(master.replicas.values()))
-    assert not replica.has(S_DOWN)
-    assert replica.role_reported == "slave"
-    assert not any("SLAVEOF" in text for _, text in stage.sent)
 
 
-def test_majority_of_masters_can_fail_over_at_once() -> None:
-    stage = ClusterStage(FIRST)
-    stage.kill(stage.port("a"), stage.port("b"))
-    for _ in range(60):
+def test_only_an_in_sync_replica_takes_over(stage: ClusterStage) -> None:
+    status = sync_info("replica", 1, is_member=False, shard=FIRST)
+    stage.infos[7001] = replica_info(7001, 7000, offset=99) + status
+    stage.lead()
+    assert stage.list_receivers(TAKEOVER) == [7002]
+
+
+def test_all_masters_can_fail_over_at_once(stage: ClusterStage) -> None:
+    stage.crash_master(FIRST)
+    stage.crash_master(SECOND)
+    for _ in range(30):
         stage.run(100)
-        epoch = stage.machine.state.current_epoch
-        stage.agree(epoch)
-    stage.spread("c")
-    assert stage.count_sent("c", TAKEOVER) == 1
-    assert stage.count_sent("d", TAKEOVER) == 1
+        stage.agree(stage.machine.state.current_epoch)
+    assert set(stage.list_receivers(TAKEOVER)) == {7001, 7011}
 
 
-def test_takeover_is_postponed_while_the_replica_is_outdated() -> None:
-    """Otherwise it would take slots that another master has got by a reshard."""
-    stage = ClusterStage(FIRST)
-    moved = [told("a", 1, "0-7000"), told("b", 5, "7001-16383"), *FIRST[2:]]
-    stage.say(moved, "abd")  # c has not heard of it
-    stage.run(1500)
-    stage.lead("a")
-    stage.run(3000)
-    assert stage.count_sent("c", TAKEOVER) == 0
-    assert any(event.startswith("-takeover-postponed") for event in stage.events)
-    assert stage.masters["a"].has(FAILOVER_IN_PROGRESS)
-    stage.say(moved, "c")
-    stage.run(1100)
-    assert stage.count_sent("c", TAKEOVER) == 1
+def test_takeover_is_repeated_to_the_same_replica(stage: ClusterStage) -> None:
+    stage.lead()
+    stage.run(3500)
+    assert stage.list_receivers(TAKEOVER) == [7001] * 4
 
 
-def test_slots_that_only_the_dead_master_had_go_to_the_new_one() -> None:
-    stage = ClusterStage(FIRST)
-    moved = [told("a", 5, "0-8002"), told("b", 2, "8003-16383"), *FIRST[2:]]
-    stage.say(moved, "abd")  # c has not heard of it
-    stage.run(1500)
-    stage.lead("a")
-    assert stage.count_sent("c", TAKEOVER) == 1
-    after = [
-        Told("a", 5, "8001-8002", host=IP, flags="fail"),
-        moved[1],
-        told("c", 6, "0-8000"),
-        moved[3],
-    ]
-    stage.say(after, "bcd")
-    stage.run(3000)
-    for slot in (8001, 8002):
-        assert stage.count_sent("c", f"CLUSTER SETSLOT {slot} NODE {node_id('c')}") >= 1
-    assert stage.masters["c"].has(FAILOVER_IN_PROGRESS)
-    whole = [Told("a", 5, "", host=IP, flags="fail"), moved[1], told("c", 6, "0-8002"), moved[3]]
-    stage.say(whole, "bcd")
-    stage.run(1000)
-    assert not stage.masters["c"].has(FAILOVER_IN_PROGRESS)
-    assert names(stage) == {shard_name("a"): "c", shard_name("b"): "b"}
-
-
-def test_only_one_replica_gets_takeover_per_epoch() -> None:
-    stage = ClusterStage([*FIRST, told("e", 1, master="a")])
-    stage.executes_takeover = False
-    stage.lead("a")
-    stage.run(10_000)
-    counts = [stage.count_sent(letter, TAKEOVER) for letter in "ce"]
-    assert min(counts) == 0
-    assert 8 <= max(counts) <= 11  # TAKEOVER is repeated every second
-
-
-def test_failover_aborts_if_another_replica_was_promoted() -> None:
-    stage = ClusterStage([*FIRST, told("e", 1, master="a")])
-    stage.executes_takeover = False
-    stage.lead("a")
-    told_to = "c" if stage.count_sent("c", TAKEOVER) else "e"
-    other = "e" if told_to == "c" else "c"
-    after = [
-        Told("a", 1, "", host=IP, flags="fail"),
-        *FIRST[1:2],
-        told(other, 9, "0-8000"),
-        FIRST[3],
-        told(told_to, 9, master=other),
-    ]
-    stage.say(after, "bcde")
-    stage.run(1500)
+def test_failover_aborts_if_another_replica_was_promoted(stage: ClusterStage) -> None:
+    stage.lead()
+    stage.promote(7002, 7001)
     assert "-failover-abort-master-changed" in stage.names_of_events()
-    assert names(stage) == {shard_name("a"): other, shard_name("b"): "b"}
-    assert stage.masters[other].config_epoch == 9
-    assert not stage.masters[other].has(FAILOVER_IN_PROGRESS)
-    assert not stage.cluster.failovers[shard_name("a")].led
+    assert (stage.first.address.port, stage.first.flags) == (7002, 0)
+    assert stage.first.last_failover is not None
+    assert not stage.first.last_failover.led
 
 
-def test_a_manual_failover_is_followed_soon() -> None:
-    stage = ClusterStage(FIRST)
-    stage.run(10_000)
-    after = [told("a", 7, master="c"), FIRST[1], told("c", 7, "0-8000"), FIRST[3]]
-    stage.say(after, "abcd")
+def test_failover_aborts_if_its_replica_leaves_the_cluster(stage: ClusterStage) -> None:
+    stage.lead()
+    with stage.change() as draft:
+        draft.remove_node(run_id(7001))
+    assert "-failover-abort-slave-timeout" in stage.names_of_events()
+    assert stage.list_ports()[0] == [7000, 7002]
+
+
+def test_clients_of_a_deposed_node_are_disconnected_only_after_their_replies(
+    stage: ClusterStage,
+) -> None:
+    demoted = replica_info(7000, 7001, down=0) + sync_info("replica", 3, 3, shard=FIRST)
+    stage.infos[7000] = demoted + "sync_waiting_replies:1\r\n"
+    stage.promote(7001, 7002)
     stage.run(2000)
-    assert stage.events[0] == f"+switch-master {shard_name('a')} {IP} 7000 {IP} 7002"
-    assert names(stage) == {shard_name("a"): "c", shard_name("b"): "b"}
-    assert not any("FAILOVER" in text or "SLAVEOF" in text for _, text in stage.sent)
-    assert stage.count_sent("a", "CLIENT KILL TYPE normal") == 1
+    assert not stage.list_receivers("CLIENT KILL TYPE normal")
+    stage.infos[7000] = demoted
+    stage.run(3000)
+    assert stage.list_receivers("CLIENT KILL TYPE normal") == [7000]
 
 
-def test_a_coordinated_failover_is_aborted_rather_than_forced() -> None:
-    stage = ClusterStage(FIRST)
-    stage.machine.force_failover(shard_name("a"), stage.now, coordinated=True)
+def test_a_coordinated_failover_is_aborted_rather_than_forced(stage: ClusterStage) -> None:
+    stage.machine.force_failover(NAME, stage.now, coordinated=True)
     stage.run_until("-failover-abort-master-timeout")
-    assert stage.count_sent("c", TAKEOVER) == 0
+    assert not stage.list_receivers(TAKEOVER)
 
 
-def test_a_failover_on_request_begins_with_a_handover() -> None:
-    stage = ClusterStage(FIRST)
-    stage.machine.force_failover(shard_name("a"), stage.now)
-    stage._settle()
-    assert stage.count_sent("c", "CLUSTER FAILOVER") == 1
-    stage.run(5000)
-    assert stage.count_sent("c", TAKEOVER) == 0
-    stage.run(3000)
-    assert stage.count_sent("c", TAKEOVER) == 1
+def test_a_failover_on_request_begins_with_a_handover(stage: ClusterStage) -> None:
+    stage.machine.force_failover(NAME, stage.now)
+    stage.run(5500)
+    assert stage.list_receivers("CLUSTER FAILOVER") == [7001]
+    assert not stage.list_receivers(TAKEOVER)
+    stage.run_until("+takeover-sent", 1500)
     with pytest.raises(CommandRefused, match="INPROG"):
-        stage.machine.force_failover(shard_name("a"), stage.now)
+        stage.machine.force_failover(NAME, stage.now)
 
 
-def test_slots_move_and_shards_come_and_go() -> None:
-    stage = ClusterStage(FIRST)
-    moved = [told("a", 1, "0-7999"), told("b", 5, "8000-16383"), *FIRST[2:]]
-    stage.say(moved, "abcd")
-    stage.run(2000)
-    assert f"+slots master {shard_name('b')} {IP} 7001 8384 slots +8000" in stage.events
-    third = [
-        told("a", 1, "0-7999"),
-        told("b", 5, "9000-16383"),
-        *FIRST[2:],
-        told("e", 6, "8000-8999"),
-    ]
-    stage.ports[third[4].port] = "e"
-    stage.up.add(third[4].port)
-    stage.say(third, "abcde")
-    stage.run(3000)
-    assert names(stage)[shard_name("e")] == "e"
-    merged = [told("a", 7, "0-8999"), third[1], *FIRST[2:], told("e", 7, master="a")]
-    stage.say(merged, "abcde")
-    stage.run(3000)
-    assert names(stage) == {shard_name("a"): "a", shard_name("b"): "b"}
-    assert f"-monitor master {shard_name('e')} {IP} 7004" in stage.events
-    replicas = stage.masters["a"].replicas.values()
-    assert {replica.node_id for replica in replicas} == {node_id("c"), node_id("e")}
-
-
-def test_a_new_shard_is_announced_at_once() -> None:
-    """Or the sentinels that have just started would know each other only seconds later."""
-    stage = ClusterStage(FIRST)
-    stage.run(10_000)
-    grown = [FIRST[0], told("b", 2, "8001-15999"), *FIRST[2:], told("e", 6, "16000-16383")]
-    stage.say(grown, "abcde")
-    stage.up.add(stage.port("e"))
-    while "e" not in stage.masters:
-        stage.hellos.clear()
-        stage.run(10)
+def test_slots_move_and_shards_come_and_go(stage: ClusterStage) -> None:
+    stage.hellos.clear()
+    with stage.change() as draft:
+        stage.add_shard(draft, THIRD, "0-9,20-20", 7020)
+    assert f"+slots master {NAME} {IP} 7000 7990 slots -0-9,20" in stage.events
+    assert stage.list_ports()[0] == [7020]
     stage.run(200)
-    assert any(shard_name("e") in text for _, text in stage.hellos)
+    assert stage.hellos
+    with stage.change() as draft:
+        draft.assign(parse_slots("0-20"), FIRST)
+        draft.add_node(run_id(7020), draft.nodes[run_id(7020)]._replace(shard=FIRST))
+    assert f"-monitor master shop/{THIRD[:12]} {IP} 7020" in stage.events
+    assert stage.list_ports() == [[7000, 7001, 7002, 7020], [7010, 7011]]
 
 
-def test_a_node_is_known_by_its_id() -> None:
-    stage = ClusterStage(FIRST)
-    moved = [FIRST[0], FIRST[1], told("c", 1, master="a", port=7500), FIRST[3]]
-    stage.kill(7002)
-    stage.up.add(7500)
-    stage.say(moved, "abcd")
-    stage.run(3000)
-    (replica,) = stage.masters["a"].replicas.values()
-    assert (replica.name, replica.node_id) == (f"{IP}:7500", node_id("c"))
-    # A master may move, too. Clients get the new address, but it is the same node.
-    again = [told("a", 1, "0-8000", port=7600), *moved[1:]]
-    stage.up.add(7600)
-    stage.up.discard(7000)
-    stage.say(again, "abcd")
-    stage.run(900)
-    assert f"+switch-master {shard_name('a')} {IP} 7000 {IP} 7600" in stage.events
-    assert stage.masters["a"].node_id == node_id("a")
-    assert not stage.cluster.failovers
+def test_a_node_is_known_by_its_id(stage: ClusterStage) -> None:
+    with stage.change() as draft:
+        for port in (7000, 7001):
+            draft.add_node(run_id(port), draft.nodes[run_id(port)]._replace(port=port + 500))
+    assert stage.list_ports()[0] == [7500, 7002, 7501]
+    assert f"+switch-master {NAME} {IP} 7000 {IP} 7500" in stage.events
+    assert (stage.first.node_id, stage.first.last_failover) == (run_id(7000), None)
 
 
-def test_smaller_shard_name_wins_a_conflict() -> None:
-    stage = ClusterStage([*FIRST[1:2], told("c", 3, "0-8000"), FIRST[3]], entry="b")
-    assert names(stage) == {shard_name("c"): "c", shard_name("b"): "b"}
-    master = stage.masters["c"]
-    stage.meet_shard(2000, master, name=shard_name("d"))
-    assert master.name == shard_name("c")
-    stage.meet_shard(2000, master, name=shard_name("a"))
-    assert names(stage) == {shard_name("a"): "c", shard_name("b"): "b"}
-    assert stage.machine.state.masters[shard_name("a")] is master
-    assert len(master.peers) == 2
-    assert stage.events[-1].endswith(f"was {shard_name('c')}")
-    assert stage.machine.unsaved
+def test_a_hello_does_not_change_the_master(stage: ClusterStage) -> None:
+    stage.greet(2000, master=7002, epoch=9)
+    assert (stage.first.address.port, stage.first.config_epoch) == (7000, 1)
 
 
-def test_hello_with_a_new_master_triggers_a_topology_refresh() -> None:
-    stage = ClusterStage(FIRST)
-    stage.run(10_000)
-    stage.sent.clear()
-    master = stage.masters["a"]
-    stage.meet_shard(2000, master, port=7002, epoch=9)
-    assert all(stage.count_sent(letter, "CLUSTER NODES") == 1 for letter in "abcd")
-    assert master.config_epoch == 1  # only the cluster's nodes decide which is the master
-    assert names(stage)[shard_name("a")] == "a"
-    # A sentinel that can reach no node adopts the address.
-    stage.kill(7000, 7001, 7002, 7003)
-    stage.run(500)
-    stage.meet_shard(2000, master, port=7002, epoch=9)
-    assert (master.current_address.port, master.config_epoch) == (7002, 9)
+def test_quickly_repeated_hello_is_skipped(stage: ClusterStage) -> None:
+    began = stage.now
+    for pause, heard in ((0, 0), (100, 0), (500, 600)):
+        stage.run(pause)
+        stage.greet(2000)
+        assert stage.first.peers[run_id(2000)].last_hello_received == began + heard
 
 
-def test_quickly_repeated_hello_is_skipped() -> None:
-    stage = ClusterStage(FIRST)
-    master = stage.masters["a"]
-    stage.run(1000)
-    peer = next(iter(master.peers.values()))
-    text = f"{IP},2000,{peer.run_id},0,{master.name},{IP},7000,1".encode()
-    stage.machine.process_hello(text, stage.now)
-    heard = peer.last_hello_received
-    stage.machine.process_hello(text, stage.now + 100)
-    assert peer.last_hello_received == heard
-    stage.machine.process_hello(text, stage.now + 600)
-    assert peer.last_hello_received == heard + 600
+def test_cluster_state_survives_a_restart_without_the_seed(stage: ClusterStage) -> None:
+    stage.lead()
+    stage.promote(7001, 7002)
+    stage.first.options.down_after = 777
+    stage.restart(stage.read_file())
+    assert stage.list_ports() == [[7001, 7000, 7002], [7010, 7011]]
+    assert (stage.first.config_epoch, stage.first.leader_epoch, len(stage.first.peers)) == (3, 1, 2)
+    assert [master.options.down_after for master in stage.cluster.masters()] == [777, 1000]
 
 
-def test_a_cluster_that_cannot_be_reached_at_first() -> None:
-    stage = ClusterStage(FIRST, up="b", peers=0)
-    assert not stage.machine.state.masters
-    stage.up.add(stage.port("a"))
-    stage.run(2000)
-    assert names(stage) == {shard_name("a"): "a", shard_name("b"): "b"}
-    assert not stage.cluster.probes
+def test_shards_return_with_a_catalog_that_was_lost(stage: ClusterStage) -> None:
+    stage.lead()
+    stage.restart([line for line in stage.read_file() if " sync-" not in line])
+    assert not stage.list_ports()
+    stage.form()
+    assert stage.first.leader_epoch == 1  # so it cannot vote in that epoch again
 
 
-def read_again(state: SentinelState, more: str = "") -> SentinelState:
-    """Return the state of a sentinel that starts with the config file of another one."""
-    statements = []
-    lines = [text for _, text, force in format_state(state) if force]
-    lines += more.encode().splitlines()
-    for number, line in enumerate(lines):
-        words = split_words(line)
-        assert words is not None
-        texts = tuple(word.decode() for word in words[1:])
-        statements.append(Statement("sentinel", texts, "file", number, line.decode()))
-    found = SentinelState("")
-    ConfigReader(found, lambda host: host, 1).read(statements)
-    return found
-
-
-def test_cluster_state_survives_a_restart() -> None:
-    stage = ClusterStage(FIRST)
-    stage.lead("a")
-    stage.spread("c")
-    stage.run(1000)
-    master = stage.masters["c"]
-    master.options.down_after = 777
-    stage.cluster.options.auth_pass = "secret"
-    for each in stage.masters.values():
-        each.options.auth_pass = "secret"
-    found = read_again(stage.machine.state)
-    again = found.masters[shard_name("a")]
-    assert (again.node_id, again.address.port) == (node_id("c"), 7002)
-    assert (again.config_epoch, again.leader_epoch) == (3, 1)
-    options = again.options
-    assert (options.down_after, options.failover_timeout) == (777, 20_000)
-    assert options.auth_pass == "secret"
-    assert found.masters[shard_name("b")].options.down_after == 1000
-    assert {r.node_id for r in again.replicas.values()} == {node_id("a")}
-    assert len(again.peers) == 2
-    assert again.cluster is found.clusters["shop"]
-    # It continues with the saved state, although the entry cannot be reached.
-    second = ClusterStage(SEEN_BY_ALL, state=found, up="bcd", peers=0)
-    assert names(second) == {shard_name("a"): "c", shard_name("b"): "b"}
-    assert len(second.masters["c"].peers) == 2
-    # Statements about a shard whose nodes were removed from the file are ignored.
-    assert "shop/abc" not in read_again(found, "sentinel config-epoch shop/abc 5").masters
-
-
-def test_a_file_during_a_failover_names_the_new_master() -> None:
-    stage = ClusterStage(FIRST)
-    stage.lead("a")
-    assert stage.masters["c"].has(FAILOVER_IN_PROGRESS)
-    again = read_again(stage.machine.state).masters[shard_name("a")]
-    assert again.node_id == node_id("c")
-    assert {replica.node_id for replica in again.replicas.values()} == {node_id("a")}
-
-
-def test_several_clusters_and_masters() -> None:
-    stage = ClusterStage(FIRST)
+def test_several_clusters_and_masters(stage: ClusterStage) -> None:
     machine = stage.machine
-    for name in ("shop", shard_name("a")):
+    for name in ("shop", NAME):
         with pytest.raises(CommandRefused, match="Duplicate master name"):
             machine.monitor(name, InstanceAddress(IP, 1), 1, stage.now)
         with pytest.raises(CommandRefused):
             machine.monitor_cluster(name, InstanceAddress(IP, 1), 1, stage.now)
-    machine.monitor("plain", InstanceAddress(IP, 7001), 1, stage.now)
-    machine.monitor_cluster("other", InstanceAddress(IP, stage.port("b")), 1, stage.now)
-    stage.run(3000)
-    assert len(machine.state.masters) == 5
+    machine.monitor("single", InstanceAddress(IP, 1), 1, stage.now)
+    machine.monitor_cluster("other", InstanceAddress(IP, 7010), 1, stage.now)
+    stage.run(100)
     machine.remove("shop", stage.now)
-    stage.run(3000)
-    assert set(machine.state.masters) == {
-        "plain",
-        *(f"other/{node_id(letter)[:12]}" for letter in "ab"),
-    }
+    assert set(machine.state.masters) == {"single", f"other/{FIRST[:12]}", f"other/{SECOND[:12]}"}
     assert f"-monitor-cluster cluster shop {IP} 7000" in stage.events
 
 
-def test_registry_has_the_slots_and_masters_of_shards() -> None:
-    stage = ClusterStage(FIRST)
-    shards = stage.cluster.registry.shards
-    assert shards[shard_name("a")].slots == slot_range("0-8000")
-    assert [master.name for master in stage.cluster.masters(stage.machine.state)] == [
-        shard_name("a"),
-        shard_name("b"),
-    ]
-
-
-def test_replicas_are_rediscovered_after_a_reset() -> None:
-    stage = ClusterStage(FIRST)
-    stage.run(10_000)
+def test_a_reset_forgets_only_the_sentinels(stage: ClusterStage) -> None:
+    before = stage.list_ports()
     assert stage.machine.reset("shop/*", stage.now) == 2
-    assert not stage.masters["a"].replicas
-    stage.run(2000)
-    assert len(stage.masters["a"].replicas) == 1
-    assert names(stage) == {shard_name("a"): "a", shard_name("b"): "b"}
+    assert (stage.list_ports(), stage.first.peers) == (before, {})
 
 
-def test_takeover_is_not_repeated_in_tilt() -> None:
-    stage = ClusterStage(FIRST)
-    stage.executes_takeover = False
-    stage.lead("a")
-    assert stage.count_sent("c", TAKEOVER) == 1
-    stage.machine.report_clock_jump(stage.now)
-    stage.run(10_000)
-    assert stage.count_sent("c", TAKEOVER) == 1
-
-
-def test_credentials_are_those_of_the_cluster() -> None:
-    stage = ClusterStage(FIRST, peers=0)
-    stage.machine.remove("shop", stage.now)
-    cluster = stage.machine.monitor_cluster("shop", InstanceAddress(IP, 7000), 2, stage.now)
-    cluster.options.auth_user, cluster.options.auth_pass = "ada", "secret"
-    cluster.options.renamed_commands["CLUSTER"] = "KLUSTER"
-    stage.machine.cluster_monitor.changed(cluster, credentials=True)
-    stage.sent.clear()
-    stage.run(500)
-    assert (7000, "AUTH ada secret") in stage.sent  # the probe
-    assert any(text == "KLUSTER NODES" for _, text in stage.sent)
-    assert not any(text.startswith("CLUSTER") for _, text in stage.sent)
-
-
-def test_another_node_at_the_master_s_address_is_not_the_master() -> None:
-    """For example an empty node that was started there without the old one's data."""
-    stage = ClusterStage(FIRST)
-    stage.run(10_000)
-    empty = [told("x", 0, port=7000)]
-    stage.say(empty, "x")
-    missed = [Told("a", 1, "0-8000", host=IP, flags="fail"), *FIRST[1:]]
-    stage.say(missed, "bcd")
-    stage.run(11_000)
-    assert any("The node at" in text for text in stage.logged)
-    assert any(event.startswith("+sdown master") for event in stage.events)
-    for _ in range(20):
-        stage.agree(stage.machine.state.current_epoch)
-        stage.run(100)
-    assert stage.count_sent("c", TAKEOVER) == 1
-    stage.say(stage.views["c"], "bcd")
-    master = stage.machine.state.masters[shard_name("a")]
-    while master.node_id != node_id("c"):
-        stage.run(1)
-    stage.run(1)
-    assert master.link.commands_open
-    assert master.link.ping_sent == 0  # its first PONG is valid
-
-
-def test_node_back_at_its_address_is_pinged_immediately() -> None:
-    """It has counted as failing since the other node answered, so the next PING may be too late."""
-    stage = ClusterStage(FIRST)
-    stage.run(10_000)
-    seen = stage.views["a"]
-    master = stage.masters["a"]
-    stage.say([told("x", 0, port=7000)], "x")
-    link = master.link
-
-    def await_foreign_node(there: bool) -> None:
-        while link.reaches_other_node is not there:
-            stage.run(1)
-
-    await_foreign_node(True)
-    assert link.ping_sent > 0
-    stage.say(seen, "a")
-    await_foreign_node(False)
-    stage.run(1)
-    assert link.ping_sent == 0
-
-
-def test_bad_cluster_nodes_reply_is_logged_once() -> None:
-    stage = ClusterStage(FIRST)
-    stage.machine.monitor_cluster("other", InstanceAddress(IP, 7000), 2, stage.now)
-    stage.views["a"] = []  # its reply is empty
-    stage.run(20_000)
-    assert len([text for text in stage.logged if "CLUSTER NODES failed at" in text]) == 2
-
-
-def test_takeover_waits_briefly_for_a_slot_conflict_to_settle() -> None:
-    """The replica knows its master's last epoch, but not the slots that it gave away before."""
-    stage = ClusterStage(FIRST)
-    given = [told("a", 1, "0-7999"), told("b", 5, "8000-16383"), *FIRST[2:]]
-    stage.say(given, "b")
-    wrong = [told("a", 6, "0-8000"), told("b", 2, "8001-16383"), *FIRST[2:]]
-    stage.say(wrong, "acd")
-    stage.run(1500)
-    stage.lead("a")
-    stage.run(3000)
-    assert stage.count_sent("c", TAKEOVER) == 0
-    stage.run(2500)  # b keeps its claim, but the shard needs a master
-    assert stage.count_sent("c", TAKEOVER) == 1
+@pytest.mark.parametrize("status", ["", sync_info("serving", shard=THIRD)], ids=["plain", "shard"])
+def test_another_node_at_the_master_s_address_is_not_the_master(
+    stage: ClusterStage, status: str
+) -> None:
+    own, stage.infos[7000] = stage.infos[7000], master_info(7999) + status
+    stage.run_until("+sdown")
+    assert stage.first.has(S_DOWN)
+    assert any("does not belong to" in text for text in stage.logged)
+    stage.infos[7000] = own
+    stage.run_until("-sdown")

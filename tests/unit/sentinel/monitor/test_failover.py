@@ -502,7 +502,7 @@ def test_a_master_that_queues_nothing_is_demoted_without_a_transaction(
     requests: list[InstanceRequest] = []
     monkeypatch.setattr(stage, "send", lambda link, request: requests.append(request))
     replica = stage.replica(1001)
-    stage.machine.failover.promotion_of(stage.master).point(replica, stage.master.address)
+    stage.machine.failover.promotion.point(replica, stage.master.address)
     refused, queued = requests[1], [request.argv for request in requests[1:5]]
     requests.clear()
     stage.machine.process_reply(replica.link, refused, Error(b"OOM command not allowed"), stage.now)

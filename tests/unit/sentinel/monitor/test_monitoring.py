@@ -82,9 +82,7 @@ def test_renamed_commands_are_sent_by_their_new_names() -> None:
     assert stage.count["GUESS"] >= 2
     assert "INFO" not in stage.count
     stage.take_sent(1001)
-    stage.machine.failover.promotion_of(stage.master).point(
-        stage.replica(1001), InstanceAddress(IP, MASTER)
-    )
+    stage.machine.failover.promotion.point(stage.replica(1001), InstanceAddress(IP, MASTER))
     assert stage.take_sent(1001) == [
         "MULTI",
         f"FOLLOW {IP} {MASTER}",

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 from sentrio.sentinel.monitor.records import REWRITE_DELAY_MS
-from sentrio.sentinel.monitor.state import S_DOWN
-from tests.unit.sentinel.monitor.cluster_stage import ClusterStage
-from tests.unit.sentinel.monitor.clusters import Told
-from tests.unit.sentinel.monitor.stage import IP, MASTER, master_info, replica_info, run_id
+from tests.unit.sentinel.monitor.stage import IP, MASTER, master_info, run_id
 from tests.unit.sentinel.monitor.sync_stage import SHARD, SyncStage, store_record, sync_info
 
 DEMOTION = [f"SLAVEOF {IP} 1001", "CLIENT KILL TYPE pubsub"]
@@ -111,57 +108,3 @@ def test_a_master_is_not_made_a_replica_of_itself() -> None:
     stage.run(1000)
     assert not stage.master.replicas
     assert f"SLAVEOF {IP} {MASTER}" not in stage.take_commands(MASTER)
-
-
-# Clusters.
-
-SHARD_ID = "5" * 40
-
-
-def make_cluster() -> ClusterStage:
-    """Return a stage with one shard, in which b is in sync and c is a Redis replica."""
-    told = [Told("a", 1, "0-16383"), Told("b", 1, master="a"), Told("c", 1, master="a")]
-    stage = ClusterStage(told, shard_ids=dict.fromkeys("abc", SHARD_ID))
-    a, b, c = map(stage.port, "abc")
-    stage.executes_takeover = False
-    stage.infos[a] += sync_info("serving", shard=SHARD_ID)
-    stage.infos[b] = replica_info(b, a, down=0) + sync_info("replica", shard=SHARD_ID)
-    stage.infos[c] = replica_info(c, a, offset=99)
-    store_record(stage, SHARD_ID, 2, 1, a, b)
-    stage.run(1000)
-    return stage
-
-
-def promote_b(stage: ClusterStage) -> None:
-    stage.take_over("b")
-    stage.infos[stage.port("b")] += sync_info("serving", 3, 3, shard=SHARD_ID)
-    store_record(stage, SHARD_ID, 3, 3, stage.port("b"))
-
-
-def test_a_member_takes_a_killed_masters_slots_without_waiting() -> None:
-    stage = make_cluster()
-    master = stage.masters["a"]
-    stage.kill(stage.port("a"))
-    stage.run(10)
-    assert master.has(S_DOWN)
-    stage.agree()
-    stage.run_until("+try-failover", 700)
-    stage.agree(1)
-    assert [stage.count_sent(each, "CLUSTER FAILOVER TAKEOVER") for each in "bc"] == [1, 0]
-    stage.run(50)
-    promote_b(stage)
-    assert master.current_address.port == stage.port("b")
-
-
-def test_clients_of_a_deposed_node_are_disconnected_only_after_their_replies() -> None:
-    stage = make_cluster()
-    a, b = stage.port("a"), stage.port("b")
-    promote_b(stage)
-    assert list(stage.masters) == ["b"]
-    demoted = replica_info(a, b, down=0) + sync_info("replica", 3, 3, shard=SHARD_ID)
-    stage.infos[a] = demoted + "sync_waiting_replies:1\r\n"
-    stage.run(2000)
-    assert stage.count_sent("a", "CLIENT KILL TYPE normal") == 0
-    stage.infos[a] = demoted
-    stage.run(2000)
-    assert stage.count_sent("a", "CLIENT KILL TYPE normal") == 1
