@@ -25,9 +25,8 @@ from tests.applications.packages import MISSING, install_isolated, install_packa
 from tests.applications.programs import Programs, RunScript, RunScriptOn
 from tests.applications.target import Target
 from tests.conftest import require_oracle
-from tests.support.deployments.clusters import OURS as OUR_NODES
 from tests.support.deployments.clusters import REAL as REAL_NODES
-from tests.support.deployments.clusters import make_cluster
+from tests.support.deployments.clusters import make_cluster, make_managed_cluster
 
 FOLDER: Final = Path(__file__).parent
 MASTERS: Final = 3
@@ -45,7 +44,7 @@ _SHARED: Final = {
 @pytest.fixture(scope="package")
 def shared_cluster() -> Iterator[Cluster]:
     """A cluster of our nodes."""
-    with make_cluster([OUR_NODES] * MASTERS) as cluster:
+    with make_managed_cluster(MASTERS) as cluster:
         yield cluster.form(MASTERS)
 
 

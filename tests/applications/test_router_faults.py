@@ -11,13 +11,13 @@ from pathlib import Path
 
 from sentrio.testing import Cluster, RouterProcess, scale_timeout, wait_until
 from tests.support.clients.plain_clients import Crowd, use_ioredis
-from tests.support.deployments.clusters import OURS, make_cluster, run_tool
+from tests.support.deployments.clusters import make_managed_cluster, run_tool
 from tests.support.deployments.router_restarts import NO_DEADLINE, RestartableRouter, drain
 
 
 def test_ioredis_sees_one_server(packages: Path) -> None:
     with (
-        make_cluster([OURS] * 6) as cluster,
+        make_managed_cluster(6) as cluster,
         RouterProcess(cluster.form(3, {3: 0, 4: 1, 5: 2}).nodes) as router,
         Crowd(router.port, partial(use_ioredis, packages=packages)) as crowd,
     ):
@@ -62,7 +62,7 @@ def counting(packages: Path, *arguments: str) -> Iterator[None]:
 
 def test_ioredis_is_unaffected_by_a_router_restart(packages: Path) -> None:
     with (
-        Cluster(shards=2, replicas=0, sentinels=0) as cluster,
+        Cluster(shards=2, replicas=0, sentinels=1) as cluster,
         RestartableRouter(cluster.nodes) as router,
         counting(packages, str(router.port)),
     ):

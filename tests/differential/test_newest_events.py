@@ -44,7 +44,7 @@ def server(request: pytest.FixtureRequest) -> Iterator[ServerProcess]:
         with ServerProcess(node_command(), name="node") as node:
             yield node
     else:
-        with Cluster(shards=2, replicas=0, sentinels=0) as cluster:
+        with Cluster(shards=2, replicas=0, sentinels=1) as cluster:
             cluster.router.call("CONFIG", "SET", "cluster-transaction-chunk-size", "8kb")
             yield cluster.router
 

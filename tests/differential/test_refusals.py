@@ -17,7 +17,7 @@ from sentrio.node.protocol import refusals
 from sentrio.testing import Cluster, RouterProcess, scale_timeout
 from tests.conftest import require_newest, require_oracle, require_valkey
 from tests.support.clients.wire import OK, Client, Error, Reply
-from tests.support.deployments.clusters import OURS, make_cluster
+from tests.support.deployments.clusters import make_managed_cluster
 
 ROOT: Final = Path(__file__).parents[2]
 CATALOGUE: Final = ROOT / "node/protocol/refusals.py"
@@ -98,7 +98,7 @@ def test_refusals_are_defined_in_one_place(texts: list[tuple[Path, bytes]]) -> N
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     directives = "--client-output-buffer-limit", "normal 4mb 0 0"
-    with make_cluster([OURS, OURS], directives=directives) as formed:
+    with make_managed_cluster(2, *directives) as formed:
         yield formed.form(2)
 
 

@@ -22,7 +22,7 @@ from sentrio.testing import Cluster, RouterProcess, SentinelProcess, ServerProce
 from sentrio.testing.access import Access
 from tests.conftest import require_newest, require_valkey
 from tests.support.clients.wire import OK, PONG, Client, Error, Reply, info
-from tests.support.deployments.clusters import OURS, make_cluster
+from tests.support.deployments.clusters import make_managed_cluster
 from tests.support.deployments.servers import sentinel_command
 from tests.support.engine.inprocess import LocalServer
 
@@ -125,7 +125,7 @@ def logged_in(server: ServerProcess, user: str = "u", password: str = "pw") -> I
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     directives = ("--cluster-databases", "16", "--enable-module-command", "yes")
-    with make_cluster([OURS, OURS], directives=(*directives, "--cluster-secret", "bus")) as formed:
+    with make_managed_cluster(2, *directives, "--cluster-secret", "bus") as formed:
         formed.form(2)
         for node in formed.nodes:
             node.call("CONFIG", "SET", "masterauth", PASSWORD, "requirepass", PASSWORD)

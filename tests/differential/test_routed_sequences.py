@@ -24,7 +24,7 @@ from tests.differential.pair import Pair, compare, exact, members_of, plain
 from tests.differential.test_sequences import SMALL
 from tests.plugins.suites import long
 from tests.support.clients.wire import Client, Error, encode
-from tests.support.deployments.clusters import OURS, make_cluster
+from tests.support.deployments.clusters import make_managed_cluster
 
 # These are about one server or one connection, and not about data.
 OTHER_FAMILIES: Final = ("connection", "snapshots", "replication", "cluster", "hotkeys")
@@ -50,7 +50,7 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     directives = [*SMALL, "--cluster-databases", "16"]
     if request.param > 1:  # in this layout, most values move in chunks
         directives += ["--cluster-transaction-chunk-size", "128"]
-    with make_cluster([OURS] * 3, directives=directives) as cluster:
+    with make_managed_cluster(3, *directives) as cluster:
         yield cluster.form([5504, 5440, 5440], stripes=request.param)
 
 

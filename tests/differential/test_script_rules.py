@@ -16,7 +16,7 @@ import pytest
 from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import require_newest
 from tests.support.clients.wire import OK, Argument, Client, Error, Reply
-from tests.support.deployments.clusters import OURS, make_cluster
+from tests.support.deployments.clusters import make_managed_cluster
 from tests.support.deployments.servers import node_command
 
 Request = Sequence[Argument]
@@ -42,7 +42,7 @@ def real() -> Iterator[ServerProcess]:
 @pytest.fixture(scope="module", params=[0, 1, 2], ids=["node", "one-shard", "two-shards"])
 def ours(request: pytest.FixtureRequest) -> Iterator[ServerProcess]:
     if request.param:
-        with make_cluster([OURS] * request.param) as cluster:
+        with make_managed_cluster(request.param) as cluster:
             yield cluster.form(request.param).router
     else:
         with ServerProcess(node_command(), "--save", "") as server:

@@ -14,6 +14,7 @@ from tests.support.deployments.clusters import (
     OURS,
     REAL,
     make_cluster,
+    make_managed_cluster,
     read_keys,
     requiring_password,
 )
@@ -33,7 +34,7 @@ def abandon_move(source: ClusterNode, target: ClusterNode) -> None:
 
 
 def test_a_move_to_a_new_master_is_finished_with_the_nodes_password() -> None:
-    with make_cluster([OURS] * 2, directives=DIRECTIVES) as cluster:
+    with make_managed_cluster(2, *DIRECTIVES) as cluster:
         source, target = cluster.form(1).nodes
         abandon_move(source, target)
         with requiring_password(cluster.nodes, "secret", "masterauth"):
@@ -45,7 +46,7 @@ def test_a_move_to_a_new_master_is_finished_with_the_nodes_password() -> None:
 
 @pytest.mark.long
 def test_a_move_is_finished_with_the_successor_of_the_target() -> None:
-    with make_cluster([OURS] * 3, directives=DIRECTIVES) as cluster:
+    with make_managed_cluster(3, *DIRECTIVES) as cluster:
         source, target, successor = cluster.form(2, {2: 1}).nodes
         abandon_move(source, target)
         call(successor, "CLUSTER", "FAILOVER")

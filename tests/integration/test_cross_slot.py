@@ -10,7 +10,10 @@ import pytest
 
 from sentrio.testing import Cluster, RouterProcess
 from tests.support.clients.wire import NULL_BULK, OK, Client, Error, Reply, call, encode
-from tests.support.deployments.clusters import OURS, count_blocked, make_cluster
+from tests.support.deployments.clusters import (
+    count_blocked,
+    make_managed_cluster,
+)
 
 SELL = """
 if tonumber(redis.call('GET', KEYS[1])) < 1 then return 0 end
@@ -22,7 +25,7 @@ return redis.call('RPUSH', KEYS[2], ARGV[1])
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Two masters. The keys b and c belong to the first one, and a to the second."""
-    with make_cluster([OURS] * 2) as formed:
+    with make_managed_cluster(2) as formed:
         yield formed.form(2)
 
 

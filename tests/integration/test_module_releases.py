@@ -52,7 +52,7 @@ def test_a_value_never_moves_to_a_shard_that_cannot_read_it(tmp_path: Path, padd
     path = tmp_path / "till.py"
     path.write_text(SOURCE.format(version=1, padding=padding))
     directives = {"loadmodule": path, "appendonly": "yes"}
-    with Cluster(shards=2, replicas=0, sentinels=0, directives=directives) as cluster:
+    with Cluster(shards=2, replicas=0, sentinels=1, directives=directives) as cluster:
         call = cluster.router.call
         assert [call("TILL.ADD", key, 10) for key in "ab"] == [10, 10]
         assert list_findings(cluster) == []
@@ -82,7 +82,7 @@ def test_a_value_never_moves_to_a_shard_that_cannot_read_it(tmp_path: Path, padd
 def test_a_slot_stays_while_a_node_of_its_target_cannot_read_its_values(tmp_path: Path) -> None:
     path = tmp_path / "till.py"
     path.write_text(SOURCE.format(version=2, padding=0))
-    with Cluster(shards=2, sentinels=0, directives={"loadmodule": path}) as cluster:
+    with Cluster(shards=2, sentinels=1, directives={"loadmodule": path}) as cluster:
         source, target = cluster.master_of("a"), cluster.master_of("b")
         source.call("TILL.ADD", "a", 10)
         path.write_text(SOURCE.format(version=1, padding=0))
@@ -117,7 +117,7 @@ def test_a_replica_that_returns_with_an_older_release_says_so_and_catches_up_lat
     path = tmp_path / "till.py"
     path.write_text(SOURCE.format(version=2, padding=0))
     directives = {"loadmodule": path, "appendonly": "yes"}
-    with Cluster(shards=1, sentinels=0, directives=directives) as cluster:
+    with Cluster(shards=1, sentinels=1, directives=directives) as cluster:
         master, replica = cluster.master_of("a"), cluster.replica_of("a")
         master.call("SET", "old", 1)
         wait_until(lambda: replica.call("DBSIZE") == 1, "the first key")
@@ -144,7 +144,7 @@ def test_a_replica_that_returns_with_an_older_release_says_so_and_catches_up_lat
 def test_clients_of_a_router_wait_until_a_replica_can_read_the_format(tmp_path: Path) -> None:
     path = tmp_path / "till.py"
     path.write_text(SOURCE.format(version=2, padding=0))
-    with Cluster(shards=2, sentinels=0, directives={"loadmodule": path}) as cluster:
+    with Cluster(shards=2, sentinels=1, directives={"loadmodule": path}) as cluster:
         master, replica = cluster.master_of("a"), cluster.replica_of("a")
         path.write_text(SOURCE.format(version=1, padding=0))
         replica.restart()

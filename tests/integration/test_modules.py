@@ -232,7 +232,7 @@ def discard_all(ctx: Context, players: list[bytes]) -> int:
 def test_a_write_to_two_shards_is_executed_once(tmp_path: Path) -> None:
     (tmp_path / "dealer.py").write_text(DEALER)
     directives = {"loadmodule": tmp_path / "dealer.py", "notify-keyspace-events": "Ks"}
-    with Cluster(shards=2, replicas=0, sentinels=0, directives=directives) as cluster:
+    with Cluster(shards=2, replicas=0, sentinels=1, directives=directives) as cluster:
         call = cluster.router.call
         call("SADD", "b", *range(20))
         call("EXPIRE", "b", 1000)
@@ -255,7 +255,7 @@ def test_a_command_publishes_and_finds_keys_on_all_shards(tmp_path: Path) -> Non
     (tmp_path / "dealer.py").write_text(DEALER)
     directives = {"loadmodule": tmp_path / "dealer.py"}
     with (
-        Cluster(shards=2, replicas=0, sentinels=0, directives=directives) as cluster,
+        Cluster(shards=2, replicas=0, sentinels=1, directives=directives) as cluster,
         Client(cluster.router) as subscriber,
     ):
         call = cluster.router.call

@@ -29,7 +29,10 @@ from tests.support.clients.wire import (
     encode,
     info,
 )
-from tests.support.deployments.clusters import OURS, count_blocked, make_cluster
+from tests.support.deployments.clusters import (
+    count_blocked,
+    make_managed_cluster,
+)
 
 
 def items(reply: Reply) -> list[Reply]:
@@ -43,7 +46,7 @@ KEYS = [b"key:%d" % number for number in range(50)]
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with make_cluster([OURS] * 3) as formed:
+    with make_managed_cluster(3) as formed:
         yield formed.form(3)
 
 

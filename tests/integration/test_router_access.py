@@ -23,7 +23,7 @@ from tests.support.clients.wire import (
     call,
     client_id,
 )
-from tests.support.deployments.clusters import OURS, make_cluster
+from tests.support.deployments.clusters import make_cluster, make_managed_cluster
 from tests.support.deployments.servers import node_command
 from tests.support.machines.certificates import Certificates
 
@@ -33,7 +33,7 @@ PASSWORD = "secret"
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Two masters, the first of which has a replica. All need a password."""
-    with make_cluster([OURS] * 3, directives=("--cluster-secret", "bus")) as formed:
+    with make_managed_cluster(3, "--cluster-secret", "bus") as formed:
         formed.form(2, {2: 0})
         for node in formed.nodes:
             with Client(node) as client:
@@ -162,7 +162,7 @@ def test_redirected_tracking_needs_no_right_to_client_id(router: int) -> None:
 def test_setting_requirepass_makes_new_clients_authenticate() -> None:
     """A node leaves its connections logged in, also those that the router's clients share."""
     with (
-        make_cluster([OURS]) as cluster,
+        make_managed_cluster(1) as cluster,
         RouterProcess(cluster.form(1).nodes) as router,
         Client(router) as early,
     ):
@@ -255,7 +255,7 @@ def test_requests_run_as_the_user_of_hello_auth(router: int) -> None:
 @pytest.fixture(scope="module")
 def open_cluster() -> Iterator[Cluster]:
     """One master without a password."""
-    with make_cluster([OURS]) as formed:
+    with make_managed_cluster(1) as formed:
         yield formed.form(1)
 
 

@@ -21,13 +21,17 @@ from sentrio.testing import (
 from tests.plugins.suites import long
 from tests.support.clients.plain_clients import Crowd, Execute, use_redis_cli, use_redis_py
 from tests.support.clients.wire import OK, Client, Error, call, encode, info
-from tests.support.deployments.clusters import OURS, count_blocked, make_cluster, run_tool
+from tests.support.deployments.clusters import (
+    count_blocked,
+    make_managed_cluster,
+    run_tool,
+)
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Three masters with a replica each."""
-    with make_cluster([OURS] * 6) as formed:
+    with make_managed_cluster(6) as formed:
         yield formed.form(3, {3: 0, 4: 1, 5: 2})
 
 
@@ -127,7 +131,7 @@ def test_replicas_have_the_writes_after_wait(cluster: Cluster, router: RouterPro
 def test_wait_counts_replicas_while_other_clients_keep_writing() -> None:
     """Left alone, a replica acknowledges once a second, and is then behind again at once."""
     with (
-        make_cluster([OURS] * 2) as cluster,
+        make_managed_cluster(2) as cluster,
         RouterProcess(cluster.form(1, {1: 0}).nodes) as router,
         Client(cluster[0]) as other,
     ):
@@ -144,7 +148,7 @@ def test_wait_counts_replicas_while_other_clients_keep_writing() -> None:
 def test_wait_counts_a_replica_that_is_seconds_behind() -> None:
     """A second WAIT at the master would also wait for the writes since the first."""
     with (
-        make_cluster([OURS]) as cluster,
+        make_managed_cluster(1) as cluster,
         RouterProcess(cluster.form(1).nodes) as router,
         Client(cluster[0]) as master,
         Client(cluster[0]) as replica,
@@ -172,7 +176,7 @@ def test_wait_counts_a_replica_that_is_seconds_behind() -> None:
 
 def test_a_wait_without_a_timeout_ends_if_the_master_is_killed() -> None:
     with (
-        make_cluster([OURS] * 2) as cluster,
+        make_managed_cluster(2) as cluster,
         RouterProcess(cluster.form(1, {1: 0}).nodes) as router,
         Client(router) as client,
     ):
@@ -200,7 +204,7 @@ def test_client_unblock_also_ends_wait_on_the_masters(router: RouterProcess) -> 
 
 def test_writes_wait_while_a_proxy_answers_for_a_dead_node() -> None:
     """Docker's published ports accept connections, and close them if the container is gone."""
-    with make_cluster([OURS]) as cluster, RouterProcess(cluster.form(1).nodes) as router:
+    with make_managed_cluster(1) as cluster, RouterProcess(cluster.form(1).nodes) as router:
         (node,) = cluster.nodes
         with Client(router) as client:
             assert client("SET", "a", "1") == OK
@@ -218,7 +222,7 @@ def test_writes_wait_while_a_proxy_answers_for_a_dead_node() -> None:
 
 def test_idle_router_includes_a_new_master_in_dbsize_and_flushall() -> None:
     with (
-        make_cluster([OURS] * 2) as cluster,
+        make_managed_cluster(2) as cluster,
         RouterProcess(cluster.form(1).nodes) as router,
         Client(router) as client,
     ):
@@ -245,7 +249,7 @@ def test_clients_continue_while_a_master_is_frozen(cluster: Cluster, router: Rou
 
 def test_requests_wait_for_a_master_for_a_limited_time() -> None:
     """Kill a master without a replica. Only the router with a short timeout gives up."""
-    with make_cluster([OURS] * 3, directives=("--cluster-require-full-coverage", "no")) as cluster:
+    with make_managed_cluster(3, "--cluster-require-full-coverage", "no") as cluster:
         cluster.form(3)
         with (
             RouterProcess(cluster.nodes, "--router-timeout", "1000") as router,
@@ -282,7 +286,7 @@ def test_requests_wait_for_a_master_for_a_limited_time() -> None:
 def test_settings_reach_all_nodes_and_missed_nodes_are_logged() -> None:
     """CLUSTER SLOTS leaves out masters without slots, and replicas that are new or have failed."""
     with (
-        make_cluster([OURS] * 3) as cluster,
+        make_managed_cluster(3) as cluster,
         RouterProcess(cluster.form(1, {1: 0}).nodes) as router,
         Client(router) as client,
     ):
@@ -300,7 +304,7 @@ def test_settings_reach_all_nodes_and_missed_nodes_are_logged() -> None:
 def test_frozen_master_without_a_replica_fails_only_its_own_requests() -> None:
     directives = ("--cluster-require-full-coverage", "no")
     with (
-        make_cluster([OURS] * 3, directives=directives) as cluster,
+        make_managed_cluster(3, *directives) as cluster,
         RouterProcess(cluster.form(3).nodes, "--router-timeout", "200") as router,
         Client(router) as client,
     ):
@@ -328,7 +332,7 @@ def test_frozen_master_without_a_replica_fails_only_its_own_requests() -> None:
 def test_a_node_of_another_cluster_gets_no_requests() -> None:
     """It has taken the address of the only master, which is also the one that the router asks."""
     with (
-        make_cluster([OURS]) as cluster,
+        make_managed_cluster(1) as cluster,
         RouterProcess(cluster.form(1).nodes, "--router-timeout", "500") as router,
         Client(router) as client,
     ):

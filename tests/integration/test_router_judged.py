@@ -9,7 +9,7 @@ import pytest
 from sentrio.testing import Cluster, RouterProcess, ServerProcess
 from tests.conftest import require_newest
 from tests.support.clients.wire import Client, Reply
-from tests.support.deployments.clusters import OURS, make_cluster
+from tests.support.deployments.clusters import make_managed_cluster
 
 KEYS = ["a", "b", "c", "d", "e", "f"]
 SCRIPT = "redis.call('INCR', KEYS[1]) return redis.call('GET', KEYS[1])"
@@ -121,7 +121,7 @@ def judge() -> Iterator[ServerProcess]:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with make_cluster([OURS] * 3) as formed:
+    with make_managed_cluster(3) as formed:
         yield formed.form(3)
 
 

@@ -9,7 +9,7 @@ import pytest
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, RouterProcess
 from tests.support.clients.wire import NULL, NULL_ARRAY, OK, Client, Push, call
-from tests.support.deployments.clusters import OURS, make_cluster, run_tool
+from tests.support.deployments.clusters import make_managed_cluster, run_tool
 
 EVERYTHING = Push([b"invalidate", NULL])
 
@@ -17,7 +17,7 @@ EVERYTHING = Push([b"invalidate", NULL])
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
     """Two masters, and a replica of the second one, which owns the key a."""
-    with make_cluster([OURS] * 3) as formed:
+    with make_managed_cluster(3) as formed:
         yield formed.form(2, {2: 1})
 
 
@@ -93,7 +93,7 @@ def test_listeners_follow_slots_that_move(cluster: Cluster) -> None:
 def test_a_subscriber_that_a_node_refuses_is_disconnected() -> None:
     """Otherwise it would wait for messages that never come."""
     with (
-        make_cluster([OURS]) as cluster,
+        make_managed_cluster(1) as cluster,
         RouterProcess(cluster.form(1).nodes) as router,
         Client(router, 3) as subscriber,
         Client(cluster[0]) as admin,
@@ -122,7 +122,7 @@ def test_a_watch_outlasts_the_connection_to_a_replica(cluster: Cluster) -> None:
 def test_blpop_keeps_waiting_at_an_importing_master_without_slots() -> None:
     """The router leaves a former master that is silent for a second, but not a future one."""
     slot = key_slot(b"a")
-    with make_cluster([OURS] * 2) as cluster:
+    with make_managed_cluster(2) as cluster:
         source, target = cluster.form(1).nodes
         call(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", source.id)
         call(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)

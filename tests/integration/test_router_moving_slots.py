@@ -10,7 +10,7 @@ import pytest
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster
 from tests.support.clients.wire import Client, call
-from tests.support.deployments.clusters import OURS, make_cluster
+from tests.support.deployments.clusters import make_managed_cluster
 
 SLOT = key_slot(b"t")
 # So many that the reply to KEYS comes in chunks.
@@ -20,7 +20,7 @@ MOVES = 8
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with make_cluster([OURS] * 2) as formed:
+    with make_managed_cluster(2) as formed:
         formed.form(2)
         call(formed.router, "MSET", *(word for key in KEYS for word in (key, 1)))
         call(formed.router, "CONFIG", "SET", "slow-read-threshold", 0)

@@ -7,7 +7,7 @@ from typing import Any
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import RouterProcess
 from tests.support.clients.wire import OK, Client, call
-from tests.support.deployments.clusters import OURS, make_cluster
+from tests.support.deployments.clusters import make_managed_cluster
 
 SLOT = key_slot(b"t")
 
@@ -24,7 +24,7 @@ def scan_all(client: Client) -> set[bytes]:
 
 def test_keyspace_wide_commands_include_a_master_without_slots() -> None:
     directives = ("--cluster-allow-replica-migration", "no")
-    with make_cluster([OURS] * 2, directives=directives) as cluster:
+    with make_managed_cluster(2, *directives) as cluster:
         source, target = cluster.form(1).nodes
         with RouterProcess([source]) as router, Client(router) as client:
             assert client("SET", "{t}moved", 1) == OK

@@ -17,7 +17,13 @@ from sentrio.testing import Cluster, RouterProcess, ServerProcess, wait_until
 from tests.conftest import require_oracle
 from tests.integration.test_top import read_json
 from tests.support.clients.wire import OK, PONG, Client, Double, Error, Map, Push, Reply, Simple
-from tests.support.deployments.clusters import OURS, REAL, make_cluster, run_tool
+from tests.support.deployments.clusters import (
+    OURS,
+    REAL,
+    make_cluster,
+    make_managed_cluster,
+    run_tool,
+)
 
 KEYS = ("b", "c", "a")  # one for each of three masters, in their order
 
@@ -25,7 +31,7 @@ KEYS = ("b", "c", "a")  # one for each of three masters, in their order
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Three masters, and a replica of the first."""
-    with make_cluster([OURS] * 4, directives=("--cluster-databases", "16")) as group:
+    with make_managed_cluster(4, "--cluster-databases", "16") as group:
         yield group.form(3, {3: 0})
 
 
@@ -167,7 +173,7 @@ def test_cluster_commands_get_the_error_of_a_single_server(client: Client, words
 
 
 def test_settings_and_scripts_do_not_reveal_the_cluster() -> None:
-    with Cluster(shards=1, replicas=0, sentinels=0) as cluster, Client(cluster.router) as client:
+    with Cluster(shards=1, replicas=0, sentinels=1) as cluster, Client(cluster.router) as client:
         assert client("CONFIG", "GET", "cluster-en*") == [b"cluster-enabled", b"no"]
         assert cluster[0].call("CONFIG", "GET", "cluster-en*") == ["cluster-enabled", "yes"]
         info = repr(client("EVAL", "return redis.call('INFO')", 0))
@@ -509,9 +515,7 @@ def test_a_relative_change_of_a_user_runs_once(cluster: Cluster, client: Client)
 @pytest.fixture
 def pair() -> Iterator[Cluster]:
     """A master and its replica, for one test."""
-    with make_cluster(
-        [OURS] * 2,
-    ) as group:
+    with make_managed_cluster(2) as group:
         yield group.form(1, {1: 0})
 
 
@@ -549,7 +553,7 @@ def test_other_routers_adopt_a_new_password(pair: Cluster) -> None:
 
 
 def test_a_router_adopts_a_new_password_before_it_opens_a_connection() -> None:
-    with make_cluster([OURS] * 2) as group:
+    with make_managed_cluster(2) as group:
         cluster = group.form(2)
         assert cluster.router.call("CONFIG", "SET", "requirepass", "old") == "OK"
         with (

@@ -10,7 +10,7 @@ import pytest
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, RouterProcess
 from tests.support.clients.wire import NULL_ARRAY, OK, QUEUED, Client, Error, Reply, call, encode
-from tests.support.deployments.clusters import OURS, make_cluster
+from tests.support.deployments.clusters import make_managed_cluster
 
 SLOT = key_slot(b"t")
 SCRIPT = "redis.call('mset',KEYS[1],2,KEYS[2],2)return(0)"
@@ -21,7 +21,7 @@ HalfMoved = tuple[Client, Callable[[], None]]
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Two masters, between which the slot moves to and fro."""
-    with make_cluster([OURS] * 2) as formed:
+    with make_managed_cluster(2) as formed:
         yield formed.form(2)
 
 

@@ -11,7 +11,10 @@ import pytest
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, ClusterNode, RouterProcess, wait_until
 from tests.support.clients.wire import OK, QUEUED, Client, Error, Reply, call, encode
-from tests.support.deployments.clusters import OURS, count_blocked, make_cluster
+from tests.support.deployments.clusters import (
+    count_blocked,
+    make_managed_cluster,
+)
 
 NAMES = {b"name %d" % number for number in range(1000)}
 
@@ -19,7 +22,7 @@ NAMES = {b"name %d" % number for number in range(1000)}
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """A master and its replica."""
-    with make_cluster([OURS] * 2) as formed:
+    with make_managed_cluster(2) as formed:
         yield formed.form(1, {1: 0})
 
 
@@ -69,7 +72,7 @@ def test_an_outage_that_ends_within_a_pipeline_keeps_the_order() -> None:
     spin = ["EVAL", "for i = 1, 1e5 do end", "0"]
     pushes = [["RPUSH", "log", f"{number:020000}"] for number in range(40)]
     with (
-        make_cluster([OURS]) as cluster,
+        make_managed_cluster(1) as cluster,
         RouterProcess(cluster.form(1).nodes) as router,
     ):
         (node,) = cluster.nodes
@@ -169,7 +172,7 @@ def test_scans_are_complete_across_a_failover(cluster: Cluster, client: Client) 
 
 def test_scan_finds_keys_that_move_to_a_master_behind_it() -> None:
     with (
-        make_cluster([OURS] * 2) as cluster,
+        make_managed_cluster(2) as cluster,
         RouterProcess(cluster.form(2).nodes) as router,
         Client(router) as client,
     ):

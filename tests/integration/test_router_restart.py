@@ -38,7 +38,7 @@ MOVE = "return redis.call('INCR', KEYS[1]) + redis.call('INCR', KEYS[2])"
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Cluster]:
-    with Cluster(shards=2, replicas=0, sentinels=0) as cluster:
+    with Cluster(shards=2, replicas=0, sentinels=1) as cluster:
         yield cluster
 
 
@@ -222,7 +222,7 @@ def test_a_successor_accepts_nobody_until_it_has_reached_the_cluster(cluster: Cl
 
 
 def test_redis_py_notices_no_restart_with_tls() -> None:
-    with Cluster(shards=2, replicas=0, sentinels=0, tls=True, password="secret") as cluster:
+    with Cluster(shards=2, replicas=0, sentinels=1, tls=True, password="secret") as cluster:
         router = RestartableRouter(cluster.nodes, "--requirepass", "secret", "--tls-cluster", "yes")
         cluster._adopt(router)
         options = {**cluster.access.options, "socket_timeout": None}

@@ -8,7 +8,7 @@ import pytest
 
 from sentrio.testing import Cluster
 from tests.support.clients.wire import OK, Client, Error, Reply
-from tests.support.deployments.clusters import OURS, make_cluster
+from tests.support.deployments.clusters import make_managed_cluster
 
 DIRECTIVES = (
     *("--enable-debug-command", "no", "--rename-command", "KEYS", "hidden-keys"),
@@ -19,7 +19,7 @@ DIRECTIVES = (
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Two masters, whose password was set through a router."""
-    with make_cluster([OURS] * 2, directives=DIRECTIVES) as group:
+    with make_managed_cluster(2, *DIRECTIVES) as group:
         group.form(2)
         with Client(group.router) as admin:
             assert admin("CONFIG", "SET", "requirepass", "first") == OK
@@ -96,7 +96,7 @@ def test_permission_to_list_routers_does_not_allow_announcing_one(
 
 
 def test_the_first_password_reaches_all_nodes_of_an_open_bus() -> None:
-    with make_cluster([OURS] * 2) as group, Client(group.form(2).router) as admin:
+    with make_managed_cluster(2) as group, Client(group.form(2).router) as admin:
         for password in ("first", "second"):
             assert admin("CONFIG", "SET", "requirepass", password) == OK
             assert admin("AUTH", password) == OK

@@ -37,7 +37,10 @@ from tests.support.clients.wire import (
     encode,
     info,
 )
-from tests.support.deployments.clusters import OURS, count_blocked, make_cluster
+from tests.support.deployments.clusters import (
+    count_blocked,
+    make_managed_cluster,
+)
 from tests.support.deployments.servers import node_command
 
 DIRECTIVES = ("--cluster-databases", "32", "--busy-reply-threshold", "50")
@@ -47,7 +50,7 @@ EVERYTHING = Push([b"invalidate", NULL])
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Two masters. The key b belongs to the first one, and a to the second."""
-    with make_cluster([OURS] * 2, directives=DIRECTIVES) as formed:
+    with make_managed_cluster(2, *DIRECTIVES) as formed:
         yield formed.form(2)
 
 
@@ -241,7 +244,7 @@ def test_disconnected_blocked_client_consumes_no_element(
 def test_blocked_clients_cost_nothing_for_each_slot_that_moves() -> None:
     """Each of them has a connection to the old owner, on which a request waits."""
     with (
-        make_cluster([OURS] * 2) as cluster,
+        make_managed_cluster(2) as cluster,
         RouterProcess(cluster.form(2).nodes) as router,
         Client(router) as client,
         ExitStack() as stack,
@@ -314,7 +317,7 @@ def test_push_message_is_not_mistaken_for_a_reply(router: int) -> None:
 def test_a_request_that_breaks_connections_is_given_up() -> None:
     """A node closes a connection on which a request exceeds its limit."""
     with (
-        make_cluster([OURS], directives=("--client-query-buffer-limit", "1mb")) as cluster,
+        make_managed_cluster(1, "--client-query-buffer-limit", "1mb") as cluster,
         Client(cluster.form(1).router) as client,
     ):
         assert b"see its log" in text_of(client("GET", b"x" * 20_000_000))

@@ -11,14 +11,14 @@ import pytest
 from sentrio.cluster.transactions.protocol.participant import MAX_OPEN_MS
 from sentrio.testing import Cluster, ServerProcess, wait_until
 from tests.support.clients.wire import NULL_BULK, OK, Client, Error, Reply, encode
-from tests.support.deployments.clusters import OURS, make_cluster
+from tests.support.deployments.clusters import make_managed_cluster
 
 # The keys "b" and "c" are at the first master, and "a" is at the second.
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with make_cluster([OURS] * 2) as group:
+    with make_managed_cluster(2) as group:
         yield group.form(2)
 
 

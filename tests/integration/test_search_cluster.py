@@ -21,7 +21,13 @@ from sentrio.testing import (
 from tests.conftest import require_oracle
 from tests.support.clients.background import Background
 from tests.support.clients.wire import OK, Client
-from tests.support.deployments.clusters import OURS, REAL, count_blocked, make_cluster
+from tests.support.deployments.clusters import (
+    OURS,
+    REAL,
+    count_blocked,
+    make_cluster,
+    make_managed_cluster,
+)
 from tests.support.deployments.servers import node_command
 from tests.support.operator.backups import back_up, expect, restore
 from tests.support.samples import spanning
@@ -149,7 +155,7 @@ def test_a_backup_has_documents_and_indexes(cluster: Cluster, tmp_path: Path) ->
 
 @pytest.mark.long
 def test_a_new_shard_gets_the_index_and_a_reset_node_forgets_it() -> None:
-    with make_cluster([OURS]) as cluster, RouterProcess(cluster.form(1).nodes) as router:
+    with make_managed_cluster(1) as cluster, RouterProcess(cluster.form(1).nodes) as router:
         fill(router)
         router.call("FT.SYNUPDATE", "books", "group", "novel")
         router.call("FT.DICTADD", "slang", "hodl")
@@ -173,7 +179,7 @@ def test_a_new_shard_gets_the_index_and_a_reset_node_forgets_it() -> None:
 def test_a_waiting_command_holds_up_no_other_client_of_the_router() -> None:
     load = ("--loadmodule", spanning.__file__)
     with (
-        make_cluster([OURS], directives=load) as cluster,
+        make_managed_cluster(1, *load) as cluster,
         RouterProcess(cluster.form(1).nodes, *load) as router,
         Client(router) as client,
     ):
@@ -193,7 +199,7 @@ def test_ft_create_error_names_the_redis_shard() -> None:
 
 
 def test_the_router_opens_no_cursor_on_a_demoted_master() -> None:
-    with Cluster(shards=2, sentinels=0) as cluster:
+    with Cluster(shards=2, sentinels=1) as cluster:
         fill(cluster.router)
         old = cluster.masters[0]
         (new,) = (node for node in cluster.nodes if node.call("ROLE")[2] == old.port)

@@ -349,7 +349,7 @@ def test_tls_and_a_password() -> None:
 
 @pytest.fixture(scope="module")
 def shared_cluster() -> Iterator[Cluster]:
-    with Cluster(shards=2, replicas=0, sentinels=0) as cluster, Client(cluster.router) as client:
+    with Cluster(shards=2, replicas=0, sentinels=1) as cluster, Client(cluster.router) as client:
         fill_long(client)
         yield cluster
 
@@ -460,7 +460,7 @@ def test_a_read_of_several_slots_holds_up_no_writer(cluster: Cluster, tag: str) 
 @pytest.mark.long
 def test_a_router_with_tls_and_a_restricted_user() -> None:
     with (
-        Cluster(shards=2, replicas=0, sentinels=0, tls=True, password="secret") as cluster,
+        Cluster(shards=2, replicas=0, sentinels=1, tls=True, password="secret") as cluster,
         cluster.router.client() as admin,
     ):
         admin.config_set("slow-read-threshold", 0)

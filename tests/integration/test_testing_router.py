@@ -10,7 +10,7 @@ from sentrio.testing.process import RouterProcess, launched
 
 
 def test_the_router_starts_on_first_use_and_is_repaired_with_the_cluster() -> None:
-    with Cluster(shards=2, replicas=0, sentinels=0, password="secret", tls=True) as cluster:
+    with Cluster(shards=2, replicas=0, sentinels=1, password="secret", tls=True) as cluster:
         assert not any(
             isinstance(each, RouterProcess) and each.group is cluster for each in launched
         )
@@ -28,7 +28,7 @@ def test_the_router_starts_on_first_use_and_is_repaired_with_the_cluster() -> No
 
 
 def test_the_router_gets_its_directives() -> None:
-    with Cluster(shards=1, replicas=0, sentinels=0, directives={"router-timeout": 100}) as cluster:
+    with Cluster(shards=1, replicas=0, sentinels=1, directives={"router-timeout": 100}) as cluster:
         client = cluster.router.client(retry=None, socket_timeout=20)  # below the default timeout
         client.set("a", 1)
         cluster.masters[0].killed().begin()

@@ -24,7 +24,7 @@ from sentrio.testing import (
 from sentrio.testing.access import Access
 from tests.support.checkout.users import ON_SENTINELS, PASSWORD, RIGHTS, define
 from tests.support.clients.wire import OK, Client, info, log_in
-from tests.support.deployments.clusters import OURS, make_cluster
+from tests.support.deployments.clusters import make_managed_cluster
 from tests.support.deployments.sentinels import NAME, QUICK, start_monitored
 from tests.support.deployments.servers import node_command
 
@@ -173,7 +173,7 @@ def test_an_exporter_reads_no_data() -> None:
 
 
 def test_documented_router_user_serves_clients_but_not_flushall() -> None:
-    with make_cluster([OURS]) as cluster, Client(cluster.form(1)[0]) as admin:
+    with make_managed_cluster(1) as cluster, Client(cluster.form(1)[0]) as admin:
         assert admin("ACL", "SETUSER", "router", *RIGHTS["router"]) == OK
         words = ("--masteruser", "router", "--masterauth", PASSWORD)
         with RouterProcess(cluster.nodes, *words) as router, Client(router) as client:
