@@ -263,7 +263,6 @@ class Router(Component):
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self.discovery.run)
             self._start(self._peers.run)
-            self._nursery.start_soon(self._identify_masters)
             self._nursery.start_soon(self._drain.run)
             try:
                 await self._keep_retrying()
@@ -277,11 +276,6 @@ class Router(Component):
             self._delayed = trio.Event()
             while self._retry():  # noqa: ASYNC110 as many as there are
                 await trio.sleep(RETRY_DELAY_NS / 1e9)
-
-    async def _identify_masters(self) -> None:
-        """Identify the masters at startup, so that non-Sentrio servers are logged right away."""
-        await self.discovery.known.wait()
-        await self._peers.identify(master for _, master in self.dispatcher.masters())
 
     def _retry(self) -> bool:
         """Resend the requests that are due for a retry. Return whether any work is left.

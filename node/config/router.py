@@ -21,8 +21,7 @@ ROUTER: Final[list[Directive]] = [
     Bool(
         "router-colocation",
         True,
-        "Whether the router moves hot slots that requests keep using together to one shard. It "
-        "does so only with `sync-replication`.",
+        "Whether the router moves hot slots that requests keep using together to one shard.",
     ),
     Integer(
         "router-colocation-threshold",

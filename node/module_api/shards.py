@@ -51,7 +51,7 @@ async def gather(ctx: Context, function: ShardFunction, request: bytes) -> list[
     if execution.is_relayed and not function.is_write:
         results: list[bytes] = await relay(RelayedCall(ctx.server.name, function.name, request))
         return results
-    shards = coroutines.shards
+    shards = _find_shards(coroutines, execution)
     if shards is None or shards.is_alone:
         result = await call_here(execution, partial(function.function, ctx, request))
         if shards is None or shards.is_alone:  # slots may have moved away during the call
@@ -72,7 +72,7 @@ async def update_metadata(coroutines: Coroutines, invocation: Invocation, change
     Raises ReplyError and RuntimeError, and StartOver if the command has seen stale metadata.
     """
     execution = _find_coordinator(coroutines, invocation, True)
-    shards, metadata = coroutines.shards, coroutines.metadata
+    shards, metadata = _find_shards(coroutines, execution), coroutines.metadata
     if execution.is_relayed:
         if any(changes.values()):
             await relay(RelayedUpdate(changes))
@@ -92,6 +92,13 @@ def _find_coordinator(
     if execution.is_on_shard:
         raise RuntimeError("A shard function cannot use other shards")
     return execution
+
+
+def _find_shards(coroutines: Coroutines, execution: AsyncExecution) -> Shards | None:
+    """Return the shards, or None outside a cluster. Raises ReplyError in a plain cluster."""
+    if coroutines.shards is None and execution.session.engine.cluster is not None:
+        raise ReplyError(refusals.MODULE_NEEDS_MANAGED_CLUSTER % execution.invocation.command.name)
+    return coroutines.shards
 
 
 def _check_can_wait(execution: AsyncExecution) -> None:

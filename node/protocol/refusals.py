@@ -109,9 +109,9 @@ SHARD_LACKS_FORMAT: Final = (
 # The error for a write by a module's timer or nested call while a replica cannot read the module's
 # values. A client's own request gets TRYAGAIN in that situation.
 MODULE_MUST_WAIT: Final = b"REFUSED %b"
-SHARD_IS_FOREIGN: Final = (
-    b"REFUSED The command needs all shards, but the master %b is no Sentrio node. Fail over to "
-    b"one, or move its slots."
+MODULE_NEEDS_MANAGED_CLUSTER: Final = (
+    b"REFUSED '%b' needs all shards, which a plain cluster cannot provide. Start a managed cluster "
+    b"with `sentrio up`, and fill it with `sentrio migrate`."
 )
 SHARD_DENIES_LOGIN: Final = (
     b"REFUSED The command needs all shards, but the master %b does not accept this node's login. "
@@ -157,10 +157,6 @@ ROUTER_STOPPED: Final = (
     b"UNCONFIRMED The router has stopped, and no reply came within router-drain-timeout. The "
     b"command may have been executed. Read the data before you repeat it."
 )
-WAIT_LOST_MASTER: Final = (
-    b"UNCONFIRMED The connection to a master was lost, or the master was replaced, after it had "
-    b"acknowledged writes of this client. Whether replicas have them is unknown."
-)
 OVERTAKEN: Final = (
     b"REFUSED The node refused the command for a moment, and executed a later one for the same "
     b"key. To keep their order, it was not sent again."
@@ -191,9 +187,9 @@ ROUTER_LOGIN_DENIED: Final = (
     b"REFUSED The nodes do not accept the router's own login, see its log. Give it their password "
     b"with requirepass, or a user with masteruser and masterauth."
 )
-NOT_A_SENTRIO_NODE: Final = (
-    b"REFUSED The node %b does not run Sentrio, and a router works only with Sentrio nodes. "
-    b"Replace that node, or use a cluster client at the nodes' own ports."
+ROUTER_NEEDS_MANAGED_CLUSTER: Final = (
+    b"REFUSED A router needs a managed cluster, and this one is plain. Use a cluster client at the "
+    b"nodes' own ports, or start a cluster with `sentrio up` and fill it with `sentrio migrate`."
 )
 ROUTER_LACKS_RIGHTS: Final = (
     b"REFUSED The request needs a transaction over several slots, which the router's own user may "

@@ -1,9 +1,8 @@
 """Keeps the metadata of modules the same on all masters: the newest revision wins.
 
 A change is a compare-and-set in the sentinels' catalog, followed by copying the result to all
-masters. A cluster without a catalog uses its first master instead. Revisions are always read over a
-connection, even from this node itself. Replies wait for the commit, so only committed revisions
-spread.
+masters. Revisions are always read over a connection, even from this node itself. Replies wait for
+the commit, so only committed revisions spread.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from collections.abc import Sequence
 
 from sentrio.cluster.managed.modules.catalog import CatalogedMetadata
 from sentrio.cluster.managed.modules.links import Links
-from sentrio.cluster.managed.modules.messages import ADOPT, METADATA, PROPOSE, READING, WRITING
+from sentrio.cluster.managed.modules.messages import ADOPT, METADATA, READING, WRITING
 from sentrio.cluster.managed.modules.retries import Retries, ShardUnavailable
 from sentrio.cluster.protocol.state import ClusterNode, State
 from sentrio.node.module_api.execution import AsyncExecution, StartOver
@@ -37,15 +36,14 @@ class Agreement:
         self._metadata = metadata
 
     def list_masters(self) -> list[ClusterNode]:
-        """Return the owners of slots, in the same order on all nodes. Raises ShardUnavailable.
+        """Return the owners of slots. Raises ShardUnavailable.
 
-        If this node is a master without slots, it is added at the end.
+        If this node is a master without slots, it is included.
         """
         state = self._state
         if state.assigned < SLOTS:
             raise ShardUnavailable("some slots have no owner")
-        masters = [node for node in state.masters() if node.slot_count or node is state.myself]
-        return sorted(masters, key=lambda node: (not node.slot_count, node.name))
+        return [node for node in state.masters() if node.slot_count or node is state.myself]
 
     async def reconcile(self, nodes: Sequence[ClusterNode]) -> Revision:
         """Give these masters the newest revision of the modules' metadata, and return it.
@@ -106,10 +104,7 @@ class Agreement:
                     proposal = self._metadata.derive(newest, changes)
                     self._catalog.check_room(proposal)
                 execution.note_write()
-                if self._catalog.is_in_use:
-                    await self._catalog.propose(proposal)
-                else:
-                    await self._links.call(masters[0], [*WRITING, PROPOSE, proposal.encode()])
+                await self._catalog.propose(proposal)
             except ShardUnavailable as failure:
                 await retries.wait(failure)
 

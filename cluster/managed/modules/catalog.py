@@ -1,8 +1,7 @@
 """The revision of the modules' metadata that the catalog stores, and that each master follows.
 
 A master also creates revisions by itself: when it is flushed, when it owns all slots, and in a
-transaction over all shards. It proposes such a revision to the catalog once it is committed. The
-same applies to a revision from before the cluster had a catalog.
+transaction over all shards. It proposes such a revision to the catalog once it is committed.
 """
 
 from __future__ import annotations
@@ -17,7 +16,6 @@ from sentrio.cluster.managed.catalog_changes import (
 )
 from sentrio.cluster.managed.modules.retries import ShardUnavailable
 from sentrio.cluster.managed.protocol.definitions import MODULES, Proposal
-from sentrio.cluster.managed.sharing.scope import NOTHING
 from sentrio.node.module_api.metadata import INITIAL, Metadata, Revision, parse_revision
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError
@@ -43,18 +41,13 @@ class CatalogedMetadata:
         self._sharing.followers.append(self._follow)
 
     @property
-    def is_in_use(self) -> bool:
-        """Whether the catalog is the authority for the modules' metadata."""
-        return self._sharing.scope != NOTHING
-
-    @property
     def revision(self) -> Revision:
         """The revision in this node's copy of the catalog, or the initial one.
 
         A revision is a snapshot of the modules' metadata. The sentinels store the catalog.
         """
         entry = self._sharing.definitions.entries.get(KEY)
-        if entry is None or not self._sharing.is_trusted:
+        if entry is None:
             return INITIAL
         if entry.stamp != self._parsed.version:
             try:
@@ -82,13 +75,10 @@ class CatalogedMetadata:
         return True
 
     async def await_quorum(self) -> None:
-        """Wait until a majority of the sentinels answers. Raises ReplyError after a timeout.
-
-        Return at once if the catalog is not in use.
-        """
+        """Wait until a majority of the sentinels answers. Raises ReplyError after a timeout."""
         cluster = self._cluster
         deadline = cluster.now() + MAX_PREPARATION_MS
-        while self.is_in_use:
+        while True:
             cluster.machine.now = cluster.now()
             if cluster.machine.catalog.has_quorum:
                 return
@@ -100,8 +90,7 @@ class CatalogedMetadata:
 
     def check_room(self, revision: Revision) -> None:
         """Raise ReplyError if the modules' metadata is too large for the sentinels' catalog."""
-        if self.is_in_use:
-            self._sharing.check_room(len(revision.encode()) - len(self.revision.encode()))
+        self._sharing.check_room(len(revision.encode()) - len(self.revision.encode()))
 
     async def propose(self, revision: Revision) -> None:
         """Propose a revision, and wait until the catalog has accepted it or a competing revision.

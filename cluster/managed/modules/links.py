@@ -34,7 +34,6 @@ MAX_IDLE_NS: Final = 30_000_000_000
 TRANSIENT_CODES: Final = retries.list_codes(
     *retries.TRANSIENT, retries.READ_ONLY, retries.UNCONFIRMED
 )
-UNKNOWN_COMMAND: Final = "ERR unknown subcommand 'MODULE"
 
 
 class Links:
@@ -47,7 +46,7 @@ class Links:
         # nanoseconds. The most recently used connection comes last.
         self._idle: dict[ClusterNode, list[tuple[AsyncConnection, int]]] = {}
         self._calls: dict[trio.CancelScope, ClusterNode] = {}
-        # For each node in use, the value of `describe_standing` at the time of the first call to
+        # For each node in use, the value of `_describe_standing` at the time of the first call to
         # the node.
         self._standings: dict[ClusterNode, object] = {}
 
@@ -84,7 +83,7 @@ class Links:
         if self._is_live_master(node):
             with trio.CancelScope() as scope:
                 self._calls[scope] = node
-                self._standings.setdefault(node, describe_standing(node))
+                self._standings.setdefault(node, _describe_standing(node))
                 try:
                     return await self._exchange(node, address, request)
                 except WrongPassword:
@@ -111,8 +110,8 @@ class Links:
             idle.pop(0)[0].close()
         if isinstance(reply, bytes):
             return reply
-        if not isinstance(reply, ErrorReply) or reply.text.startswith(UNKNOWN_COMMAND):
-            raise ReplyError(refusals.SHARD_IS_FOREIGN % str(address).encode())
+        if not isinstance(reply, ErrorReply):
+            raise ShardUnavailable(f"{address} has sent a malformed reply")
         if reply.code in TRANSIENT_CODES:
             raise ShardUnavailable(f"{address} replies: {reply.text}")
         raise ReplyError(reply.text)
@@ -134,7 +133,7 @@ class Links:
     def tick(self, now_ns: int) -> None:
         """End the calls to masters that have failed or been replaced. Close unused connections."""
         for node, standing in list(self._standings.items()):
-            if standing != describe_standing(node) or not self._is_live_master(node):
+            if standing != _describe_standing(node) or not self._is_live_master(node):
                 self._abandon(node)
         for idle in self._idle.values():
             while idle and now_ns - idle[0][1] > MAX_IDLE_NS:
@@ -157,7 +156,7 @@ class Links:
             self._close_idle(node)
 
 
-def describe_standing(node: ClusterNode) -> object:
+def _describe_standing(node: ClusterNode) -> object:
     """Return a value that changes when a master is replaced, or the bus reconnects to it."""
     return node.link, node.slot_count > 0
 

@@ -3,7 +3,6 @@
     CALL ShardRequest   runs a shard function. The reply is a ShardAnswer
     METADATA            returns the node's revision of the metadata
     ADOPT revision      stores the revision if it is newer, and returns the node's revision
-    PROPOSE revision    like ADOPT, unless the node's revision is newer than this one's parent
 
 Sets of slots are bit masks. The parsers raise ValueError.
 """
@@ -20,7 +19,6 @@ READING: Final = (b"CLUSTER", b"MODULE_RO")
 CALL: Final = b"CALL"
 METADATA: Final = b"METADATA"
 ADOPT: Final = b"ADOPT"
-PROPOSE: Final = b"PROPOSE"
 
 OUTDATED: Final = "TRYAGAIN The node does not have the latest metadata of modules yet"
 

@@ -134,10 +134,9 @@ class CutRecovery(TaskComponent):
             return
         for peer in peers[: peers.index(own)]:
             status = await peer.fetch_status()
-            if status is not None and status.gaps:
+            if status.gaps:
                 return
-        statuses = await gather(peers, RecoveryLink.fetch_status)
-        peers = [peer for peer, status in zip(peers, statuses, strict=True) if status is not None]
+        await gather(peers, RecoveryLink.fetch_status)  # lock no shard unless all answer
         any_slots = {node: slot for slot, node in enumerate(state.owners)}
         if any(peer.node not in any_slots for peer in peers):
             return
@@ -192,13 +191,12 @@ class CutRecovery(TaskComponent):
                     statuses = await gather(peers, RecoveryLink.fetch_status)
                 is_durable = True
                 for peer, status in zip(peers, statuses, strict=True):
-                    if status is not None:
-                        # Wait for the offset that the master first reported. Lower that target if
-                        # the master's offset has dropped: it has then lost the end of its log, and
-                        # might never reach the old offset.
-                        offset = min(status.offset, wanted.get(peer.node.name, status.offset))
-                        wanted[peer.node.name] = offset
-                        is_durable &= status.durable_offset >= offset and not status.gaps
+                    # Wait for the offset that the master first reported. Lower that target if
+                    # the master's offset has dropped: it has then lost the end of its log, and
+                    # might never reach the old offset.
+                    offset = min(status.offset, wanted.get(peer.node.name, status.offset))
+                    wanted[peer.node.name] = offset
+                    is_durable &= status.durable_offset >= offset and not status.gaps
                 if is_durable:
                     self._durable_commits = commits
                     return

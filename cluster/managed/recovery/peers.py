@@ -60,14 +60,9 @@ class RecoveryLink:
         self._is_broken = False
         self._turn = trio.StrictFIFOLock()
 
-    async def fetch_status(self) -> RecoveryStatus | None:
-        """Return the master's status, or None if it lacks the command, as Redis does."""
-        try:
-            return RecoveryStatus(*await self.call(STATUS))
-        except MasterUnavailable as error:
-            if "unknown subcommand" in str(error):
-                return None
-            raise
+    async def fetch_status(self) -> RecoveryStatus:
+        """Return the master's status."""
+        return RecoveryStatus(*await self.call(STATUS))
 
     async def call(self, *words: bytes) -> Reply:
         """Send ``CLUSTER TRANSACTION_RECOVERY`` with these arguments, and return the reply."""

@@ -1,9 +1,7 @@
 """The settings, users and functions that all nodes share, so that they appear as one server.
 
 A change that comes through a router runs at one node, which stores the result in the sentinels'
-catalog. All nodes follow the catalog, including nodes that restart or join later. Without
-synchronous replication there is no catalog, and the router sends the change to each node that is
-up.
+catalog. All nodes follow the catalog, including nodes that restart or join later.
 
 - :mod:`.scope`: which requests go through the catalog.
 - :mod:`.component`: proposes changes, and tells the other parts when the catalog has changed.

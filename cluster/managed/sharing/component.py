@@ -100,26 +100,27 @@ class Sharing(TaskComponent):
         return 0.0 if self._is_behind else MAX_IDLE_SECONDS
 
     def review(self) -> None:
-        """Apply the catalog's settings, users, libraries and module metadata, if that is safe.
+        """Apply the catalog's settings, users, libraries and module metadata.
 
         The callbacks in ``followers`` do the work.
         """
         if not self._cluster.machine.catalog.epoch:
             self._is_behind = False
-        elif not self.is_trusted:
-            self._is_behind = False
-            self._warn()
         elif not self.engine.propagation.in_unit:
             if not self.engine.suspension.defer_if_active(self.review):
                 self._is_behind = any([follow() for follow in self.followers])  # noqa: C419
 
-    def _warn(self) -> None:
+    def check_trust(self) -> bool:
+        """Return :attr:`is_trusted`, and log the remedy when it is first found to be False."""
+        if self.is_trusted:
+            return True
         if not self._has_warned:
             self._has_warned = True
             self.engine.log.warning(
                 "This node takes no settings, users and functions from the catalog, because it has "
                 "a password and a sentinel has none. Give all sentinels a password."
             )
+        return False
 
     # Proposing changes to the catalog.
 

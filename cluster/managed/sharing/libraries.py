@@ -129,7 +129,7 @@ class SharedLibraries(Component):
 
     def _follow(self) -> bool:
         sharing = self._sharing
-        if self._reviewed == sharing.definitions.version:
+        if not sharing.check_trust() or self._reviewed == sharing.definitions.version:
             return False
         entries = {key[1]: entry for key, entry in sharing.definitions.select(LIBRARY).items()}
         states = self._merge(entries)

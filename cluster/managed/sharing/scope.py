@@ -14,7 +14,7 @@ from sentrio.node.engine.command import Command
 
 # What a node shares through the sentinels' catalog, as `cluster_catalog_sharing` in CLUSTER INFO
 # shows it.
-NOTHING: Final = "no"
+NOTHING: Final = "no"  # the node has a password, so it distrusts sentinels that have none
 # Everything except passwords is shared. This applies if a sentinel requires no password, so that
 # anyone can read the catalog, in which the sentinels store the shared settings.
 NO_PASSWORDS: Final = "no-passwords"

@@ -222,7 +222,7 @@ class SharedSettings(Component):
 
     def _follow(self) -> bool:
         definitions = self._sharing.definitions
-        if self._reviewed == definitions.version:
+        if not self._sharing.check_trust() or self._reviewed == definitions.version:
             return False
         removals, self._removals = self._removals, []
         if removals:

@@ -5,8 +5,7 @@ others, 2016). A move is an ordinary atomic slot migration, so it is as safe as 
 operator, and it does not depend on the router once it has begun.
 
 An operator's changes take priority. Slots move only if two surveys in a row have found the same
-layout, no other migration, and all shards serving with synchronous replication. Without synchronous
-replication, a failover right after a move could lose the slots' keys.
+layout, no other migration, and all shards serving.
 """
 
 from __future__ import annotations
@@ -55,7 +54,7 @@ class _MasterReport:
     moves: list[dict[str, Reply]]
 
     def is_settled(self, earlier: _MasterReport | None) -> bool:
-        """Return whether the master serves with synchronous replication, and its slots are stable.
+        """Return whether the master is serving, and its slots are stable.
 
         It must have the same slots as in ``earlier``, and no migration in progress.
         """

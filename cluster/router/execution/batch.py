@@ -421,18 +421,6 @@ class TransactionBatch:
                 pool = dispatcher.find_pool(identity)
         dispatcher.send(pool, request)
 
-    def note_commit(self, node: object) -> None:
-        """Record that the jobs' clients have written to ``node``.
-
-        A later WAIT uses this to detect that the node was lost since the write. Nothing is recorded
-        for a node with synchronous replication.
-        """
-        assert isinstance(node, UpstreamNode)
-        upstream = self.masters.pool.upstreams.get(node)
-        if upstream is not None and not upstream.stream:
-            for job in self.jobs:
-                job.client.wrote[node] = upstream.last_read_ns
-
 
 class _Delivery(Receiver):
     """Receives the reply to one message, and advances the batch after a round's last reply."""
@@ -455,8 +443,6 @@ class _Delivery(Receiver):
             request.receiver = None
             batch.masters.wait_for_locks(message.node, request, self, timeout_ns)
             return
-        if message.delivery == COMMITTING:
-            batch.note_commit(message.node)
         self.finish(wire)
 
     def take_chunks(self, request: Request, chunks: list[bytes]) -> None:

@@ -119,8 +119,8 @@ class Broadcasts:
         """Log that a node has missed a change of settings."""
         if changes_settings(command):
             self._dispatcher.engine.log.warning(
-                f"'{command.name.decode()}' has not reached {target}, which is down or does not "
-                "run Sentrio. Repeat it at that node."
+                f"'{command.name.decode()}' has not reached {target}, which is down. "
+                "Repeat it at that node."
             )
 
 

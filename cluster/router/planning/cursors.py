@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
 
 SCANS: Final = frozenset((b"scan", b"hscan", b"sscan", b"zscan"))
-# The router's cursor is the node's cursor * TAG_RANGE + a non-zero tag. Sentrio nodes issue 32-bit
+# The router's cursor is the node's cursor * TAG_RANGE + a non-zero tag. Nodes issue 32-bit
 # cursors, so the result fits in a JavaScript number.
 TAG_RANGE: Final = 1 << 20
 

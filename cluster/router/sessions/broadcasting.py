@@ -44,7 +44,6 @@ from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, Reply, encode_error
 from sentrio.node.protocol.retries import NOT_EXECUTED
 
-NOT_SENTRIO: Final = b"-" + refusals.NOT_A_SENTRIO_NODE.partition(b"%")[0]
 # The minimum time for retrying a broadcast whose replies do not cover each slot exactly once. After
 # this time, INFO is answered with inexact counts, since INFO is needed most during faults.
 MIN_TIMEOUT_NS: Final = 1_000_000_000
@@ -303,14 +302,13 @@ class Broadcasting:
     ) -> None:
         """Pass on the reply of a node without slots, or skip the node if it is down.
 
-        A replica that runs Redis or Valkey is skipped, too. Other errors are passed on only for
-        commands that change settings, because a node that has just joined may not know the user
-        yet. A master that is importing its first slot is never skipped if the command must count or
-        list all keys.
+        Other errors are passed on only for commands that change settings, because a node that has
+        just joined may not know the user yet. A master that is importing its first slot is never
+        skipped if the command must count or list all keys.
         """
         if command.name in KEY_REPORTS and not is_best_effort(command):
             wire = UNBOUND if wire.startswith((*NOT_EXECUTED, UNCERTAIN)) else wire
-        elif wire == SKIPPED or wire.startswith((*NOT_EXECUTED, UNCERTAIN, NOT_SENTRIO)):
+        elif wire == SKIPPED or wire.startswith((*NOT_EXECUTED, UNCERTAIN)):
             self.broadcasts.warn_missed(command, target)
             wire = SKIPPED
         elif wire[0] == ERROR and not changes_settings(command):

@@ -51,7 +51,7 @@ async def _ask(
     """Return each node's catalog epoch, and whether the node has changes that the catalog lacks.
 
     The epoch is the version of the sentinels' catalog that the node has applied. Nodes that are
-    unreachable or use no catalog are left out.
+    unreachable or have not fetched the catalog yet are left out.
     """
     states = {}
 

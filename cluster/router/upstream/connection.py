@@ -7,9 +7,8 @@ After the node has refused a request, the connection is *stopped*: it sends noth
 requests in flight are answered. Then the dispatcher gets the refused and the queued requests
 together, in their order.
 
-A node with synchronous replication records the replies to writes
-(`docs/internals/exactly-once.md`). The connection is then a *stream*, in which both sides count the
-replies.
+A master records the replies to writes (`docs/internals/exactly-once.md`). The connection is then a
+*stream*, in which both sides count the replies.
 """
 
 # Compiled by mypyc with -O2.
@@ -408,11 +407,6 @@ class PipelinedConnection:
                     continue
             elif self.is_stopped:
                 self.executed_while_stopped.append(request)
-            # Remember the write for WAIT. That is unnecessary if `stream` is set, because the node
-            # then replicates synchronously, and an acknowledged write survives the loss of its
-            # node.
-            if not request.is_retryable and request.sender is not None and not self.stream:
-                request.sender.wrote[self.target] = self.last_read_ns
             if chunks is not None:
                 request.answer_in_chunks(chunks)
                 chunks = None

@@ -14,7 +14,7 @@ from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import NO_ACCESS
 from sentrio.cluster.router.upstream.node import UNKNOWN
 from sentrio.cluster.router.upstream.pool import Upstream
-from sentrio.cluster.router.upstream.probe import LoginDenied, NotSentrio
+from sentrio.cluster.router.upstream.probe import LoginDenied
 from sentrio.cluster.router.upstream.request import Request
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.config.syntax import decode
@@ -64,8 +64,6 @@ class PoolConnector:
                 await self._discovery.look_for_new_password()
                 if self._discovery.credentials is not credentials:
                     refusal = await self._set_up(stream, upstream)
-        except NotSentrio:
-            refusal = encode_error(refusals.NOT_A_SENTRIO_NODE % str(target).encode())
         except (Unreachable, OSError, MalformedReply, trio.BrokenResourceError, trio.TooSlowError):
             close()
             upstream.fail()

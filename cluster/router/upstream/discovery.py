@@ -1,7 +1,7 @@
 """Topology discovery: fetches the slot map, and verifies which node is at an address.
 
 An address may be reused by a node of another cluster. The router therefore sticks to the first
-cluster that it reached, and recognizes it by its node IDs.
+cluster that it reached, and recognizes it by the ID of its catalog.
 """
 
 from __future__ import annotations
@@ -13,14 +13,13 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
-from sentrio.cluster.managed.sharing.scope import NOTHING
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
-from sentrio.cluster.router.upstream.errors import NO_ACCESS
+from sentrio.cluster.router.upstream.errors import NO_ACCESS, PLAIN_CLUSTER
 from sentrio.cluster.router.upstream.node import ServerInstance, UpstreamNode
 from sentrio.cluster.router.upstream.probe import (
     ForeignNode,
     LoginDenied,
-    NotSentrio,
+    PlainNode,
     UpstreamProbe,
 )
 from sentrio.cluster.router.upstream.successors import Successors
@@ -90,9 +89,7 @@ class Discovery:
         # The router's own connections (probes), in the order in which their nodes are asked for the
         # slot map.
         self._probes: dict[UpstreamNode, UpstreamProbe] = {}
-        # The IDs of the masters with slots, and the IDs of these masters plus their replicas.
-        self._masters: set[str] = set()
-        self._members: set[str] = set()
+        self._catalog_id = ""  # empty until a node of a formed cluster has answered
         self._lines: list[NodeLine] = []  # the CLUSTER NODES lines that came with the slot map
         # The masters with slots and their replicas, without those that are flagged FAIL.
         self.live_nodes: list[UpstreamNode] = []
@@ -140,14 +137,8 @@ class Discovery:
             self._log_error(target, error)
             raise
 
-    def _is_ours(self, view: View) -> bool:
-        """Return whether a node's CLUSTER NODES describes this router's cluster.
-
-        The view must list one of our masters, or at least half of our nodes. One replica in common
-        is not enough, because that replica may have been reset and have joined another cluster.
-        """
-        listed = view.lines.keys()
-        return bool(listed & self._masters) or 2 * len(listed & self._members) >= len(self._members)
+    def _is_ours(self, catalog_id: str) -> bool:
+        return self._catalog_id in ("", catalog_id)
 
     async def run(self) -> None:
         """Refresh the slot map periodically and on demand."""
@@ -204,7 +195,7 @@ class Discovery:
         for target in self._seeds:
             self.find_probe(target)
         fallbacks: list[tuple[UpstreamNode, View, Reply]] = []
-        is_denied = False
+        refusal = b""
         for probe in sorted(self._probes.values(), key=lambda probe: probe.target.silent_since_ns):
             target = probe.target
             if target.silent_since_ns and fallbacks:
@@ -216,11 +207,15 @@ class Discovery:
             except Unreachable as error:
                 self._log_error(target, error)
                 if isinstance(error, LoginDenied):
-                    is_denied = True
+                    refusal = NO_ACCESS
+                    await self._check_auth(probe)
+                elif isinstance(error, PlainNode) and not self._catalog_id:
+                    refusal = PLAIN_CLUSTER
                     await self._check_auth(probe)
             else:
+                self._catalog_id = info["cluster_catalog_id"]
                 await self._check_auth(probe)
-                self._dispatcher.sharing = info.get("cluster_catalog_sharing", NOTHING)
+                self._dispatcher.sharing = info["cluster_catalog_sharing"]
                 if info.get("cluster_state") == "ok" and view.has_majority():
                     self._apply_view(target, view, slots)
                     return
@@ -231,7 +226,7 @@ class Discovery:
             answering = {view.own.id for _, view, _ in fallbacks}
             self._apply_view(*max(fallbacks, key=lambda each: _sum_epochs(each[1])), answering)
         else:
-            self._dispatcher.refusal = NO_ACCESS if is_denied else b""
+            self._dispatcher.refusal = refusal
             self.refresh_soon()
 
     async def _find_importers(self) -> None:
@@ -296,7 +291,7 @@ class Discovery:
 
     def _log_error(self, target: UpstreamNode, error: Unreachable) -> None:
         """Log an error once. After startup, a node that is merely down is not logged."""
-        if not self.known.is_set() or isinstance(error, LoginDenied | ForeignNode | NotSentrio):
+        if not self.known.is_set() or isinstance(error, LoginDenied | ForeignNode | PlainNode):
             if self._logged_errors.get(target) != str(error):
                 self._logged_errors[target] = str(error)
                 text = str(error)
@@ -322,11 +317,9 @@ class Discovery:
         dispatcher = self._dispatcher
         lines = self._lines = list(view.lines.values())
         masters = {line.id for line in lines if line.slots}
-        if masters:
-            self._masters = masters
-            self._members = masters | {line.id for line in lines if line.master in masters}
+        members = masters | {line.id for line in lines if line.master in masters}
         failed = {line.id for line in lines if "fail" in line.flags}
-        live = self._members - failed
+        live = members - failed
         if not view.has_majority():
             failed |= {line.id for line in lines if line.is_failing and line.id not in answering}
         found: dict[str, UpstreamNode] = {}  # by node ID

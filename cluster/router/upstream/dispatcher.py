@@ -3,7 +3,7 @@
 Redirections never reach a client. A request is resent if it certainly was not executed: after
 MOVED, ASK and TRYAGAIN, or if the connection broke before it was sent. A request that may have been
 executed is resent only if it is read-only. For a write, the router asks the shard whether it was
-executed (:mod:`.recovery`). If the shard keeps no completion records, the client gets UNCONFIRMED.
+executed (:mod:`.recovery`). If the shard cannot tell, the client gets UNCONFIRMED.
 
 **Scripts** can return any error, including a fake redirection. So their errors are matched against
 the server's exact texts, and redirects are followed only to known addresses, because a new
@@ -697,9 +697,6 @@ class Dispatcher(PoolDriver):
             return
         known = set(self.owners)
         self._reassign(dict(enumerate(owners)))
-        for target in known.difference(owners):
-            if target is not None:
-                target.broken_ns = self.engine.clock.monotonic_ns()
         if not known.issuperset(owners):
             self._on_masters()
         self.flush()

@@ -23,6 +23,7 @@ CONNECTION_KEEPS_CLOSING: Final = encode_error(refusals.CONNECTION_KEEPS_CLOSING
 # A placeholder for a reply that was discarded, because no client will receive it.
 DISCARDED: Final = encode_error(refusals.REPLY_OVER_CLIENT_LIMIT)
 NO_ACCESS: Final = encode_error(refusals.ROUTER_LOGIN_DENIED)
+PLAIN_CLUSTER: Final = encode_error(refusals.ROUTER_NEEDS_MANAGED_CLUSTER)
 TIMED_OUT: Final = (
     b"-CLUSTERDOWN The request has keys in several slots, and was not executed within "
     b"router-timeout. A shard has no master, or a slot is locked or open for a migration. See "

@@ -15,7 +15,6 @@ class UpstreamNode:
     - ``is_importing``: an ASK redirect named it, and it has not gained or lost a slot since.
     - ``has_missed_probe``: the last probe got no answer, for whatever reason.
     - ``silent_since_ns``: since when it has not answered probes; 0 while it answers.
-    - ``broken_ns``: when a connection to it last broke, or it lost its last slot.
     """
 
     __slots__ = (
@@ -27,7 +26,6 @@ class UpstreamNode:
         "is_importing",
         "has_missed_probe",
         "silent_since_ns",
-        "broken_ns",
     )
 
     def __init__(self, host: str, port: int) -> None:
@@ -39,7 +37,6 @@ class UpstreamNode:
         self.is_importing = False
         self.has_missed_probe = False
         self.silent_since_ns = 0
-        self.broken_ns = 0
 
     def __repr__(self) -> str:
         return f"{self.host}:{self.port}"

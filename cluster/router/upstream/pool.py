@@ -186,8 +186,6 @@ class Upstream(PipelinedConnection):
     def fail(self) -> None:
         if not self.is_closed:
             self.target.is_lost = self.sock is None
-            if self.sock is not None:
-                self.target.broken_ns = self.pool.driver.engine.ended_ns
             self.close()
             self.pool.driver.reroute(self)
 

@@ -16,6 +16,7 @@ from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.client.topology import NotClusterNodes, View, parse_view
 from sentrio.node.engine.proxies import ROUTER_NAME
+from sentrio.node.protocol import refusals
 
 if TYPE_CHECKING:
     from sentrio.node.system.clock import Clock
@@ -34,14 +35,14 @@ class ForeignNode(Unreachable):
     """The node belongs to another cluster than the router's."""
 
 
-class NotSentrio(Unreachable):
-    """The node runs Redis or Valkey."""
+class PlainNode(Unreachable):
+    """The node belongs to a plain cluster, which a router cannot serve."""
 
 
 class UpstreamProbe:
     """Queries one node over the router's own connection, and records its health in ``target``.
 
-    ``is_ours`` returns whether a node's CLUSTER NODES describes the router's cluster.
+    ``is_ours`` returns whether a catalog ID is that of the router's cluster.
     """
 
     def __init__(
@@ -50,7 +51,7 @@ class UpstreamProbe:
         network: Connector,
         credentials: Credentials,
         clock: Clock,
-        is_ours: Callable[[View], bool],
+        is_ours: Callable[[str], bool],
     ) -> None:
         self.target = target
         self._address = Address(target.host, target.port)
@@ -79,7 +80,7 @@ class UpstreamProbe:
     async def refresh(self) -> tuple[View, Reply, dict[str, str]]:
         """Return the node's CLUSTER NODES and CLUSTER SLOTS, and the fields of CLUSTER INFO.
 
-        Raises Unreachable, or its subclasses LoginDenied and ForeignNode.
+        Raises Unreachable, or its subclasses LoginDenied, ForeignNode and PlainNode.
         """
         async with self._lock:
             nodes, slots, about = await self._ask(
@@ -87,7 +88,7 @@ class UpstreamProbe:
             )
             view = self._read_nodes(nodes)
             self._raise_if_error(slots)
-            return view, slots, parse_info(about)
+            return view, slots, self._check_membership(about)
 
     async def call(self, request: Sequence[str]) -> Reply:
         """Return the reply to a request, which may be an ErrorReply. Raises Unreachable."""
@@ -133,7 +134,7 @@ class UpstreamProbe:
         Any connection to the address that was opened before this call, and is still open, leads to
         the returned server. Concurrent callers share one query.
 
-        Raises Unreachable, or its subclasses LoginDenied, ForeignNode and NotSentrio.
+        Raises Unreachable, or its subclasses LoginDenied, ForeignNode and PlainNode.
         """
         wanted = self._checks + 1
         async with self._lock:
@@ -151,17 +152,15 @@ class UpstreamProbe:
         if self._process is not UNKNOWN:
             await self._ask([["PING"]])  # if the connection survives, the server is the same
         if self._process is UNKNOWN:
-            nodes, about = await self._ask([["CLUSTER", "NODES"], ["INFO", "server"]])
-            if any(isinstance(each, ErrorReply) and each.code == "BUSY" for each in (nodes, about)):
+            replies = await self._ask(
+                [["CLUSTER", "NODES"], ["CLUSTER", "INFO"], ["INFO", "server"]]
+            )
+            if any(isinstance(each, ErrorReply) and each.code == "BUSY" for each in replies):
                 return UNKNOWN  # not an error, because SCRIPT KILL must still get through
+            nodes, cluster, about = replies
             own = self._read_nodes(nodes).own
+            self._check_membership(cluster)
             fields = parse_info(about)  # empty if the router's user may not send INFO
-            if fields and "sentrio_version" not in fields:
-                raise NotSentrio(
-                    f"{self._address} does not run Sentrio, so requests for it are refused. A "
-                    "router works only with Sentrio nodes. Replace that node, or use cluster "
-                    "clients."
-                )
             self._process = ServerInstance(fields.get("run_id", own.id))
         return self._process
 
@@ -201,13 +200,26 @@ class UpstreamProbe:
     def _read_nodes(self, reply: Reply) -> View:
         self._raise_if_error(reply)
         try:
-            view = parse_view(reply)
+            return parse_view(reply)
         except NotClusterNodes as error:
             raise Unreachable(f"{self._address}: {error}") from None
-        if not self._is_ours(view):
-            self._process = UNKNOWN
-            raise ForeignNode(
-                f"{self._address} belongs to another cluster, and is ignored. If that cluster has "
-                "replaced the former one, restart the router."
+
+    def _check_membership(self, reply: Reply) -> dict[str, str]:
+        """Return the fields of CLUSTER INFO, if the node is a member of the router's cluster."""
+        self._raise_if_error(reply)
+        info = parse_info(reply)
+        catalog_id = info.get("cluster_catalog_id")
+        if catalog_id and self._is_ours(catalog_id):
+            return info
+        self._process = UNKNOWN
+        if catalog_id is None:
+            refusal = refusals.ROUTER_NEEDS_MANAGED_CLUSTER.removeprefix(refusals.REFUSED)
+            raise PlainNode(f"{self._address}: {refusal.decode()}")
+        if not catalog_id:
+            raise Unreachable(
+                f"{self._address} belongs to no cluster yet. Waiting for `sentrio cluster create`."
             )
-        return view
+        raise ForeignNode(
+            f"{self._address} belongs to another cluster, and is ignored. If that cluster has "
+            "replaced the former one, restart the router."
+        )

@@ -7,7 +7,6 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.transactions.protocol.steps import Execution, Plan, ScriptState
 from sentrio.node.engine.promises import Promises, ReplyBatch
 from sentrio.node.engine.proxies import EXECUTED, TICKET
@@ -32,17 +31,15 @@ class Sender(Promises):
 
     - ``dropped``: the ``Request.serial`` from which the client's requests are dropped unexecuted; 0
       if none are.
-    - ``wrote``: when each node last acknowledged a write of the client, in monotonic nanoseconds.
     - ``last``: the newest unanswered request in the client's ordered sequence (:mod:`.sequence`).
     """
 
-    __slots__ = ("connection", "dropped", "wrote", "last")
+    __slots__ = ("connection", "dropped", "last")
 
     def __init__(self, connection: Connection) -> None:
         super().__init__(connection.session, is_routed=True)
         self.connection = connection
         self.dropped = 0
-        self.wrote: dict[UpstreamNode, int] = {}
         self.last: Request | None = None
 
     def proceed(self, request: Request) -> None:

@@ -13,22 +13,16 @@ from sentrio.cluster.router.sessions.blocking.arguments import GRACE_MS
 from sentrio.cluster.router.sessions.blocking.private_pools import PrivatePools
 from sentrio.cluster.router.upstream.errors import SKIPPED
 from sentrio.cluster.router.upstream.request import Callback, Request
-from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import (
     Encoded,
     encode,
-    encode_error,
 )
 
 if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
 
 REPLICA_POLL_INTERVAL_SECONDS: Final = 0.01
-LOSS_POLL_INTERVAL_SECONDS: Final = 0.1  # how often a WAIT checks whether a master was lost
-# WAIT fails if a master that acknowledged a write of the client within this time is lost.
-RECENT_WRITE_NS: Final = 60_000_000_000
-LOST_MASTER: Final = encode_error(refusals.WAIT_LOST_MASTER)
 IS_REPLICA: Final = b"cannot be used with replica instances"  # a part of a replica's error reply
 
 
@@ -36,7 +30,8 @@ class ReplicaPoll:
     """Polls the masters until enough replicas have acknowledged all writes.
 
     A Sentrio node's WAIT covers all its writes so far, whichever connection made them. So the poll
-    can use any private connection.
+    can use any private connection. It also outlasts a failover, since a new master has all
+    acknowledged writes.
     """
 
     def __init__(self, pools: PrivatePools, client: Client, wait: Wait) -> None:
@@ -47,8 +42,6 @@ class ReplicaPoll:
         self._pool = pools.borrow(client)
         self._slots = [slot for slot, _ in dispatcher.masters()]
         self._scope = trio.CancelScope()
-        since_ns = dispatcher.engine.ended_ns - RECENT_WRITE_NS
-        self._wrote = {target: ns for target, ns in client.wrote.items() if ns > since_ns}
 
     async def run(self) -> None:
         """Poll until the client has its reply, or does not wait any more."""
@@ -88,26 +81,19 @@ class ReplicaPoll:
         if pool is not None and pool.is_busy:
             self._pools.release(self._client)
 
-    def _is_lost(self) -> bool:
-        """Return whether a master may have been replaced since it acknowledged a client's write."""
-        return any(target.broken_ns >= ns for target, ns in self._wrote.items())
-
-    async def _ask_all(self, seconds: float, replies: list[bytes], done: trio.CancelScope) -> None:
-        async with trio.open_nursery() as nursery:
-            for slot in self._slots:
-                nursery.start_soon(self._ask, slot, seconds, replies)
-        done.cancel()
-
     async def _collect(self, seconds: float) -> list[bytes]:
-        """Return the masters' replies. Stop early after an error or the loss of a master."""
+        """Return the masters' replies. Stop early after an error."""
         replies: list[bytes] = []
+
+        async def ask(slot: int) -> None:
+            await self._ask(slot, seconds, replies)
+            if replies and replies[-1][0] == ERROR:
+                scope.cancel()
+
         with trio.move_on_after(max(seconds, 0) + GRACE_MS / 1000) as scope:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._ask_all, seconds, replies, scope)
-                while not scope.cancel_called:
-                    await trio.sleep(LOSS_POLL_INTERVAL_SECONDS)
-                    if self._is_lost() or any(reply[0] == ERROR for reply in replies):
-                        scope.cancel()
+                for slot in self._slots:
+                    nursery.start_soon(ask, slot)
         return replies
 
     async def _ask(self, slot: int, seconds: float, replies: list[bytes]) -> None:
@@ -144,15 +130,7 @@ class ReplicaPoll:
             # fewer replicas.
             counts = [max(pair) for pair in zip(counts, found, strict=True)]
             enough = all(count >= int(word) for count, word in zip(counts, argv[1:-1], strict=True))
-            reply = encode(counts[0] if len(argv) == 3 else counts, 2)
-            # After a broken connection or a failover, the master may not have the client's writes,
-            # and would still confirm the WAIT. So reply with an error in that case.
-            is_lost = self._is_lost()
-            if is_lost and any(map(int, argv[1:-1])):
-                reply = LOST_MASTER
-            if is_lost or enough:
-                self._client.wrote.clear()
-            if is_lost or enough or trio.current_time() > deadline:
-                self._finish(reply)
+            if enough or trio.current_time() > deadline:
+                self._finish(encode(counts[0] if len(argv) == 3 else counts, 2))
                 return
             await trio.sleep(REPLICA_POLL_INTERVAL_SECONDS)

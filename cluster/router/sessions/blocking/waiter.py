@@ -6,8 +6,7 @@ key that probably has an element.
 
 If there is nothing to take and **one node has all keys**, the command blocks at that node, on a
 private connection. If the node fails, its shard's completion records tell whether the command was
-served. If the shard keeps no records, the command is resent, because it was most likely still
-blocked.
+served.
 
 With **keys on several shards**, the command waits in the router's queues (:mod:`.queues`), and
 holds no lock and no connection meanwhile. A pop or move whose keys are on one node also waits there
