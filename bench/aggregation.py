@@ -109,7 +109,8 @@ def open_shop(command: list[str], shards: int, documents: int) -> Iterator[Shop]
             entrance = stack.enter_context(ServerProcess(command, *DIRECTIVES))
             nodes = [entrance]
         else:
-            cluster = stack.enter_context(Cluster.of([command] * shards, *DIRECTIVES))
+            cluster = Cluster.of([command] * shards, *DIRECTIVES)
+            stack.enter_context(cluster.with_sentinels(1, down_after_ms=600_000))
             nodes = [*cluster.form(shards).nodes]
             entrance = cluster.router
         with Client(entrance, timeout=600.0) as client:

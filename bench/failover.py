@@ -188,10 +188,12 @@ def _start_cluster(stack: ExitStack, command: list[str], timeout_ms: int) -> lis
     """Start three shards. Ours replicate synchronously, and have sentinels."""
     is_ours = is_sentrio(command)
     directives = (*DIRECTIVES, "--cluster-node-timeout", str(timeout_ms))
-    cluster = Cluster.of([command] * 6, *directives, sync_replication=is_ours)
-    stack.enter_context(cluster).form(3, {3: 0, 4: 1, 5: 2})
+    cluster = Cluster.of([command] * 6, *directives)
     if is_ours:
-        start_sentinels(cluster, timeout_ms, 2 * timeout_ms)
+        cluster.with_sentinels(
+            down_after_ms=timeout_ms, failover_timeout_ms=2 * timeout_ms, periods={}
+        )
+    stack.enter_context(cluster).form(3, {3: 0, 4: 1, 5: 2})
     return [Pair(cluster, shard) for shard in range(3)]
 
 

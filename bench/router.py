@@ -72,7 +72,7 @@ def run(servers: Servers, rounds: int, seconds: float) -> Iterator[Table]:
     """The cost of the router, and of transactions across shards.
 
     First, redis-benchmark alternates between a router and the node behind it, which owns all slots.
-    The client, the router and the node compete for the machine's cores. In the other tables, each
+    The client, the router and the node compete for the machine's cores. In all tables, each
     shard has a synchronous replica and append-only files. twemproxy is in front of the same master
     as the router. A transaction consists of two SETs.
     """
@@ -95,7 +95,7 @@ def run(servers: Servers, rounds: int, seconds: float) -> Iterator[Table]:
 
 def _compare_with_node(ours: list[str], rounds: int, seconds: float) -> list[Measurement]:
     rows = []
-    with Cluster.of([ours]) as cluster, RouterProcess(cluster.form(1).nodes) as router:
+    with _start_shards(ours, 1) as (cluster, router):
         contenders = Contender(router), _Owner(cluster[0])
         for setting, workload in product((FIFTY_CLIENTS, PIPELINED, ONE_CLIENT), (SET, GET)):
             name = f"{workload.name}, {setting.name}"
@@ -112,10 +112,9 @@ def _compare_with_node(ours: list[str], rounds: int, seconds: float) -> list[Mea
 
 @contextmanager
 def _start_shards(ours: list[str], shards: int) -> Iterator[tuple[Cluster, RouterProcess]]:
-    with Cluster.of([ours] * 2 * shards, name="bench-ours", sync_replication=True) as cluster:
+    cluster = Cluster.of([ours] * 2 * shards, name="bench-ours")
+    with cluster.with_sentinels(down_after_ms=60_000, periods={}):
         cluster.form(shards, {shards + shard: shard for shard in range(shards)})
-        cluster.monitor(down_after_ms=60_000)
-        cluster.wait_until_whole()
         with RouterProcess(cluster.nodes) as router:
             yield cluster, router
 

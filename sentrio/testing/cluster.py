@@ -242,6 +242,8 @@ class Cluster(ServerGroup[ClusterNode]):
         if isinstance(masters, int):
             share = SLOTS // masters
             masters = [share] * (masters - 1) + [SLOTS - share * (masters - 1)]
+        for epoch, node in enumerate(self.nodes, start=1):
+            node.call("CLUSTER", "SET-CONFIG-EPOCH", epoch)
         assigned = 0  # the slots assigned so far within each stripe
         for node, share in zip(self.nodes, masters, strict=False):
             width = share // stripes
@@ -249,8 +251,6 @@ class Cluster(ServerGroup[ClusterNode]):
             bounds = [slot for first in firsts for slot in (first, first + width - 1)]
             node.call("CLUSTER", "ADDSLOTSRANGE", *bounds)
             assigned += width
-        for epoch, node in enumerate(self.nodes, start=1):
-            node.call("CLUSTER", "SET-CONFIG-EPOCH", epoch)
         for node in self.nodes[1:]:
             self.meet(node)
         self.wait_for_members(len(self.nodes))

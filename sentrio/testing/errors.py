@@ -16,4 +16,4 @@ class ConditionNotMet(TimeoutError):
 
 
 class Unsupported(Exception):
-    """A fault cannot be injected into this server. The message says what the fault requires."""
+    """These servers cannot have a fault, or a router. The message says what that requires."""

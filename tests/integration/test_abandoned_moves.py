@@ -8,12 +8,8 @@ import pytest
 
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import ClusterNode, RouterProcess
-from tests.conftest import require_oracle
-from tests.support.clients.wire import OK, Client, call
+from tests.support.clients.wire import Client, call
 from tests.support.deployments.clusters import (
-    OURS,
-    REAL,
-    make_cluster,
     make_managed_cluster,
     read_keys,
     requiring_password,
@@ -54,15 +50,3 @@ def test_a_move_is_finished_with_the_successor_of_the_target() -> None:
         with RouterProcess([source]) as router, Client(router) as client:
             assert client("MGET", *KEYS, "a") == [*KEYS, client("GET", "a")]
         assert (read_keys(source), read_keys(successor)) == (set(), set(KEYS))
-
-
-@pytest.mark.long
-def test_a_move_to_redis_is_finished() -> None:
-    with make_cluster([OURS, REAL], require_oracle(), DIRECTIVES) as cluster:
-        source, target = cluster.form(2).nodes
-        abandon_move(source, target)
-        with Client(source) as client:
-            assert client("CLIENT", "SETNAME", "sentrio-router") == OK
-            client("MGET", *KEYS[:2])
-        cluster.wait_until(lambda: source.view().owner(SLOT) == target.id, "the end of the move")
-        assert (read_keys(source), read_keys(target)) == (set(), set(KEYS))

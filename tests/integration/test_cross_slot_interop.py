@@ -12,9 +12,9 @@ from sentrio.cluster.transactions.shard.transfers import WHOLE
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import key_slot
-from sentrio.testing import Cluster, ServerProcess, wait_until
+from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import require_newest, require_oracle, require_valkey
-from tests.support.deployments.servers import node_command
+from tests.support.deployments.clusters import make_managed_cluster
 
 FindCommand = Callable[[], list[str]]
 
@@ -63,10 +63,8 @@ DATA = {
 }
 
 
-def read_data(server: ServerProcess, *, is_replica: bool = False) -> dict[bytes, object]:
+def read_data(server: ServerProcess) -> dict[bytes, object]:
     with server.client(single_connection_client=True, protocol=2) as client:
-        if is_replica:
-            client.execute_command("READONLY")
         readers = {b"list": lambda key: client.lrange(key, 0, -1), b"string": client.get}
         readers[b"set"] = lambda key: sorted(client.smembers(key))
         return {key: readers[client.type(key)](key) for key in client.scan_iter()}
@@ -87,9 +85,12 @@ def test_a_real_server_has_what_is_committed_and_nothing_that_is_prepared(
     find_command: FindCommand,
 ) -> None:
     command = find_command()
-    directives = "--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0"
-    with Cluster.of([node_command(), node_command(), command], *directives) as cluster:
-        master, decider, replica = cluster.form(2, {2: 0}).nodes
+    with (
+        make_managed_cluster(2, "--appendfsync", "always") as cluster,
+        ServerProcess(command, "--replicaof", cluster[0].ip, str(cluster[0].port)) as replica,
+    ):
+        master, decider = cluster.form(2).nodes
+        replica.wait_until_synchronized()
         for node in (master, decider):
             node.call("CONFIG", "SET", "cluster-transaction-chunk-size", 512)
         for request in REQUESTS:
@@ -107,7 +108,7 @@ def test_a_real_server_has_what_is_committed_and_nothing_that_is_prepared(
         messages.add_step(prepare, messages.ADOPT, [b"{b}new", b"0"])
         messages.add_step(prepare, messages.DEFER, [b"SET", b"{b}one", b"prepared"])
         master.call(*prepare)
-        wait_until(lambda: read_data(replica, is_replica=True) == DATA, "the replica's data")
+        wait_until(lambda: read_data(replica) == DATA, "the replica's data")
 
         check_files(master, command, "appendonlydir", "--appendonly", "yes")
         for preamble in ("yes", "no"):
@@ -123,12 +124,12 @@ def test_a_real_server_has_what_is_committed_and_nothing_that_is_prepared(
         check_files(master, command, "dump.rdb")
 
         replica.kill()
-        shutil.rmtree(replica.folder / "appendonlydir")
+        (replica.folder / "dump.rdb").unlink(missing_ok=True)
         replica.start()
         replica.wait_until_synchronized()
         assert int(master.info("cluster")["cluster_transactions_prepared"]) == 1
-        assert read_data(replica, is_replica=True) == DATA
+        assert read_data(replica) == DATA
 
         master.call(*messages.make_request(b"t", messages.MORE, {}, messages.COMMIT, [], True))
         committed = DATA | {b"{b}one": b"prepared", b"{b}new": [b"staged"]}
-        wait_until(lambda: read_data(replica, is_replica=True) == committed, "the commit")
+        wait_until(lambda: read_data(replica) == committed, "the commit")

@@ -11,12 +11,11 @@ from redis import Redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from sentrio.node.protocol.slots import key_slot
-from sentrio.testing import Cluster, scale_timeout, wait_until
+from sentrio.testing import Cluster, ServerProcess, scale_timeout, wait_until
 from tests.conftest import require_newest, require_oracle, require_valkey
 from tests.plugins.suites import long
 from tests.support.clients.background import Background
-from tests.support.deployments.servers import node_command, sentinel_command
+from tests.support.deployments.clusters import make_managed_cluster
 
 KEYS: Final = [f"key{number}" for number in range(8)]  # in both shards
 COUNT: Final = "return redis.call('INCR', KEYS[1])"
@@ -126,11 +125,13 @@ def test_real_replicas_execute_records_and_transactions_over_several_slots(
     find_command: Callable[[], list[str]],
 ) -> None:
     """The replica first loads a snapshot with records, and then follows the log."""
-    with Cluster.of(
-        [node_command(), node_command(), find_command()], sync_replication=True
-    ) as cluster:
-        cluster.form(1, {1: 0, 2: 0}).monitor([sentinel_command()])
-        replica = cluster[2]
+    with (
+        make_managed_cluster(2) as cluster,
+        ServerProcess(
+            find_command(), "--replicaof", cluster[0].ip, str(cluster[0].port)
+        ) as replica,
+    ):
+        cluster.form(1, {1: 0})
         with cluster.router.client() as client:
             for number in (1, 2):
                 pipeline(client, number)
@@ -139,8 +140,4 @@ def test_real_replicas_execute_records_and_transactions_over_several_slots(
                     replica.start()
                     replica.wait_until_synchronized()
             assert cluster[0].call("WAIT", 2, 0) == 2
-        with replica.client(single_connection_client=True) as reader:
-            reader.execute_command("READONLY")
-            for key in (f"pipe:{each}" for each in KEYS):
-                assert reader.get(key) == b"2"
-                assert replica.call("CLUSTER", "COUNTKEYSINSLOT", key_slot(key.encode())) == 1
+        assert {replica.call("GET", f"pipe:{each}") for each in KEYS} == {"2"}

@@ -11,7 +11,7 @@ import pytest
 from sentrio.node.protocol.resp import encode_request
 from sentrio.testing import Cluster, ServerProcess, scale_timeout, wait_until
 from tests.conftest import StartServer, require_newest
-from tests.support.deployments.servers import node_command
+from tests.support.deployments.clusters import make_managed_cluster
 from tests.support.operator.backups import expect, restore
 from tests.support.operator.disguise import disguise
 from tests.support.operator.migrations import IN_SYNC, LIMIT, QUICK_SYNC, Migration, read_data
@@ -24,7 +24,7 @@ RULE = ("TS.CREATE {t}", "TS.CREATE {t}:sum", "TS.CREATERULE {t} {t}:sum AGGREGA
 
 @pytest.fixture(scope="module")
 def shards() -> Iterator[Cluster]:
-    with Cluster.of([node_command()] * 2) as cluster:
+    with make_managed_cluster(2) as cluster:
         yield cluster.form(2)
 
 

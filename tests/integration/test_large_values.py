@@ -25,7 +25,7 @@ pytestmark = pytest.mark.long
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Two shards. The first has the key b and a replica, and the second has a."""
-    with Cluster.of([metered.COMMAND] * 3, "--repl-diskless-sync-delay", "0") as formed:
+    with Cluster.of([metered.COMMAND] * 3).with_sentinels(1, down_after_ms=600_000) as formed:
         yield formed.form(2, {2: 0})
 
 

@@ -23,8 +23,7 @@ from tests.support.clients.wire import (
     call,
     client_id,
 )
-from tests.support.deployments.clusters import make_cluster, make_managed_cluster
-from tests.support.deployments.servers import node_command
+from tests.support.deployments.clusters import make_managed_cluster
 from tests.support.machines.certificates import Certificates
 
 PASSWORD = "secret"
@@ -213,11 +212,12 @@ def secure_router(certificates: Certificates, secure_port: int) -> Iterator[Rout
     """A router in front of two masters with TLS. Its certificate names a user without keys."""
     ports = [free_port(), free_port()]
     directives = ("--tls-cluster", "yes", "--tls-auth-clients-user", "CN")
-    with make_cluster((), directives=directives) as cluster:
-        for port in ports:
-            node = cluster.add(node_command(), *certificates.directives(port))
+    cluster = make_managed_cluster(2, *directives)
+    for node, port in zip(cluster.nodes, ports, strict=True):
+        node.directives += certificates.directives(port)
+    with cluster:
+        for node in cluster.form(2).nodes:
             call(node, "ACL", "SETUSER", "server", "on", "+@all")
-        cluster.form(2)
         addresses = ",".join(f"127.0.0.1:{port}" for port in ports)
         words = [*certificates.directives(secure_port), "--tls-cluster", "yes"]
         with RouterProcess((), *words, "--cluster", addresses) as router:

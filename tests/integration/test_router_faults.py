@@ -12,9 +12,11 @@ import pytest
 from sentrio.cluster.router.upstream.dispatcher import MAX_TOPOLOGY_AGE_NS
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import (
+    NODE,
     Cluster,
     ClusterNode,
     RouterProcess,
+    ServerProcess,
     scale_timeout,
     wait_until,
 )
@@ -22,6 +24,7 @@ from tests.plugins.suites import long
 from tests.support.clients.plain_clients import Crowd, Execute, use_redis_cli, use_redis_py
 from tests.support.clients.wire import OK, Client, Error, call, encode, info
 from tests.support.deployments.clusters import (
+    NODE_TIMEOUT,
     count_blocked,
     make_managed_cluster,
     run_tool,
@@ -174,20 +177,17 @@ def test_wait_counts_a_replica_that_is_seconds_behind() -> None:
         assert client.read() == 1
 
 
-def test_a_wait_without_a_timeout_ends_if_the_master_is_killed() -> None:
-    with (
-        make_managed_cluster(2) as cluster,
-        RouterProcess(cluster.form(1, {1: 0}).nodes) as router,
-        Client(router) as client,
-    ):
-        cluster[1].wait_until_synchronized()
+def test_a_wait_goes_on_at_the_successor_of_a_killed_master() -> None:
+    with make_managed_cluster(2) as cluster, Client(cluster.form(1, {1: 0}).router) as client:
+        old, new = cluster.nodes
         assert client("SET", "a", 1) == OK
         client.send("WAIT", 2, 0)
-        wait_until(lambda: count_blocked(cluster[0]) == 1)
-        cluster[0].kill()
-        reply = client.read()
-        assert isinstance(reply, Error)
-        assert "UNCONFIRMED" in str(reply)
+        wait_until(lambda: count_blocked(old) == 1)
+        old.kill()
+        wait_until(lambda: new.is_master)
+        old.start()
+        with ServerProcess(NODE, "--replicaof", new.ip, str(new.port)):
+            assert client.read() == 2
 
 
 def test_client_unblock_also_ends_wait_on_the_masters(router: RouterProcess) -> None:
@@ -297,14 +297,14 @@ def test_settings_reach_all_nodes_and_missed_nodes_are_logged() -> None:
         assert isinstance(client("SCRIPT", "LOAD", "return 1"), bytes)
         assert isinstance(client("SLOWLOG", "LEN"), int)
         assert "has not reached" not in router.log
-        assert client("CONFIG", "SET", "timeout", 0) == OK
-        assert f"'config|set' has not reached 127.0.0.1:{cluster[1].port}" in router.log
+        assert client("CONFIG", "RESETSTAT") == OK
+        assert f"'config|resetstat' has not reached 127.0.0.1:{cluster[1].port}" in router.log
 
 
 def test_frozen_master_without_a_replica_fails_only_its_own_requests() -> None:
     directives = ("--cluster-require-full-coverage", "no")
     with (
-        make_managed_cluster(3, *directives) as cluster,
+        make_managed_cluster(3, *directives, down_after_ms=NODE_TIMEOUT) as cluster,
         RouterProcess(cluster.form(3).nodes, "--router-timeout", "200") as router,
         Client(router) as client,
     ):
@@ -333,14 +333,15 @@ def test_a_node_of_another_cluster_gets_no_requests() -> None:
     """It has taken the address of the only master, which is also the one that the router asks."""
     with (
         make_managed_cluster(1) as cluster,
+        make_managed_cluster(1) as other,
         RouterProcess(cluster.form(1).nodes, "--router-timeout", "500") as router,
         Client(router) as client,
     ):
         (node,) = cluster.nodes
         assert client("SET", "a", "1") == OK
         assert call(node, "FLUSHALL") == call(node, "CLUSTER", "RESET", "HARD") == OK
-        call(node, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-        cluster.wait_for_agreement()
+        call(node, "CONFIG", "SET", "sync-sentinels", other.sentinels[0].endpoint)
+        other.form(1).meet(node)
         call(node, "CLIENT", "KILL", "TYPE", "normal")
         cluster.wait_until(
             lambda: "belongs to another cluster" in router.log, "the router's warning"

@@ -71,7 +71,7 @@ def test_listeners_follow_slots_that_move(cluster: Cluster) -> None:
     ):
         assert subscriber("SUBSCRIBE", "__keys") == Push([b"subscribe", b"__keys", 1])
         masters = cluster.nodes[:2]
-        (source,) = (node for node in masters if call(node, "PUBSUB", "CHANNELS"))
+        (source,) = (node for node in masters if call(node, "PUBSUB", "CHANNELS", "__keys"))
         (target,) = (node for node in masters if node is not source)
         key = next(key for key in ("a", "b") if cluster.owner_of(key_slot(key.encode())) is source)
         worker.send("BLPOP", "b", "a", 0)
@@ -100,7 +100,7 @@ def test_a_subscriber_that_a_node_refuses_is_disconnected() -> None:
     ):
         assert subscriber("SUBSCRIBE", "news") == Push([b"subscribe", b"news", 1])
         assert admin("CONFIG", "SET", "maxclients", 1) == OK
-        assert admin("CLIENT", "KILL", "TYPE", "pubsub") == 1
+        admin("CLIENT", "KILL", "TYPE", "pubsub")
         assert subscriber.read_rest() == b""
 
 

@@ -624,14 +624,23 @@ def test_routers_and_scripts_outlast_restarts(pair: Cluster) -> None:
     assert run_tool("check", master.endpoint, "--json").document["routers"][0]["state"] == "ok"
 
 
-def test_requests_for_a_master_that_runs_redis_are_refused() -> None:
-    with make_cluster([OURS, REAL], require_oracle()) as cluster:
-        router, foreign = cluster.form(2).router, cluster[1]
-        wait_until(lambda: f"{foreign.endpoint} does not run Sentrio" in router.log, "the warning")
-        with Client(router) as client:
-            assert client("SET", "b", 1) == OK
-            for request in ("SET a 1", "MSET a 1 b 2", "BLPOP a 0", "DBSIZE"):
-                error = get_error(client(*request.split())).decode()
-                assert error.startswith(f"REFUSED The node {foreign.endpoint} does not run Sentrio")
-            assert client("GET", "b") == b"1"
-        assert foreign.call("DBSIZE") == 0
+@pytest.mark.parametrize("kind", [OURS, REAL])
+def test_a_plain_cluster_is_refused_with_the_remedy(kind: str) -> None:
+    with (
+        make_cluster([kind], require_oracle()) as cluster,
+        RouterProcess(cluster.form(1).nodes) as router,
+        Client(router) as client,
+    ):
+        for request in ("SET a 1", "MSET a 1 b 2", "BLPOP a b 0", "DBSIZE", "SUBSCRIBE news"):
+            error = get_error(client(*request.split()))
+            assert error.startswith(b"REFUSED A router needs a managed cluster"), request
+        assert router.log.count("sentrio migrate") == 1
+        assert cluster[0].call("DBSIZE") == 0
+
+
+def test_requests_wait_until_the_cluster_is_formed() -> None:
+    with make_managed_cluster(1) as cluster, Client(cluster.router) as client:
+        client.send("SET", "a", 1)
+        wait_until(lambda: "belongs to no cluster yet" in cluster.router.log, "the warning")
+        cluster.form(1)
+        assert client.read() == OK

@@ -18,12 +18,10 @@ from sentrio.testing import (
     scale_timeout,
     wait_until,
 )
-from tests.conftest import require_oracle
 from tests.support.clients.background import Background
 from tests.support.clients.wire import OK, Client
 from tests.support.deployments.clusters import (
     OURS,
-    REAL,
     count_blocked,
     make_cluster,
     make_managed_cluster,
@@ -190,12 +188,15 @@ def test_a_waiting_command_holds_up_no_other_client_of_the_router() -> None:
         assert [client.read(), client.read()] == [OK, 1]
 
 
-def test_ft_create_error_names_the_redis_shard() -> None:
-    with make_cluster([OURS, REAL], require_oracle()) as cluster:
-        ours, theirs = cluster.form(2).nodes
-        with pytest.raises(ErrorReply, match=f"{theirs.port} is no Sentrio node"):
-            ours.call(*CREATE)
-        assert ours.call("FT._LIST") == []
+def test_a_plain_cluster_refuses_only_the_commands_that_need_all_shards() -> None:
+    with make_cluster([OURS]) as cluster:
+        (node,) = cluster.form(1).nodes
+        assert node.call("TS.ADD", "a", 1, 2, "LABELS", "room", "hall") == 1
+        assert node.call("TS.GET", "a", "LATEST") == [1, "2"]
+        for request in (CREATE, ("TS.MGET", "FILTER", "room=hall")):
+            with pytest.raises(ErrorReply, match="Start a managed cluster"):
+                node.call(*request)
+        assert node.call("FT._LIST") == []
 
 
 def test_the_router_opens_no_cursor_on_a_demoted_master() -> None:

@@ -50,10 +50,9 @@ def test_sentinels_follow_a_promotion_that_none_of_them_has_led(group: Sentinels
 
 
 def test_two_killed_masters_of_three_are_replaced_without_a_timeout() -> None:
-    with Cluster.of([node_command()] * 5, sync_replication=True) as cluster:
-        cluster.form(3, {3: 0, 4: 1}).monitor(
-            [sentinel_command()] * 3, down_after_ms=NEVER_MS, failover_timeout_ms=NEVER_MS
-        )
+    cluster = Cluster.of([node_command()] * 5)
+    with cluster.with_sentinels(down_after_ms=NEVER_MS, failover_timeout_ms=NEVER_MS):
+        cluster.form(3, {3: 0, 4: 1})
         keys = {"b": cluster[3], "c": cluster[4]}  # in the first and second third of the slots
         cluster[0].call("SET", "b", 1)
         cluster[1].call("SET", "c", 1)

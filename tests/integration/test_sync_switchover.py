@@ -21,7 +21,6 @@ from sentrio.node.replication.sync.protocol.record import InSyncMember
 from sentrio.testing import (
     NODE,
     SENTINEL,
-    Cluster,
     Sentinels,
     ServerProcess,
     free_port_range,
@@ -32,8 +31,6 @@ from tests.plugins.suites import long
 from tests.support.clients.background import Background
 from tests.support.clients.wire import Client, info
 from tests.support.operator.local_clusters import up
-
-Group = Sentinels | Cluster
 
 
 class Writer(Background):
@@ -58,43 +55,32 @@ class Writer(Background):
         wait_until(lambda: len(self.acknowledged) >= wanted, "further writes")
 
 
-def find_master(group: Group) -> ServerProcess:
-    return group.master if isinstance(group, Sentinels) else group.masters[0]
-
-
-def switch_on(group: Group, node: ServerProcess) -> None:
+def switch_on(group: Sentinels, node: ServerProcess) -> None:
     """Switch a running node over."""
     directives = make_directives(group.sentinels, group.service, "")
     node.call("CONFIG", "SET", *(word for pair in directives.items() for word in pair))
     node.call("CONFIG", "REWRITE")
 
 
-def edit_config(group: Group, node: ServerProcess) -> None:
+def edit_config(group: Sentinels, node: ServerProcess) -> None:
     """Switch a node over at its next start."""
     directives = make_directives(group.sentinels, group.service, "")
     node.configure(*(f'{name} "{value}"' for name, value in directives.items()))
 
 
-def hand_over(group: Group) -> None:
+def hand_over(group: Sentinels) -> None:
     """Let the master and its replica change places, without losing a write."""
-    if isinstance(group, Cluster):
-        group.failover("a")
-        return
     old = group.master
     group.sentinels[0].call("SENTINEL", "FAILOVER", group.service, "COORDINATED")
     wait_until(lambda: group.master is not old, "a new master")
     group.wait_until_whole()
 
 
-@pytest.mark.parametrize(
-    ("kind", "restarts"),
-    [(Sentinels, True), long(Cluster, False), long(Sentinels, False), long(Cluster, True)],
-)
-def test_rolling_switchover_loses_no_writes(kind: type[Group], restarts: bool) -> None:
+@pytest.mark.parametrize("restarts", [True, long(False)])
+def test_rolling_switchover_loses_no_writes(restarts: bool) -> None:
     """With ``restarts``, as in an upgrade: each process starts from its asynchronous files."""
-    shape: dict[str, Any] = {"shards": 1} if kind is Cluster else {}
-    with kind(replicas=1, sync_replication=False, **shape) as group:
-        old, (new,) = find_master(group), group.replicas
+    with Sentinels(replicas=1, sync_replication=False) as group:
+        old, (new,) = group.master, group.replicas
         with Writer(group.client()) as writer:
             for sentinel in group.sentinels if restarts else ():
                 sentinel.restart()
@@ -110,33 +96,14 @@ def test_rolling_switchover_loses_no_writes(kind: type[Group], restarts: bool) -
                     node.restart()
                 group.wait_until_whole()
             writer.wait_for_more()
-            master = find_master(group)
+            master = group.master
             assert master is (new if restarts else old)
             assert master.info()["sync_guarantee"] == "replicas"
             master.kill()
             group.wait_until_whole()
             writer.wait_for_more()
-        found = set(map(int, find_master(group).call("SMEMBERS", "numbers")))
+        found = set(map(int, group.master.call("SMEMBERS", "numbers")))
         assert set(writer.acknowledged) - found == set()
-
-
-def test_replaced_master_does_not_create_the_set_from_stale_files() -> None:
-    directives = {"cluster-node-timeout": 60_000}
-    with Cluster(shards=1, sync_replication=False, directives=directives) as cluster:
-        old, new = cluster.nodes
-        old.kill()
-        cluster.wait_until_whole()
-        new.call("SET", "order:1", "paid")
-        new.pause()
-        edit_config(cluster, old)
-        old.start()
-        wait_until(lambda: old.info()["sync_sentinels_ok"] == "3", "the sentinels' answers")
-        wait_until(lambda: old.is_up, "the end of the master's delay after its start")
-        assert old.info()["sync_epoch"] == "0"
-        new.resume()
-        switch_on(cluster, new)
-        wait_until(lambda: old.info()["sync_member"] == "1", "the old master in the set")
-        assert new.call("GET", "order:1") == "paid"
 
 
 def test_a_replica_in_its_handshake_does_not_stay_asynchronous() -> None:

@@ -303,6 +303,8 @@ def test_asynchronous_replication_on_request() -> None:
 def test_a_cluster_without_sentinels() -> None:
     with Cluster(replicas=1, sentinels=0, password="secret") as cluster:
         assert "sync_state" not in cluster[0].info()
+        with pytest.raises(Unsupported, match="plain cluster has no router"):
+            cluster.router.client()
         client = cluster.client(decode_responses=True)
         with cluster.master_of("order:1").killed():
             client.set("order:1", "paid")

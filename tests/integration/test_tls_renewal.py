@@ -25,7 +25,6 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.testing import (
-    Cluster,
     RouterProcess,
     SentinelProcess,
     ServerProcess,
@@ -34,7 +33,8 @@ from sentrio.testing import (
     wait_until,
 )
 from tests.conftest import StartServer
-from tests.support.deployments.servers import node_command, sentinel_command
+from tests.support.deployments.clusters import make_managed_cluster
+from tests.support.deployments.servers import sentinel_command
 
 DAY = 24 * 3600
 REJECTED = "The TLS files have changed, but cannot be used. "
@@ -123,7 +123,7 @@ def servers(volume: SecretVolume) -> Iterator[Servers]:
     ports = [free_port() for _ in range(3)]
     with ExitStack() as stack:
         words = [*volume.directives(ports[0]), "--tls-cluster", "yes"]
-        cluster = stack.enter_context(Cluster.of([node_command()], *words))
+        cluster = stack.enter_context(make_managed_cluster(1, *words))
         (node,) = cluster.form(1).nodes
         seed = ("--cluster", f"127.0.0.1:{ports[0]}")
         router = RouterProcess([], *seed, *volume.directives(ports[1]), "--tls-cluster", "yes")

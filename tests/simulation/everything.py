@@ -36,6 +36,7 @@ from tests.simulation.process import PORT, Process
 from tests.simulation.sockets import HostNetwork
 from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
+from tests.workload.deployment import Monitored
 from tests.workload.platform import NODE_OPTIONS, Broken, Contents, Program, compare_data
 from tests.workload.rounds import Workload, draw_deployment
 from tests.workload.search_rounds import SearchWorkload, SyncSearchWorkload
@@ -294,18 +295,22 @@ def run_kills(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
 
 
 def run_series(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
-    """Like :func:`run_everything` or, for even seeds, :func:`run_synchronous`, with time series."""
+    """Like :func:`run_synchronous`, with time series. Odd seeds have one asynchronous master."""
     if seed % 2:
-        return run_workload(seed, echo, lambda on: SeriesWorkload(draw_deployment(on, seed)))
+        return run_workload(
+            seed, echo, lambda on: SeriesWorkload(draw_deployment(on, seed, [Monitored]))
+        )
     return run_workload(
         seed, echo, lambda on: SyncSeriesWorkload(draw_sync_deployment(on, seed, 0.8))
     )
 
 
 def run_search(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
-    """Like :func:`run_everything` or, for even seeds, :func:`run_synchronous`, with search."""
+    """Like :func:`run_synchronous`, with search. Odd seeds have one asynchronous master."""
     if seed % 2:
-        return run_workload(seed, echo, lambda on: SearchWorkload(draw_deployment(on, seed)))
+        return run_workload(
+            seed, echo, lambda on: SearchWorkload(draw_deployment(on, seed, [Monitored]))
+        )
     return run_workload(
         seed, echo, lambda on: SyncSearchWorkload(draw_sync_deployment(on, seed, 0.8))
     )

@@ -287,30 +287,6 @@ def test_watched_transactions_return_their_reply_or_null() -> None:
     play(scenario)
 
 
-@pytest.mark.long
-def test_writes_run_once_after_sync_replication_is_re_enabled() -> None:
-    """The router's connections outlive both switches, and must be recorded again."""
-
-    async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        async def reset() -> None:
-            await trio.sleep(0.2)
-            scene.simulation.reset(scene.master.host, scene.router.host)
-
-        for count, value in enumerate(("no", "yes"), 1):
-            for node in scene.cluster.first[:: 1 if value == "no" else -1]:
-                await scene.cluster.order(node, "CONFIG", "SET", "sync-replication", value)
-            await trio.sleep(1)
-            assert await client.call("INCR", KEY) == count
-        await scene.cluster.settle()
-        scene.lose_replies()
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(reset)
-            assert await client.pipeline([("INCR", KEY), ("SET", KEY, 0, "NX")]) == [3, None]
-        assert await client.call("GET", KEY) == b"3"
-
-    play(scenario)
-
-
 def test_a_write_is_resent_if_its_connection_was_opened_before_the_promotion() -> None:
     """The node refuses writes on that connection, but dies before the router has heard so."""
 

@@ -13,7 +13,12 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.cluster.managed.protocol.definitions import MAX_DEFINITION_BYTES, USER, Proposal
+from sentrio.cluster.managed.protocol.definitions import (
+    MAX_DEFINITION_BYTES,
+    MODULES,
+    USER,
+    Proposal,
+)
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
@@ -270,6 +275,17 @@ def test_unprotected_catalog_stores_no_password_and_creates_no_user() -> None:
         await client.call(*CHANGES["user"][0])
         await await_catalog(cluster)
         assert not await has(scene, closed, "user")
+
+    play(scenario)
+
+
+def test_the_catalog_decides_on_indexes_even_if_it_is_not_trusted_with_users() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("CONFIG", "SET", "masterauth", "hidden", "requirepass", "hidden")
+        await client.call("AUTH", "hidden")
+        await client.call(*CHANGES["index"][0])
+        entries = get_machine(scene.master).catalog.definitions.entries
+        assert (MODULES, b"") in entries
 
     play(scenario)
 

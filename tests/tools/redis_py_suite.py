@@ -20,8 +20,9 @@ from xml.etree import ElementTree as ET
 
 import redis
 
-from sentrio.testing import NODE, Cluster, ServerProcess
+from sentrio.testing import ServerProcess
 from tests.conftest import require_oracle
+from tests.support.deployments.clusters import make_managed_cluster
 
 MODULES: Final = (
     *("commands", "connection_pool", "encoding", "function", "hash", "lock", "monitor"),
@@ -75,7 +76,7 @@ def main() -> int:
         source = options.source or download(folder)
         with ServerProcess(require_oracle(), *DIRECTIVES) as server:
             real = run_suite(source, server.port, folder / "redis.xml", arguments)
-        with Cluster.of([NODE] * 3, "--cluster-databases", "16", *DIRECTIVES) as cluster:
+        with make_managed_cluster(3, "--cluster-databases", "16", *DIRECTIVES) as cluster:
             port = cluster.form(3).router.port
             routed = run_suite(source, port, folder / "router.xml", arguments)
     compared = [test for test in routed if real.get(test, "") is None]

@@ -16,7 +16,6 @@ from typing import Final, Self
 
 import trio
 
-from sentrio.cluster.plain.election import FIXED_DELAY_MS
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import parse_view
 from sentrio.node.protocol.slots import SLOTS, key_slot
@@ -131,17 +130,12 @@ class Round:
 
 async def kill(round: Round, damage: Callable[[Round], None] | None = None) -> None:
     """Kill a node, and start it again: at once, or when it has been replaced."""
-    victim, timeout = round.victim, round.platform.timeout
+    victim = round.victim
     power = round.draw.random() < 0.3
     round.failed.append(round.shard)
     round.crash(victim, power=power)
-    killed_at = trio.current_time()
     await round.wait(0, 0.3, 3)
     deployment = round.deployment
-    router = deployment.router
-    if router is not None and victim is round.master and not power and not deployment.sentinels:
-        end = min(trio.current_time(), killed_at + timeout + FIXED_DELAY_MS / 1000)
-        round.note_hold(router, killed_at + MARGIN * timeout, end)
     if damage is not None and not await deployment.is_only_member(victim):
         damage(round)
     victim.start()

@@ -33,10 +33,12 @@ LOADED_RECOVERY: Final = 1.0
 CLIENTS: Final = ((False, 0.3), (False, 3.0), (True, 0.3), (True, 5.0))
 
 
-def draw_deployment(platform: Platform, seed: int) -> Deployment:
+def draw_deployment(
+    platform: Platform, seed: int, kinds: Sequence[type[Deployment]] = (Cluster, Cluster, Monitored)
+) -> Deployment:
     """Return a deployment that is not formed yet."""
     draw = random.Random(seed)
-    kind = draw.choice([Cluster, Cluster, Monitored])
+    kind = draw.choice(kinds)
     return kind(platform, draw, draw.choice(sorted(PERSISTENCE)))
 
 

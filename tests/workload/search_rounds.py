@@ -2,7 +2,7 @@
 
 - No query or cursor ever counts a document twice.
 - A query in a router's transaction sees the transaction's earlier writes.
-- In a cluster with synchronous replication, each query agrees with all acknowledged writes.
+- In a cluster, each query agrees with all acknowledged writes.
 - After a round, all nodes have the same indexes, and a query to any node or router finds what a
   scan of the masters does. One index has all hashes, whatever the other clients do to them.
 - After a round, all nodes have the same synonyms and the same dictionary.
@@ -144,4 +144,4 @@ class SyncSearchWorkload(SearchWorkload, SyncWorkload):
     """One run, with synchronous replication."""
 
     def _is_linearizable(self) -> bool:
-        return self._deployment.router is not None and self._deployment.is_switched_on
+        return self._deployment.router is not None

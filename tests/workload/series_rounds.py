@@ -3,7 +3,7 @@
 - The destination of each compaction rule has the sums of its source's closed buckets. Where no
   write may be lost, a router's clients keep their destinations in other slots.
 - A query to any node or router finds what the masters have, with and without GROUPBY.
-- In a cluster with synchronous replication, each series has exactly its acknowledged samples.
+- In a cluster, each series has exactly its acknowledged samples.
 """
 
 from __future__ import annotations
@@ -174,4 +174,4 @@ class SyncSeriesWorkload(SeriesWorkload, SyncWorkload):
     """One run, with synchronous replication."""
 
     def _keeps_all_writes(self) -> bool:
-        return self._deployment.router is not None and self._deployment.is_switched_on
+        return self._deployment.router is not None

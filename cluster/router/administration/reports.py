@@ -184,9 +184,8 @@ def merge_latency_latest(parts: list[bytes]) -> bytes:
     items = []
     for reports in events.values():
         latest = max(reports, key=lambda fields: list(map(read_number, fields[1:3])))
-        # Valkey adds two more fields, the sum and the count of the spikes.
-        _, _, _, worst, *totals = map(list, zip(*reports, strict=False))
-        items.append(write_items([*latest[:3], merge_max(worst), *map(merge_sum, totals)]))
+        worst = merge_max([fields[3] for fields in reports])
+        items.append(write_items([*latest[:3], worst]))
     return write_items(items)
 
 

@@ -53,14 +53,18 @@ def make_cluster(
     return Cluster.of([commands[kind] for kind in kinds], *NODE_DIRECTIVES, *directives)
 
 
-def make_managed_cluster(nodes: int, *directives: str, password: str = "") -> Cluster:
+def make_managed_cluster(
+    nodes: int, *directives: str, password: str = "", down_after_ms: int = 3_600_000
+) -> Cluster:
     """Return a managed cluster with one sentinel, which has not started.
 
-    All servers require ``password``, if one is given.
+    All servers require ``password``, if one is given. By default, the sentinel does not mind a
+    node that is slow, or whose password a test has changed. It notices a killed one anyway.
     """
     login = ("--requirepass", password, "--masterauth", password) if password else ()
     words = (*NODE_DIRECTIVES, *login, *directives)
-    return Cluster.of([node_command()] * nodes, *words, password=password).with_sentinels(1)
+    cluster = Cluster.of([node_command()] * nodes, *words, password=password)
+    return cluster.with_sentinels(1, down_after_ms=down_after_ms)
 
 
 @contextmanager
