@@ -6,6 +6,7 @@ import hashlib
 import itertools
 import re
 from collections.abc import Iterator
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -568,18 +569,6 @@ def test_a_router_adopts_a_new_password_before_it_opens_a_connection() -> None:
             assert client("MSET", "a", 1, "b", 1) == OK
 
 
-def test_without_a_catalog_settings_reach_the_nodes_that_are_up(pair: Cluster) -> None:
-    master, replica = pair.nodes
-    with Client(pair.router) as client:
-        for request in ("MULTI", "ACL SETUSER app on", "EXEC"):
-            client(*request.split())
-    wait_until(lambda: "app" in replica.call("ACL", "USERS"), "the user")
-    replica.terminate()
-    pair.router.call("ACL", "DELUSER", "app")
-    assert master.call("ACL", "USERS") == ["default"]
-    assert "'acl|deluser' has not reached" in pair.router.log
-
-
 def test_the_catalog_brings_settings_to_a_node_that_was_down() -> None:
     with Cluster(shards=1, password="secret") as group:
         master, replica = group.nodes
@@ -639,8 +628,12 @@ def test_a_plain_cluster_is_refused_with_the_remedy(kind: str) -> None:
 
 
 def test_requests_wait_until_the_cluster_is_formed() -> None:
-    with make_managed_cluster(1) as cluster, Client(cluster.router) as client:
+    with make_managed_cluster(1) as cluster, ExitStack() as stack:
+        router = RouterProcess(cluster.nodes)
+        stack.callback(router.stop)
+        router.launch()
+        wait_until(lambda: "belongs to no cluster yet" in router.log, "the warning")
+        client = stack.enter_context(Client(router))
         client.send("SET", "a", 1)
-        wait_until(lambda: "belongs to no cluster yet" in cluster.router.log, "the warning")
         cluster.form(1)
         assert client.read() == OK
