@@ -36,7 +36,6 @@ EXCEPTIONS: Final = (
     b"IDMP-MAXSIZE must be",
     b"MAXCOUNT must be",
     b"must be exactly 16 hexadecimal",
-    b"unknown subcommand 'MODULE",
     # A module's code or its argument is wrong, also on a single server.
     b"'%b' uses the undeclared key",
     b"'%b' attempted to write",
@@ -58,9 +57,9 @@ EXCEPTIONS: Final = (
 
 def list_texts() -> Iterator[tuple[Path, bytes]]:
     """Yield the string constants of nodes and routers. No real server here has modules."""
-    for folder in ("node", "cluster/protocol", "cluster/member", "cluster/router"):
+    for folder in ("node", "cluster"):
         for path in sorted((ROOT / folder).rglob("*.py")):
-            if not path.is_relative_to(ROOT / "node/modules"):
+            if not {ROOT / "node/modules", ROOT / "cluster/operator"} & set(path.parents):
                 for node in ast.walk(ast.parse(path.read_text())):
                     if isinstance(node, ast.Constant) and isinstance(node.value, bytes | str):
                         text = node.value

@@ -33,7 +33,7 @@ def scene() -> Iterator[Scene]:
         Client(router, 3) as subscriber,
     ):
         assert subscriber("SUBSCRIBE", "news") == Push([b"subscribe", b"news", 1])
-        assert call(cluster[0], "PUBSUB", "CHANNELS", "[^_]*") == [b"news"]
+        assert call(cluster[0], "PUBSUB", "CHANNELS", "news") == [b"news"]
         cluster[0].kill()
         inquirer.send("INFO", "server")
         yield Scene(cluster, router, inquirer, subscriber)
@@ -102,5 +102,5 @@ def test_keyspace_events_and_bcast_start_without_the_dead_master(
         cluster[0].launch()
         assert follower.read() == Push([b"invalidate", NULL])
         cluster.wait_until(
-            lambda: channel in repr(call(cluster[0], "PUBSUB", "CHANNELS", "[^_]*")).encode()
+            lambda: channel in repr(call(cluster[0], "PUBSUB", "CHANNELS", channel)).encode()
         )

@@ -212,7 +212,7 @@ def test_server_reports_have_the_same_shape_as_in_redis(
         *("FUNCTION STATS", "LATENCY HISTOGRAM set", "LATENCY LATEST", "LATENCY HISTORY command"),
         *("LATENCY GRAPH command", "LATENCY DOCTOR", "LATENCY RESET", "MEMORY DOCTOR", "DBSIZE"),
         *("MEMORY MALLOC-STATS", "MEMORY PURGE", "SLOWLOG GET", "SLOWLOG LEN", "SLOWLOG RESET"),
-        *("PUBSUB NUMSUB a", "PUBSUB CHANNELS", "PUBSUB NUMPAT", "LASTSAVE", "SAVE", "INFO"),
+        *("PUBSUB NUMSUB a", "PUBSUB CHANNELS a", "PUBSUB NUMPAT", "LASTSAVE", "SAVE", "INFO"),
         *("CLIENT LIST", "CONFIG GET hz", "CONFIG RESETSTAT", "DEBUG DIGEST", "DEBUG OBJECT a"),
         *("FUNCTION LIST", "SCRIPT EXISTS a", "KEYS *", "ACL LOG RESET", "ACL LOG", "ROLE"),
     )
@@ -380,11 +380,12 @@ def test_client_no_touch_is_forwarded_to_nodes(cluster: Cluster, client: Client)
 def test_any_channel_includes_the_events_of_all_masters(cluster: Cluster, client: Client) -> None:
     with Client(cluster.router, 3) as subscriber:
         assert subscriber("PSUBSCRIBE", "*") == Push([b"psubscribe", b"*", 1])
+        news = (each for each in iter(subscriber.read, None) if "__sentinel__" not in repr(each))
         assert client("CONFIG", "SET", "notify-keyspace-events", "E$") == OK
         for key in KEYS:
             client("PUBLISH", "news", key)
             client("SET", key, 1)
-            messages: list[Any] = [subscriber.read(), subscriber.read()]
+            messages: list[Any] = [next(news), next(news)]
             assert sorted(each.items[2:] for each in messages) == [
                 [channel, key.encode()] for channel in (b"__keyevent@0__:set", b"news")
             ]

@@ -1,4 +1,4 @@
-"""The servers under the workload: a cluster with a router, or a master with sentinels."""
+"""The servers under the workload: a cluster, or a master with sentinels."""
 
 from __future__ import annotations
 
@@ -155,7 +155,7 @@ class Deployment(ABC):
     def start_sentinel(self, sentinel: Process, node: Process) -> None:
         """Start a sentinel that has no config file. It monitors a master, or a node's cluster."""
         port = self.platform.port
-        directive = "monitor" if self.router is None else "monitor-cluster"
+        directive = "monitor-cluster" if isinstance(self, Cluster) else "monitor"
         lines = [
             f"sentinel {directive} {SERVICE} {node.host} {port} 2",
             f"sentinel down-after-milliseconds {SERVICE} {self.timeout_ms}",
@@ -275,7 +275,7 @@ class Deployment(ABC):
 
 
 class Cluster(Deployment):
-    """Two shards with their replicas, and a router.
+    """Two shards with their replicas.
 
     A third master, the ``voter``, has one slot and no keys. Elections need it, and it saves the
     time of a third replica.
@@ -308,7 +308,6 @@ class Cluster(Deployment):
         for master, *replicas in self.shards:
             for replica in replicas:
                 await self.order(replica, "CLUSTER", "REPLICATE", await self.identify(master))
-        self.router = self.start_router("router")
 
     def start_router(self, name: str) -> Process:
         """Start one more router."""

@@ -147,6 +147,7 @@ class SyncCluster(SyncDeployment, Cluster):
         for _ in range(SENTINEL_COUNT):
             self.add_sentinel()
         await super().form()
+        self.router = self.start_router("router")
         self.start_router("router2")
         for sentinel in self.sentinels:
             self.start_sentinel(sentinel, self.voter)

@@ -608,7 +608,7 @@ def find_impossible(deployment: SyncDeployment) -> set[str]:
     unprotected = set() if deployment.password else {"change password"}
     if isinstance(deployment, Cluster):
         # That fault changes the secret of the nodes alone, which would lock the other servers out.
-        return {"change secret"} if deployment.password else unprotected
+        return {"switch on"} | ({"change secret"} if deployment.password else unprotected)
     return {*faults.NEED_CLUSTER, *unprotected, "interrupt moves", "kill routers"}
 
 

@@ -51,11 +51,11 @@ MAX_DELAY_TIMEOUTS: Final = 10.0  # how long a client waits that is to get every
 def draw_sync_deployment(
     platform: Platform, seed: int, cluster_share: float = 0.4
 ) -> SyncDeployment:
-    """Return a deployment that is not formed yet. Some begin with asynchronous replication."""
+    """Return a deployment that is not formed yet. Outside clusters, some begin asynchronously."""
     draw = random.Random(seed)
     kind = SyncCluster if draw.random() < cluster_share else SyncMonitored
     deployment = kind(platform, draw, draw.choice(PERSISTENCE))
-    deployment.is_switched_on = draw.random() < 0.85
+    deployment.is_switched_on = draw.random() < 0.85 or kind is SyncCluster
     return deployment
 
 
@@ -332,7 +332,6 @@ class KillWorkload(SyncWorkload):
     def __init__(self, platform: Platform, seed: int) -> None:
         draw = random.Random(seed)
         deployment = SyncCluster(platform, draw, draw.choice(("always", "everysec")))
-        deployment.is_switched_on = True
         # Each of these could demand an error.
         deployment.min_sync_replicas = deployment.min_replicas = 0
         deployment.node_lines += ["min-replicas-to-write 0", "busy-reply-threshold 5000"]
