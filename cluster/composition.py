@@ -1,13 +1,14 @@
 """Installs cluster mode into a node: an extension of :func:`sentrio.node.composition.compose`.
 
-Without ``cluster-enabled`` a node has only the commands, which reply that cluster support is
-disabled.
+A node with ``sync-sentinels`` is for a managed cluster, and any other for a plain one. Every node
+declares all commands. Those that do not apply to it reply with an error that says why.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from sentrio.cluster.managed.commands.catalog import CatalogCommands
 from sentrio.cluster.managed.commands.completions import CompletionCommands
 from sentrio.cluster.managed.commands.coverage import CoverageCommand
 from sentrio.cluster.managed.commands.modules import ModuleCommands
@@ -24,6 +25,7 @@ from sentrio.cluster.member.commands.slot_stats import SlotStatsCommand
 from sentrio.cluster.member.commands.slots import SlotCommands
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component
+from sentrio.node.engine.engine import Engine
 
 if TYPE_CHECKING:
     from sentrio.node.composition import NodeComponents
@@ -38,13 +40,23 @@ def install_cluster(server: Server, node: NodeComponents) -> list[Component]:
             "'cluster' names the nodes for `sentrio router`. For a node of a cluster, use "
             "cluster-enabled yes."
         )
-    if config.boolean("cluster-enabled"):
-        # Imported here, so that nodes without cluster mode do not spend memory on these modules.
-        from sentrio.cluster.member.composition import install_mode
-
-        return install_mode(server, node)
     engine = server.engine
-    BusDebugging(node.debugging, None)
+    if not config.boolean("cluster-enabled"):
+        BusDebugging(node.debugging, None)
+        return [*_list_cluster_commands(engine, node), *_list_managed_commands(engine)]
+    # The imports are here, so that a node spends no memory on the modules that it does not use.
+    if config.values("sync-sentinels"):
+        from sentrio.cluster.managed.composition import install_managed
+
+        return install_managed(server, node)
+    from sentrio.cluster.member.composition import install_member
+    from sentrio.cluster.plain.component import PlainCluster
+
+    cluster = PlainCluster(server, node)
+    return [*install_member(server, node, cluster), *_list_managed_commands(engine)]
+
+
+def _list_cluster_commands(engine: Engine, node: NodeComponents) -> list[Component]:
     return [
         ClusterCommands(engine, None),
         ClusterQueries(engine, None, None),
@@ -52,6 +64,12 @@ def install_cluster(server: Server, node: NodeComponents) -> list[Component]:
         SlotStatsCommand(engine, None, node),
         SlotMoveCommands(engine, None, None),
         SlotImportCommands(engine, None, None),
+    ]
+
+
+def _list_managed_commands(engine: Engine) -> list[Component]:
+    return [
+        CatalogCommands(engine, None),
         CompletionCommands(engine, None),
         CoverageCommand(engine, None),
         SettingsCommand(engine, None),

@@ -9,26 +9,34 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from sentrio.cluster.managed.protocol.timing import DECISION_TIMEOUT_MS
+from sentrio.cluster.member.authority import postpone
+from sentrio.cluster.protocol.state import slot_bits
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 
 if TYPE_CHECKING:
-    from sentrio.cluster.member.context import ClusterContext
+    from sentrio.cluster.managed.context import ManagedContext
     from sentrio.cluster.protocol.state import ClusterNode
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
 
-# Both timeouts are shorter than the time that a tool, or the source of an import, waits for a
-# reply.
-MAX_PREPARATION_MS: Final = 2_000
-CONFIRMATION_TIMEOUT_MS: Final = 2_500
+CONFIRMATION_TIMEOUT_MS: Final = DECISION_TIMEOUT_MS * 5 // 4
 # How long an empty master waits for its replicas to join the in-sync set before it takes slots.
-MAX_JOIN_WAIT_MS: Final = 1_500
+MAX_JOIN_WAIT_MS: Final = DECISION_TIMEOUT_MS * 3 // 4
 # Once postponed commands have timed out, commands that would have to wait are refused for this long
 # instead of being postponed again.
 REFUSAL_MS: Final = 100
+NOT_RECORDED: Final = (
+    b"TRYAGAIN This node is not the recorded master of its shard. See sync_state in INFO."
+)
+NO_CLUSTER: Final = (
+    b"ERR This node has sync-sentinels, and belongs to no cluster. Create a managed cluster "
+    b"with `sentrio cluster create`, or join one with `sentrio cluster add-node`."
+)
 NO_QUORUM: Final = (
     b"TRYAGAIN The cluster cannot be changed, because no majority of sync-sentinels answers. Start "
     b"them, or check sync-sentinels and the credentials for them."
@@ -45,12 +53,12 @@ UNCONFIRMED: Final = Error(refusals.CATALOG_UNCONFIRMED)
 
 
 class CatalogChanges(Component):
-    """Tracks the commands that wait for the catalog.
+    """The :class:`Authority` of a managed cluster. Tracks the commands that wait for the catalog.
 
     ``first_slot_at`` is when this node, as an empty master, was first offered slots.
     """
 
-    def __init__(self, server: Server, cluster: ClusterContext) -> None:
+    def __init__(self, server: Server, cluster: ManagedContext) -> None:
         super().__init__(server.engine)
         self.first_slot_at = 0
         self._server = server
@@ -64,28 +72,24 @@ class CatalogChanges(Component):
     def idle_time(self) -> float:
         return 0.0 if self._obstacles else MAX_IDLE_SECONDS
 
-    def prepare(
-        self, session: Session, *, gains_slots: bool = False, source: ClusterNode | None = None
-    ) -> bool:
+    def prepare(self, session: Session, *, gains_slots: bool = False) -> bool:
         """Return whether a change of the cluster may begin. If not, the caller postpones it.
 
         With ``gains_slots``, an empty master first waits until the sentinels have a record of its
-        shard, and gives its replicas time to join the in-sync set. ``source`` is the slots' current
-        owner. Raises ReplyError.
+        shard, and gives its replicas time to join the in-sync set. Raises ReplyError.
         """
         cluster = self._cluster
         machine = cluster.machine
-        if not cluster.sync.is_enabled:
-            return True
+        if not machine.state.catalog or machine.catalog.view.is_removed:
+            raise ReplyError(NO_CLUSTER)
         machine.now = now = cluster.now()
         gains_slots &= machine.myself.is_master
-        is_from_peer = source is not None and machine.catalog.view.takes_part(source)
         if gains_slots and not machine.shard.is_active and not self.first_slot_at:
             self.first_slot_at = now
             cluster.describe_shard()
 
         def find_obstacle() -> bytes:
-            return self._find_obstacle(gains_slots, is_from_peer, session.deny_blocking)
+            return self._find_obstacle(gains_slots, session.deny_blocking)
 
         obstacle = find_obstacle()
         if not obstacle:
@@ -102,23 +106,85 @@ class CatalogChanges(Component):
         self._server.end_idling()
         return False
 
-    def _find_obstacle(self, gains_slots: bool, is_from_peer: bool, cannot_wait: bool) -> bytes:
+    def _find_obstacle(self, gains_slots: bool, cannot_wait: bool) -> bytes:
         """Return the error for a change that cannot begin yet, or b"" if it can begin."""
         machine = self._cluster.machine
         catalog, shard = machine.catalog, machine.shard
-        if catalog.is_binding or is_from_peer:
-            if catalog.is_binding and not (
-                catalog.view.is_in_force if cannot_wait else catalog.has_quorum
-            ):
-                return NO_QUORUM
-            if (gains_slots or shard.is_serving) and not shard.is_registered:
-                return NOT_REGISTERED
+        if not (catalog.view.is_current if cannot_wait else catalog.has_quorum):
+            return NO_QUORUM
+        if (gains_slots or shard.is_serving) and not shard.is_registered:
+            return NOT_REGISTERED
         if gains_slots and not cannot_wait and machine.now - self.first_slot_at <= MAX_JOIN_WAIT_MS:
             in_sync = self._cluster.sync.in_sync
             needed = 2 if machine.myself.working_replicas else 1
             if in_sync is None or len(in_sync.record.members) < needed:
                 return NOT_REGISTERED
         return b""
+
+    def check_master(self) -> None:
+        """Raise ReplyError if this node is a master, but not the one recorded by the sentinels."""
+        if self._cluster.machine.myself.is_master and self._cluster.machine.shard.is_frozen:
+            raise ReplyError(NOT_RECORDED)
+
+    def confirm_change(self, session: Session) -> None:
+        """Log a command's change of the slots, and hold its reply until that is committed."""
+        self._cluster.describe_shard()
+        if self._cluster.machine.shard.is_serving:
+            self._cluster.machine.slots.record()
+            session.marks.next |= ACCESS_WRITE
+
+    def confirm_keys(self, session: Session, slot: int) -> None:
+        """Hold a reply about a migrating slot's keys until the log is committed, as for a read.
+
+        Tools reassign a slot when they find it empty, so the deletion of its keys must be committed
+        first. Raises ReplyError.
+        """
+        if slot in self._cluster.state.migrating:
+            self.check_master()
+            if self._cluster.machine.shard.is_serving:
+                session.marks.next |= ACCESS_READ
+
+    def find_busy_slots(self) -> int:
+        return self._cluster.state.find_assigned() & ~self._cluster.machine.shard.released
+
+    def add_slots(self, session: Session, argv: list[bytes], slots: int) -> Reply:
+        return self._assign(session, argv, slots, self._cluster.state.myself)
+
+    def delete_slots(self, session: Session, argv: list[bytes], slots: int) -> Reply:
+        # Other shards' slots are unassigned only in this node's view, until the catalog is next
+        # applied. That lets `redis-cli --cluster fix` take them with DELSLOTS and ADDSLOTS.
+        mine = slots & slot_bits(self._cluster.state.myself.slots)
+        self._cluster.state.release(slots & ~mine)
+        return self._assign(session, argv, mine, None) if mine else None
+
+    def set_slot(self, session: Session, argv: list[bytes], slot: int, owner: ClusterNode) -> Reply:
+        state = self._cluster.state
+        is_gain = owner is state.myself
+        if is_gain == (state.owners[slot] is state.myself):
+            # This shard neither gains nor loses the slot, and learns its owner from the catalog.
+            if not self._cluster.contents.used(1 << slot):
+                state.migrating.pop(slot, None)
+            return None
+        if not self.prepare(session, gains_slots=is_gain):
+            return postpone(session, argv)
+        return self._assign(session, argv, 1 << slot, owner)
+
+    def _assign(
+        self, session: Session, argv: list[bytes], slots: int, owner: ClusterNode | None
+    ) -> Reply:
+        machine = self._cluster.machine
+        if not machine.shard.is_registered:
+            raise ReplyError(NOT_RECORDED)
+        assignment = machine.slots.assign(slots, owner)
+        return self.await_change(session, argv, lambda: assignment.is_done)
+
+    def forget(self, session: Session, argv: list[bytes], node: ClusterNode) -> Reply:
+        catalog = self._cluster.machine.catalog
+        if node.in_handshake or node.name in catalog.view.topology.removed:
+            self._cluster.machine.forget(node, self._cluster.now())
+            return None
+        catalog.planner.removals[node.name] = None
+        return self.await_change(session, argv, lambda: node.name in catalog.view.topology.removed)
 
     def await_change(
         self, session: Session, argv: list[bytes], is_done: Callable[[], bool]
@@ -160,7 +226,7 @@ class CatalogChanges(Component):
             return
         machine = self._cluster.machine
         machine.now = now = self._cluster.now()
-        if now - self._postponed_at > MAX_PREPARATION_MS:
+        if now - self._postponed_at > DECISION_TIMEOUT_MS:
             self._refusing_until = now + REFUSAL_MS
         elif any(find_obstacle() for find_obstacle in self._obstacles):
             machine.catalog.expedite()

@@ -12,8 +12,9 @@ from collections.abc import Sequence
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.managed.protocol.shard_slots import DataContinuity
+from sentrio.cluster.managed.protocol.driver import DataContinuity
 from sentrio.cluster.transactions.protocol.completions import (
+    COMPLETIONS,
     ELSEWHERE,
     FOUND,
     LATER,
@@ -39,13 +40,12 @@ from sentrio.node.protocol.refusals import RUNAWAY_REQUEST
 from sentrio.node.protocol.resp import encode_error
 
 if TYPE_CHECKING:
+    from sentrio.cluster.managed.context import ManagedContext
     from sentrio.cluster.managed.shard_log import ShardLog
-    from sentrio.cluster.member.context import ClusterContext
     from sentrio.node.acl.user import Denial
     from sentrio.node.engine.engine import Engine
     from sentrio.node.protocol.resp import Reply
 
-COMPLETIONS: Final = b"sentrio-completions"
 # How long the recorded replies of a closed router connection are kept.
 RETENTION_NS: Final = 600_000_000_000
 MAX_DROPS_PER_TICK: Final = 1000
@@ -57,7 +57,7 @@ class CompletionLog(Component):
     This is the driver of :class:`CompletionTable`, which it registers as a :class:`LoggedState`.
     """
 
-    def __init__(self, engine: Engine, cluster: ClusterContext, shard_log: ShardLog) -> None:
+    def __init__(self, engine: Engine, cluster: ManagedContext, shard_log: ShardLog) -> None:
         super().__init__(engine)
         self.table = CompletionTable()
         self._state = cluster.state

@@ -12,13 +12,15 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from sentrio.cluster.managed.context import ManagedContext
 from sentrio.node.engine.component import Component
+from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.replication.sync.confirmation import await_commit
 from sentrio.node.server.waiting import wait_for_script
 
 if TYPE_CHECKING:
-    from sentrio.cluster.member.component import ClusterMode
+    pass
 
 MAX_HELD_BYTES: Final = 64 * 1024 * 1024  # further messages reach only this node's subscribers
 MESSAGE_OVERHEAD_BYTES: Final = 128
@@ -33,8 +35,8 @@ class HeldMessages(Component):
     The messages are dropped if this master is replaced.
     """
 
-    def __init__(self, cluster: ClusterMode) -> None:
-        super().__init__(cluster.engine)
+    def __init__(self, engine: Engine, cluster: ManagedContext) -> None:
+        super().__init__(engine)
         self._cluster = cluster
         self._sync = cluster.sync
         # Each entry has the in-sync set that must commit the message (or NO_COMMIT), the channel,
@@ -61,11 +63,7 @@ class HeldMessages(Component):
             self._arrived.set()
 
     def _send(self, channel: bytes, text: bytes, is_sharded: bool) -> None:
-        machine = self._cluster.machine
-        if is_sharded:
-            machine.gossip.publish_in_shard(channel, text)
-        else:
-            machine.forwarder.forward(channel, text, self._cluster.now())
+        self._cluster.machine.forward(channel, text, is_sharded, self._cluster.now())
 
     async def run(self) -> None:
         sync = self._sync

@@ -27,7 +27,7 @@ from sentrio.node.replication.sync.confirmation import await_commit
 from sentrio.node.server.waiting import wait_for_script
 
 if TYPE_CHECKING:
-    from sentrio.cluster.member.context import ClusterContext
+    from sentrio.cluster.managed.context import ManagedContext
     from sentrio.cluster.protocol.state import ClusterNode
     from sentrio.node.keyspace.database import Database
     from sentrio.node.migration.migration import Migration
@@ -39,7 +39,7 @@ RETRY_SECONDS: Final = 0.5
 class OpenSlots(TaskComponent):
     """Tracks the migrating slots that transactions wait for, and finishes their migrations."""
 
-    def __init__(self, server: Server, cluster: ClusterContext, migration: Migration) -> None:
+    def __init__(self, server: Server, cluster: ManagedContext, migration: Migration) -> None:
         super().__init__(server.engine)
         self._server = server
         self._cluster = cluster
@@ -153,7 +153,7 @@ class OpenSlots(TaskComponent):
         state = machine.state
         if slot not in state.migrating or state.owners[slot] is not state.myself:
             raise Obstacle("The slot is no longer migrating")
-        if machine.failures.may_lack_data:
+        if machine.health.may_lack_data:
             raise Obstacle("This node has restarted, and its replicas may have more keys")
         if not state.up or machine.shard.is_frozen or not self.engine.keyspace.expiring:
             raise Obstacle("This node may not change its data now")

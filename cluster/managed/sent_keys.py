@@ -28,7 +28,7 @@ from sentrio.node.protocol.resp import Error, Reply, ReplyError
 from sentrio.node.protocol.slots import key_slot
 
 if TYPE_CHECKING:
-    from sentrio.cluster.member.context import ClusterContext
+    from sentrio.cluster.managed.context import ManagedContext
     from sentrio.node.engine.engine import Engine
     from sentrio.node.engine.session import Session
     from sentrio.node.migration.key_transfer import KeyTransfer
@@ -49,7 +49,7 @@ class SentKeys(Component):
     Implements :class:`sentrio.node.migration.migration.TransferLog`.
     """
 
-    def __init__(self, engine: Engine, cluster: ClusterContext, migration: Migration) -> None:
+    def __init__(self, engine: Engine, cluster: ManagedContext, migration: Migration) -> None:
         super().__init__(engine)
         self._cluster = cluster
         self._shard = cluster.machine.shard
@@ -85,7 +85,7 @@ class SentKeys(Component):
         names = [_name(transfer.db.index, key) for key in transfer.keys]
         self._added[transfer] = [name for name in names if name not in sent]
         sent.update(dict.fromkeys(names, ""))
-        self._shard.record()
+        self._cluster.machine.slots.record()
         self._update_guard()
         if self._cluster.state.migrating[key_slot(transfer.keys[0])].flags & NOFAILOVER:
             record = in_sync.record
@@ -103,7 +103,7 @@ class SentKeys(Component):
         is_kept = any(db.peek(each.key) is not None for each in transfer.moved)
         for name in moved if transfer.is_uncertain or is_kept else moved + added:
             self._shard.sent.pop(name, None)
-        self._shard.record()
+        self._cluster.machine.slots.record()
         self._update_guard()
 
     def _update_guard(self) -> None:
@@ -160,7 +160,7 @@ class SentKeys(Component):
                 batches.setdefault((int(index), key_slot(key)), []).append(key)
             else:
                 del self._shard.sent[name]
-        self._shard.record()
+        self._cluster.machine.slots.record()
         for (number, slot), keys in batches.items():
             target = migrating[slot]
             if target.link is not None and target.link.open and not target.failed:
@@ -197,7 +197,7 @@ class SentKeys(Component):
             raise ReplyError(FENCED)
         if token != greatest:
             self._shard.fences[shard] = token
-            self._shard.record()
+            self._cluster.machine.slots.record()
 
 
 def _name(db: int, key: bytes) -> str:

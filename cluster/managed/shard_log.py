@@ -11,16 +11,10 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.catalog.messages import CatalogRequest, CatalogResponse
-from sentrio.cluster.managed.protocol.shard_slots import (
-    DataContinuity,
-    Membership,
-    ShardDriver,
-    ShardSlots,
-)
+from sentrio.cluster.managed.protocol.driver import DataContinuity, Membership
+from sentrio.cluster.managed.protocol.shard import OwnShard
 from sentrio.cluster.managed.protocol.slot_table import apply_entry
 from sentrio.cluster.member.tasks import TaskComponent
-from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
-from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.replication.sync.availability import SyncState
 from sentrio.node.replication.sync.component import CONNECTION_DIRECTIVES
 from sentrio.node.replication.sync.confirmation import await_commit
@@ -28,24 +22,20 @@ from sentrio.node.replication.sync.sentinels import SentinelConnections
 from sentrio.node.server.waiting import wait_for_script
 
 if TYPE_CHECKING:
-    from sentrio.cluster.member.context import ClusterContext
+    from sentrio.cluster.managed.context import ManagedContext
     from sentrio.node.composition import NodeComponents
-    from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
 
 SLOT_TABLE: Final = b"sentrio-slots"
-NOT_RECORDED: Final = (
-    b"TRYAGAIN This node is not the recorded master of its shard. See sync_state in INFO."
-)
 
 
-class ShardLog(TaskComponent, ShardDriver):
+class ShardLog(TaskComponent):
     """Connects :class:`ShardSlots` with synchronous replication and the sentinels.
 
     It also stores the shard's :class:`SlotTable` in the replicated log, as a :class:`LoggedState`.
     """
 
-    def __init__(self, server: Server, cluster: ClusterContext, node: NodeComponents) -> None:
+    def __init__(self, server: Server, cluster: ManagedContext, node: NodeComponents) -> None:
         super().__init__(server.engine)
         self._server = server
         self._cluster = cluster
@@ -60,10 +50,10 @@ class ShardLog(TaskComponent, ShardDriver):
         self.engine.keyspace.logged_states[SLOT_TABLE] = self
         sync.on_take_over.append(self._begin)
         sync.on_event.append(self._check_role)
-        sync.bindings.append(lambda: self._shard.is_bound)
+        sync.bindings.append(lambda: cluster.machine.roles.is_bound)
 
     @property
-    def _shard(self) -> ShardSlots:
+    def _shard(self) -> OwnShard:
         return self._cluster.machine.shard
 
     async def run(self) -> None:
@@ -82,11 +72,10 @@ class ShardLog(TaskComponent, ShardDriver):
 
     def restore(self, entry: bytes) -> None:
         self._shard.table = None
-        if self._sync.is_enabled:
-            self._cluster.machine.slot_moves.forget_observed()
+        self._cluster.machine.slot_moves.forget_observed()
         if entry and not self._shard.is_serving:
             self.replay(entry)
-        self._shard.record()
+        self._cluster.machine.slots.record()
 
     def dump(self) -> bytes:
         table = self._shard.table
@@ -94,52 +83,19 @@ class ShardLog(TaskComponent, ShardDriver):
 
     def _begin(self) -> None:
         cluster = self._cluster
-        cluster.machine.now = cluster.now()
-        if self._shard.is_serving:
-            self._shard.end()
         self._confirmed_offset = -1
-        self._shard.begin()
+        cluster.machine.begin_serving(cluster.now())
         cluster.settle()
 
     def _check_role(self) -> None:
         if self._shard.is_serving and self._sync.in_sync is None:
-            self._shard.end()
+            self._cluster.machine.slots.end()
             self._server.end_idling()
-            if not self._sync.is_enabled:
-                self._shard.table = None
-
-    # Helpers for command handlers.
-
-    def check_master(self) -> None:
-        """Raise ReplyError if this node is a master, but not the one recorded by the sentinels."""
-        if self._cluster.machine.myself.is_master and self._shard.is_frozen:
-            raise ReplyError(NOT_RECORDED)
-
-    def record_change(self, session: Session) -> None:
-        """Log a command's change of the slots, and hold its reply until that is committed."""
-        self._cluster.describe_shard()
-        if self._shard.is_serving:
-            self._shard.record()
-            session.marks.next |= ACCESS_WRITE
-
-    def confirm_keys(self, session: Session, slot: int) -> None:
-        """Hold a reply about a migrating slot's keys until the log is committed, as for a read.
-
-        Tools reassign a slot when they find it empty, so the deletion of its keys must be committed
-        first. Raises ReplyError.
-        """
-        if slot in self._cluster.state.migrating:
-            self.check_master()
-            if self._shard.is_serving:
-                session.marks.next |= ACCESS_READ
 
     # The ShardDriver interface, which the state machine calls.
 
     def membership(self) -> Membership:
-        sync = self._sync
-        machine = sync.machine
-        if not sync.is_enabled:
-            return Membership.NONE
+        machine = self._sync.machine
         if machine is None:
             return Membership.MEMBER  # assume so until `sync-state-file` has been read
         if machine.in_sync is not None:
@@ -151,28 +107,28 @@ class ShardLog(TaskComponent, ShardDriver):
 
     def shard_id(self) -> str:
         machine = self._sync.machine
-        if not self._sync.is_enabled or machine is None or machine.record is None:
+        if machine is None or machine.record is None:
             return ""
         return machine.record.shard
 
     def master_epoch(self) -> int:
         machine = self._sync.machine
-        if not self._sync.is_enabled or machine is None or machine.in_sync is None:
+        if machine is None or machine.in_sync is None:
             return 0
         return machine.in_sync.record.master_epoch
 
     def list_sentinels(self) -> tuple[str, ...]:
         machine = self._sync.machine
-        if machine is not None and machine.settings.is_enabled and self._sync.is_enabled:
+        if machine is not None:
             return machine.settings.sentinels
-        return tuple(self.engine.config.values("sync-sentinels")) if self._sync.is_enabled else ()
+        return tuple(self.engine.config.values("sync-sentinels"))
 
     def send_to_sentinel(self, sentinel: str, request: CatalogRequest) -> None:
         self._sentinels.send(sentinel, request)
 
     def _receive(self, sentinel: str, response: CatalogResponse) -> None:
         cluster = self._cluster
-        self._run_event(lambda: cluster.machine.catalog.receive(sentinel, response, cluster.now()))
+        self._run_event(lambda: cluster.machine.receive_catalog(sentinel, response, cluster.now()))
         for notify in self.on_catalog_response:
             notify()
 
@@ -181,12 +137,6 @@ class ShardLog(TaskComponent, ShardDriver):
         assert machine is not None
         assert machine.record is not None
         return machine.record.voters
-
-    def trusts_sentinels(self) -> bool:
-        machine = self._sync.active_machine
-        return machine is not None and (
-            machine.record is None or machine.has_quorum(self._sync.now())
-        )
 
     def data_continuity(self) -> DataContinuity:
         machine = self._sync.machine
@@ -206,7 +156,7 @@ class ShardLog(TaskComponent, ShardDriver):
     async def _confirm(self, in_sync: object, then: Callable[[], None], is_durable: bool) -> None:
         sync = self._sync
         await wait_for_script(self.engine)
-        self._shard.record()
+        self._cluster.machine.slots.record()
         if is_durable and self.has_aof():
             sync.sync_aof()
         # This offset may be beyond the one that `await_commit` waits for, because it includes any
@@ -244,3 +194,6 @@ class ShardLog(TaskComponent, ShardDriver):
         if machine is None or machine.record is None:
             return False
         return machine.is_linked and len(machine.record.members) > 2
+
+    def request_promotion(self, is_planned: bool) -> bool:
+        return self._sync.request_promotion(is_planned=is_planned)

@@ -1,6 +1,6 @@
 """The cluster component, which connects the cluster's state machine with the server.
 
-The component is the state machine's :class:`.machine.machine.ClusterDriver`. It gives the state
+The component is the state machine's :class:`ClusterDriver`. It gives the state
 machine access to the clock, the bus, replication and the keys of each slot, and saves the machine's
 state (:mod:`.saving`). The parts that the component creates see it only as a
 :class:`.context.ClusterContext`.
@@ -14,9 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.managed.catalog_changes import CatalogChanges
-from sentrio.cluster.managed.shard_log import ShardLog
-from sentrio.cluster.managed.sharing.component import Sharing
+from sentrio.cluster.member.authority import Authority
 from sentrio.cluster.member.bus import Bus
 from sentrio.cluster.member.config_file import (
     ClusterConfigFile,
@@ -31,7 +29,8 @@ from sentrio.cluster.member.routing import Redirector
 from sentrio.cluster.member.saving import Saver
 from sentrio.cluster.member.slot_contents import SlotContents
 from sentrio.cluster.member.slot_keys import ForeignSlots, HiddenSlots, SlotIndex
-from sentrio.cluster.protocol.machine import TICKS_PER_SECOND, ClusterDriver, Machine, Settings
+from sentrio.cluster.protocol.driver import ClusterDriver
+from sentrio.cluster.protocol.machine import TICKS_PER_SECOND, Machine
 from sentrio.cluster.protocol.state import (
     MASTER,
     MYSELF,
@@ -41,8 +40,6 @@ from sentrio.cluster.protocol.state import (
     State,
     random_name,
 )
-from sentrio.cluster.transactions.shard.component import ShardTransactions
-from sentrio.node.client.address import Address
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.information import Fields, Section
@@ -88,7 +85,6 @@ DIRECTIVES: Final = (
     "cluster-announce-client-port",
     "cluster-announce-client-tls-port",
     "repl-ping-replica-period",
-    "sync-replication",
     "port",
     "tls-port",
     "tls-cluster",
@@ -99,8 +95,12 @@ SECRET_DIRECTIVES: Final = ("cluster-secret", "cluster-previous-secret", "cluste
 class ClusterMode(Component, ClusterDriver):
     """The component that makes this node a member of a cluster.
 
-    It is created from the cluster configuration file, before the data is loaded.
+    It is created from the cluster configuration file, before the data is loaded. Each kind of
+    cluster has a subclass, which supplies ``machine`` and ``changes``.
     """
+
+    machine: Machine
+    changes: Authority
 
     def __init__(self, server: Server, node: NodeComponents) -> None:
         super().__init__(server.engine)
@@ -124,7 +124,6 @@ class ClusterMode(Component, ClusterDriver):
         self._deletion_requested = trio.Event()
         # Callbacks that get the bit mask of the slots whose owner has changed.
         self.on_slots_moved: list[Callable[[int], None]] = []
-        settings = Settings()
         self.file = ClusterConfigFile(
             self._config.path("cluster-config-file"), server.files, self._log.warning
         )
@@ -132,17 +131,16 @@ class ClusterMode(Component, ClusterDriver):
         self.state = state = self._load()
         for db in self.engine.keyspace.databases:
             index_keys(db, SlotIndex(self.hidden_slots, ForeignSlots(state).select))
-        self.redirector = Redirector(self.engine, state)
+        self.redirector = Redirector(
+            self.engine,
+            state,
+            has_locks=self._has_locks,
+            is_wanted_elsewhere=self._is_wanted_elsewhere,
+            is_granted=self._is_granted,
+        )
         self.bus = Bus(server.tls.to_nodes, server.tls.admit_node, self._log, self.now, self.settle)
         self.migration = SlotMigration(server, self, node)
-        self.shard_log = ShardLog(server, self, node)
-        self.changes = CatalogChanges(server, self)
-        random = self.engine.keyspace.random
-        self.machine = Machine(state, settings, self, self.migration, random, self.shard_log)
-        self.transactions = ShardTransactions(server, self, self.migration, node)
-        self.on_slots_moved.append(self.transactions.note_new_slots)
-        self.sharing = Sharing(server, self, self.changes, self.transactions)
-        self.shard_log.on_catalog_response += [self.sharing.review, self.changes.review]
+        self._create_machine(node)
         self.bus.serve(self.machine)
         self.saver = Saver(
             self.file, self.machine, self.bus, self._log, self.settle, server.hub.urgent
@@ -156,11 +154,42 @@ class ClusterMode(Component, ClusterDriver):
         server.shutdown_hooks.insert(0, self._refuse_unsafe_shutdown)
         server.shutdown_hooks.append(lambda _: self.saver.save_on_shutdown())
         server.loaded_hooks.append(self._check_data)
-        self.sync.on_promotion.append(self._take_over)
-        self.describe_shard()
         self._replication.restart.on_change.append(self._recheck_state)
         if state.myself.master is not None and state.myself.master.has_address:
             self.follow(state.myself.master)
+
+    # What depends on the kind of cluster.
+
+    def _explain_wrong_kind(self, state: State) -> str:
+        """Return why the saved state is that of the other kind of cluster, or "" if it is not."""
+        raise NotImplementedError
+
+    def _create_machine(self, node: NodeComponents) -> None:
+        """Set ``machine`` and ``changes``."""
+        raise NotImplementedError
+
+    def _has_locks(self) -> bool:
+        """Return whether any transaction over several slots holds a lock here."""
+        raise NotImplementedError
+
+    def _may_start_election(self) -> bool:
+        raise NotImplementedError
+
+    def publish(self, channel: bytes, text: bytes, is_sharded: bool) -> None:
+        """Send a message that a client has published to the other nodes."""
+        raise NotImplementedError
+
+    def describe(self) -> list[tuple[str, object]]:
+        """Return the fields of CLUSTER INFO that Redis does not have."""
+        return []
+
+    # Queries.
+
+    def _is_wanted_elsewhere(self, channel: bytes) -> bool:
+        return self.machine.forwarder.is_wanted(channel)
+
+    def _is_granted(self, slot: int) -> bool:
+        return bool(self.machine.slot_moves.withheld >> slot & 1)
 
     def sections(self) -> Sequence[Section]:
         # A router uses this field to count each host's memory only once.
@@ -196,6 +225,9 @@ class ClusterMode(Component, ClusterDriver):
             self._log.warning(f"Can't open {name} in order to acquire a lock: {explain(error)}")
             raise ConfigFileError("The cluster configuration file can't be opened") from None
         if state is not None:
+            if reason := self._explain_wrong_kind(state):
+                self.file.close()
+                raise ConfigFileError(f"{name} {reason} Nothing was changed.")
             self._log.notice(f"Node configuration loaded, I'm {state.myself.name}")
             for node in state.masters():
                 if not node.shard:  # files of Redis 7.0 have no shard IDs
@@ -242,39 +274,10 @@ class ClusterMode(Component, ClusterDriver):
         # when it ends.
         self.engine.suspension.defer_if_active(self.settle)
         self.saver.hold_packets()
-        self.describe_shard()
         if self.state.moved:
             self._leave_slots()
         if self._server.hub.idling and self.idle_time() < 1 / TICKS_PER_SECOND:
             self._server.end_idling()
-
-    # Synchronous replication.
-
-    def describe_shard(self) -> None:
-        """Tell synchronous replication the shard's ID, and whether the shard needs a record.
-
-        The record is the sentinels' entry that names a shard's master and its in-sync replicas.
-        """
-        machine = self.machine
-        myself = machine.myself
-        has_slots = bool(myself.slot_count or self.state.importing) or bool(
-            machine.slot_moves.all and machine.slot_moves.imported
-        )
-        address = Address(myself.ip or myself.name, myself.port or myself.tls_port)
-        may_be_replaced = any(
-            not (replica.data_received or replica.suspect or replica.failed)
-            for replica in myself.replicas
-        )
-        has_slots = has_slots or self.changes.first_slot_at != 0
-        self.sync.set_importing(bool(machine.state.importing))
-        self.sync.join_shard(myself.shard, str(address), has_slots, may_be_replaced)
-
-    def _take_over(self) -> None:
-        """Replace the master, since the sentinels have recorded this node's promotion."""
-        self.settle()  # a pending election or manual failover may now complete
-        if self.machine.myself.is_replica:
-            self.machine.ownership.force_take_over(self.now())
-            self.settle()
 
     # Configuration.
 
@@ -286,10 +289,7 @@ class ClusterMode(Component, ClusterDriver):
         settings.ping_interval = config.integer("cluster-ping-interval")
         settings.mesh_limit = config.integer("cluster-mesh-limit")
         settings.replica_validity_factor = config.integer("cluster-replica-validity-factor")
-        # With synchronous replication, only the sentinels replace a master.
-        settings.replica_no_failover = config.boolean(
-            "cluster-replica-no-failover"
-        ) or config.boolean("sync-replication")
+        settings.replica_no_failover = not self._may_start_election()
         settings.replica_ping_period = config.integer("repl-ping-replica-period") * 1000
         settings.manual_failover_timeout = config.integer("cluster-manual-failover-timeout")
         settings.blacklist_ttl = config.integer("cluster-blacklist-ttl") * 1000
@@ -410,20 +410,12 @@ class ClusterMode(Component, ClusterDriver):
         back, atomically or key by key. A replica deletes nothing by itself, because it mirrors its
         master.
         """
-        myself = self.machine.myself
-        if slot in self.hidden_slots or slot in self.state.importing:
-            return False
-        if self.machine.shard.holds(slot):
-            return False
-        return myself.is_master and self.state.owners[slot] is not myself
+        machine = self.machine
+        return machine.myself.is_master and not (slot in self.hidden_slots or machine.holds(slot))
 
     def _check_data(self) -> None:
-        """Check the loaded keys against slot ownership, then wait for replicas to reconnect."""
-        # With synchronous replication, skip the check: `ShardSlots.restore` determines the slots
-        # when the sentinels promote this node.
-        if not self.machine.shard.is_active:
-            self.machine.ownership.verify_with_data(self.contents.used())
-        self.machine.failures.await_replicas(self.now())
+        """Wait for replicas to reconnect, now that the data are loaded."""
+        self.machine.health.await_replicas(self.now())
 
     def _refuse_unsafe_shutdown(self, request: ShutdownRequest) -> None:
         """Raise ShutdownRefused for SHUTDOWN SAFE if this node has slots, as Valkey 9 does."""
@@ -455,18 +447,8 @@ class ClusterMode(Component, ClusterDriver):
 
     def leave_shard(self) -> None:
         self._replication.history.lacks_data = True
-        self.changes.first_slot_at = 0
-        self.sync.leave_shard()
-        self.machine.shard.table = None
-
-    def may_take_over(self, is_planned: bool) -> bool:
-        return self.sync.request_promotion(is_planned=is_planned)
 
     def promote(self) -> None:
-        if self.sync.is_enabled and not self._replication.is_replica:
-            # This is a CLUSTER RESET of a master. leave_shard() has just set `lacks_data`, but a
-            # master that starts a new shard has no data to wait for.
-            self._replication.history.lacks_data = False
         self._replication.become_master()
 
     def is_following(self, master: ClusterNode) -> bool:

@@ -21,20 +21,17 @@ class ClusterContext(Protocol):
     ``machine`` does not exist yet while its drivers are being constructed.
     """
 
-    machine: Machine
     state: State
     redirector: Redirector
     contents: SlotContents
     sync: SyncReplication
+
+    @property
+    def machine(self) -> Machine:
+        """The state machine."""
 
     def now(self) -> int:
         """Return the current time for the cluster state machine, in Unix milliseconds."""
 
     def settle(self) -> None:
         """Let the state machine make its pending decisions. Call this after each of its events."""
-
-    def describe_shard(self) -> None:
-        """Tell synchronous replication the shard's ID, and whether the shard needs a record.
-
-        The record is the sentinels' entry that names a shard's master and its in-sync replicas.
-        """

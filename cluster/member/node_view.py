@@ -10,7 +10,6 @@ from sentrio.node.engine.proxies import serves_router
 from sentrio.node.protocol.slots import key_slot
 
 if TYPE_CHECKING:
-    from sentrio.cluster.managed.held_messages import HeldMessages
     from sentrio.cluster.member.component import ClusterMode
     from sentrio.node.engine.session import Session
 
@@ -18,8 +17,7 @@ if TYPE_CHECKING:
 class NodeView:
     """Implements :class:`sentrio.node.engine.cluster_view.ClusterView`."""
 
-    def __init__(self, cluster: ClusterMode, messages: HeldMessages) -> None:
-        self._messages = messages
+    def __init__(self, cluster: ClusterMode) -> None:
         self._cluster = cluster
         self._state = cluster.state
 
@@ -55,7 +53,7 @@ class NodeView:
         cluster = self._cluster
         if not is_sharded and cluster.machine.forwarder.is_unwanted(argv[1], cluster.now()):
             return False
-        self._messages.publish(argv[1], argv[2], is_sharded)
+        cluster.publish(argv[1], argv[2], is_sharded)
         return True
 
     def count_receivers(self, publisher: Session, channel: bytes) -> int:

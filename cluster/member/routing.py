@@ -74,10 +74,10 @@ class Redirector:
         "finished_slots",
         "on_split",
         "exports",
-        "has_locks",
-        "is_wanted_elsewhere",
+        "_has_locks",
+        "_is_wanted_elsewhere",
         "leaving",
-        "is_granted",
+        "_is_granted",
         "_engine",
         "_keyspace",
         "_kinds",
@@ -85,7 +85,15 @@ class Redirector:
         "_script_writes",
     )
 
-    def __init__(self, engine: Engine, state: State) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        state: State,
+        *,
+        has_locks: Callable[[], bool],
+        is_wanted_elsewhere: Callable[[bytes], bool],
+        is_granted: Callable[[int], bool],
+    ) -> None:
         self.state = state
         self.endpoint = ENDPOINT_IP  # cluster-preferred-endpoint-type
         self.reads_when_down = False  # cluster-allow-reads-when-down
@@ -97,14 +105,14 @@ class Redirector:
         # migration to end.
         self.on_split: list[Callable[[int], None]] = []
         self.exports: list[int] = []  # a bit mask of slots for each outgoing atomic migration
-        self.has_locks: Callable[[], bool] = bool  # whether any transaction holds a lock here
+        self._has_locks = has_locks  # whether any transaction holds a lock here
         # Whether another node has asked for the messages of a channel.
-        self.is_wanted_elsewhere: Callable[[bytes], bool] = bool
+        self._is_wanted_elsewhere = is_wanted_elsewhere
         # The bit mask of the slots whose atomic migration is about to end. While it is 0, requests
-        # skip the call of `is_granted`, which is slow because it is not compiled.
+        # skip the call of `_is_granted`, which is slow because it is not compiled.
         self.leaving = 0
         # Whether the target of an atomic migration may have taken a slot by now.
-        self.is_granted: Callable[[int], bool] = lambda _: False
+        self._is_granted = is_granted
         self._engine = engine
         self._keyspace: Keyspace = engine.keyspace
         self._kinds: dict[Command, int] = {}  # cache of find_kind()
@@ -209,7 +217,7 @@ class Redirector:
         state = self.state
         if not state.up or state.myself.slot_count != SLOTS or state.migrating or self.exports:
             return False
-        return not self.has_locks()
+        return not self._has_locks()
 
     def _serves_keys(self, session: Session, command: Command, argv: list[bytes]) -> bool:
         """Return whether a router's request with keys in several slots can run here."""
@@ -247,7 +255,7 @@ class Redirector:
         """
         if command.name != b"publish" or self.state.owners[0] is self.state.myself:
             return False
-        return self.is_wanted_elsewhere(argv[1])
+        return self._is_wanted_elsewhere(argv[1])
 
     def _is_queue_settled(self, session: Session, queue: list[QueuedCommand]) -> bool:
         """Return whether this node can run all queued commands without further routing checks."""
@@ -314,7 +322,7 @@ class Redirector:
                 is_copy = owner is not None and owner is state.myself.master
                 if serves_router(session) or not (is_copy or slot in state.importing):
                     return False
-            elif (self.leaving and self.is_granted(slot)) or (
+            elif (self.leaving and self._is_granted(slot)) or (
                 slot in state.migrating and (watch.expired or watch.key not in watch.db.table)
             ):
                 return False

@@ -8,7 +8,7 @@
 - Replies to CLUSTER SETSLOT, ADDSLOTS and DELSLOTS mostly wait only until the change is journaled
   (:class:`.config_file.ClusterConfigFile`), and the file is synced a moment later. A reshard sends
   thousands of these commands.
-- While the sentinels' catalog is the authority for all nodes, the file is merely a cache. No packet
+- Once the catalog of a managed cluster lists this node, the file is merely a cache. No packet
   waits for it, and it is written at most once a second.
 """
 
@@ -131,7 +131,7 @@ class Saver:
         if machine.unsaved:
             machine.unsaved = False
             self._version += 1
-            self._is_cache = machine.catalog.view.is_exclusive
+            self._is_cache = machine.is_state_cached
             if not self._is_cache:
                 self._bus.barrier.close(self._version)
             if not self._must_save:

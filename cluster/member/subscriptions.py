@@ -37,7 +37,7 @@ class AnnouncedSubscriptions(Component):
         # A router subscribes to these events at every master, so the master that counts a message's
         # receivers already has the same subscription itself.
         self._repeated: dict[Topic, set[Session]] = {}
-        self._links = cluster.machine.catalog.links
+        self._links = cluster.machine.peers
         # Callbacks that send the replies to SUBSCRIBE that were held back. The replies wait until
         # the other nodes have opened cluster bus links to this one.
         self._unlinked: list[Callable[[], None]] = []
@@ -70,7 +70,7 @@ class AnnouncedSubscriptions(Component):
             self._announcer.expect_more(self._now())
         if self._announcer.has_subscribers:
             self._links.link_to_all(self._now())
-        is_linking = self._links.find_deadline(self._now()) != 0
+        is_linking = self._links.is_linking(self._now())
         if not self._announcer.announce(self._now()) or is_linking:
             if session.promises is None:
                 session.promises = Promises(session)
@@ -84,7 +84,7 @@ class AnnouncedSubscriptions(Component):
     async def run(self) -> None:
         while True:
             self._changed = trio.Event()
-            if self._unlinked and not self._links.find_deadline(self._now()):
+            if self._unlinked and not self._links.is_linking(self._now()):
                 for confirm in self._unlinked:
                     self._announcer.await_acknowledgements(confirm)
                 self._unlinked.clear()

@@ -1,1 +1,1 @@
-"""A plain cluster, in which Redis's gossip and elections decide. No I/O."""
+"""A plain cluster, in which Redis's gossip and elections decide. It gets no further features."""

@@ -15,15 +15,14 @@ if they have recently voted for another of its replicas.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.cluster.protocol import message
+from sentrio.cluster.protocol.core import MachineCore
+from sentrio.cluster.protocol.manual_failover import ManualFailover
 from sentrio.cluster.protocol.message import Packet
 from sentrio.cluster.protocol.state import NOFAILOVER, ClusterNode, slot_bitmap, slot_bits
 from sentrio.node.protocol.slots import iterate_slots
-
-if TYPE_CHECKING:
-    from sentrio.cluster.protocol.machine import Machine
 
 FIXED_DELAY_MS: Final = 500  # gives the other masters time to learn of the failure
 RANDOM_DELAY_MS: Final = 500
@@ -60,7 +59,8 @@ class Election:
     master never votes twice in one epoch, even across a crash.
     """
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: MachineCore, manual_failover: ManualFailover) -> None:
+        self._manual_failover = manual_failover
         self._machine = machine
         self._state = machine.state
         self._settings = machine.settings
@@ -87,7 +87,7 @@ class Election:
         machine = self._machine
         settings = self._settings
         now = machine.now
-        manual = machine.manual_failover.may_start
+        manual = self._manual_failover.may_start
         if not self._should_fail_over(manual):
             self._reason = NO_REASON
             return
@@ -100,12 +100,6 @@ class Election:
         if machine.driver.has_diverged():
             self._log_cant_failover(DIVERGED)
             return
-        if manual and machine.catalog.view.is_exclusive and machine.shard.is_active:
-            # Skip the election: the sentinels decide on the promotion, and this node may have no
-            # links to the masters that would vote.
-            if machine.driver.may_take_over(machine.manual_failover.is_planned):
-                machine.ownership.force_take_over(now)
-            return
         if not manual and self._is_too_old():
             self._log_cant_failover(TOO_OLD)
             return
@@ -114,7 +108,7 @@ class Election:
         if age > 2 * timeout:
             self._schedule()
             return
-        if not self._votes_requested and not machine.manual_failover.in_progress:
+        if not self._votes_requested and not self._manual_failover.in_progress:
             self._update_rank()
         if now < self._starts_at:
             self._log_cant_failover(WAITING_FOR_DELAY)
@@ -123,8 +117,7 @@ class Election:
         elif not self._votes_requested:
             self._request_votes()
         elif len(self._votes) >= self._quorum():
-            if machine.driver.may_take_over(machine.manual_failover.is_planned):
-                self._win()
+            self._win()
         else:
             self._log_cant_failover(WAITING_FOR_VOTES)
 
@@ -159,7 +152,7 @@ class Election:
         self._rank = self._find_rank()
         wait = FIXED_DELAY_MS + int(machine.random.random() * RANDOM_DELAY_MS)
         self._starts_at = now + wait + self._rank * RANK_DELAY_MS
-        if machine.manual_failover.in_progress:
+        if self._manual_failover.in_progress:
             self._starts_at = now
             self._rank = 0
         machine.log(
@@ -168,8 +161,10 @@ class Election:
             f"(rank #{self._rank}, offset {machine.driver.replication_offset()}).",
         )
         # Other replicas need this node's offset to compute their rank.
-        machine.gossip.broadcast_pong_to_replicas()
-        if machine.manual_failover.in_progress:
+        for node in self._state.shard_of(machine.myself):
+            if node is not machine.myself and node.is_replica:
+                machine.ping(node.link, message.PONG)
+        if self._manual_failover.in_progress:
             self.advance()
 
     def _find_rank(self) -> int:
@@ -205,9 +200,9 @@ class Election:
         machine.log("notice", f"Starting a failover election for epoch {self._epoch}.")
         machine.save()
         machine.recheck_state()
-        packet = machine.gossip.packet(message.FAILOVER_AUTH_REQUEST)
+        packet = machine.packet(message.FAILOVER_AUTH_REQUEST)
         packet.slots = slot_bitmap(slot_bits(packet.slots) & ~state.unclaimed)
-        if machine.manual_failover.in_progress or machine.driver.is_ahead_of_master():
+        if self._manual_failover.in_progress or machine.driver.is_ahead_of_master():
             packet.mflags |= message.MFLAG_FORCEACK
         machine.broadcast(packet)
 
@@ -226,7 +221,29 @@ class Election:
             myself.config_epoch = self._epoch
             machine.log("notice", f"configEpoch set to {self._epoch} after successful failover")
         self.won_epoch = self._epoch
-        machine.ownership.take_over()
+        self.take_over()
+
+    def take_over(self) -> None:
+        """Replace this replica's master (``clusterFailoverReplaceYourMaster``).
+
+        Slots that the old master no longer claims stay with their new owner, even if that owner is
+        still unknown. If this node claimed those slots, its new and larger epoch would wrongly take
+        them from that owner.
+        """
+        machine = self._machine
+        state = self._state
+        myself = state.myself
+        old = myself.master
+        state.make_master(myself)
+        machine.driver.promote()
+        if old is not None:
+            state.release(slot_bits(old.slots) & state.unclaimed)
+            state.move(slot_bits(old.slots), myself)
+        machine.save()
+        machine.recheck_state()
+        machine.schedule_pong_broadcast()
+        self._manual_failover.reset()
+        self.reset()
 
     def _log_cant_failover(self, reason: str) -> None:
         """Log why there is no failover, if the reason is new or was logged a while ago."""
@@ -262,7 +279,7 @@ class Election:
         candidate.master.voted_at = machine.now
         state.last_vote_epoch = state.current_epoch
         machine.save()
-        machine.send(candidate.link, machine.gossip.packet(message.FAILOVER_AUTH_ACK))
+        machine.send(candidate.link, machine.packet(message.FAILOVER_AUTH_ACK))
         machine.log(
             "notice",
             f"Failover auth granted to {candidate.name} ({candidate.human_name}) for epoch "

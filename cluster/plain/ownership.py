@@ -13,16 +13,14 @@ slots that this node is importing: only CLUSTER SETSLOT assigns those.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from sentrio.cluster.plain.election import Election
 from sentrio.cluster.protocol import message
+from sentrio.cluster.protocol.core import MachineCore
 from sentrio.cluster.protocol.message import Packet
 from sentrio.cluster.protocol.state import ClusterNode, slot_bitmap, slot_bits
 from sentrio.node.protocol.slots import iterate_slots
-
-if TYPE_CHECKING:
-    from sentrio.cluster.protocol.machine import Machine
-
 
 # When two masters claim the same slots in the same epoch, the election's winner has this many node
 # timeouts to take a new epoch. After that, the node with the smaller name takes one.
@@ -32,13 +30,14 @@ COLLISION_TIMEOUT_FACTOR: Final = 2
 class Ownership:
     """Resolves conflicting claims to slots, and changes slot owners and config epochs."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: MachineCore, election: Election) -> None:
+        self._election = election
         self._machine = machine
         self._state = machine.state
         # Masters that claim slots of this node with the same epoch, and since when.
         self._contested: dict[ClusterNode, int] = {}
 
-    # Changes by an operator, and by a failover.
+    # Changes by an operator, and by a slot migration.
 
     def set_slot(self, slot: int, node: ClusterNode, now: int) -> None:
         """Assign a slot to a node (CLUSTER SETSLOT NODE).
@@ -64,43 +63,21 @@ class Ownership:
             if source is not None:
                 source.transferred_slots |= 1 << slot
                 source.transferred_at = now
-                if self.bump_epoch():
+                if machine.bump_epoch():
                     machine.log("notice", f"configEpoch updated after importing slot {slot}")
                 machine.schedule_pong_broadcast()
         elif was_mine and not myself.slot_count and machine.settings.allow_replica_migration:
             self._follow(node)
 
-    def _follow(self, master: ClusterNode) -> bool:
-        """Replicate the master that took the shard's last slots. Return False if not allowed."""
+    def _follow(self, master: ClusterNode) -> None:
+        """Replicate the master that took the shard's last slots."""
         machine = self._machine
-        if not machine.shard.may_follow(master):
-            return False
         machine.log(
             "notice",
             "Configuration change detected. Reconfiguring myself as a replica of "
             f"{master.name} ({master.human_name})",
         )
         machine.replicate(master, machine.now)
-        return True
-
-    def hand_over(self, slots: int, owner: ClusterNode) -> None:
-        """Give slots, as bits, to their owner in the sentinels' catalog, and drop their keys."""
-        myself = self._state.myself
-        self._state.stale_slots |= slots
-        self._reassign(slots, owner)
-        claimed = (slot_bits(owner.claims or b"") | slot_bits(owner.slots)).bit_count()
-        self._follow_slots(owner, myself, slots.bit_count(), claimed, slots)
-
-    def _reassign(self, slots: int, owner: ClusterNode) -> None:
-        machine = self._machine
-        state = self._state
-        state.move(slots, owner)
-        owner.gained_at = machine.now
-        for slot in list(state.migrating):
-            if slots & 1 << slot:
-                del state.migrating[slot]
-        machine.save()
-        machine.recheck_state()
 
     def take_slots(self, slots: int, source: ClusterNode | None) -> None:
         """Claim slots, as bits, in a new epoch, after their owner has sent FAILOVER-GRANTED."""
@@ -111,94 +88,9 @@ class Ownership:
             source.transferred_at = machine.now
         self._state.move(slots, myself)
         myself.gained_at = machine.now
-        self.take_epoch()
+        self._machine.take_epoch()
         machine.recheck_state()
         machine.schedule_pong_broadcast()
-
-    def force_take_over(self, now: int) -> None:
-        """Replace this replica's master without an election, in a new epoch."""
-        self._machine.now = now
-        self._machine.manual_failover.reset()
-        if self._machine.shard.is_active:
-            # Take a new epoch even if this node already has the largest one. That epoch dates from
-            # when this node was last a master, and its current master may have the same one.
-            self.take_epoch()
-        else:
-            self.bump_epoch()
-        self.take_over()
-
-    def take_over(self) -> None:
-        """Replace this replica's master (``clusterFailoverReplaceYourMaster``).
-
-        Slots that the old master no longer claims stay with their new owner, even if that owner is
-        still unknown. If this node claimed those slots, its new and larger epoch would wrongly take
-        them from that owner.
-        """
-        machine = self._machine
-        state = self._state
-        myself = state.myself
-        old = myself.master
-        state.make_master(myself)
-        machine.driver.promote()
-        if old is not None:
-            state.release(slot_bits(old.slots) & state.unclaimed)
-            if machine.shard.is_sibling(old) or not machine.shard.is_active:
-                state.move(slot_bits(old.slots), myself)
-        machine.shard.restore()
-        machine.failures.update_cluster_state()
-        machine.save()
-        machine.gossip.broadcast_pong()
-        machine.manual_failover.reset()
-        machine.election.reset()
-
-    def verify_with_data(self, used: int) -> None:
-        """Reconcile the loaded data with the slot owners. ``used`` has a bit per non-empty slot.
-
-        Keys in ``stale_slots`` are deleted, as they would have been without the restart. Apart from
-        those slots, a master claims each non-empty slot that is unassigned. A non-empty slot of
-        another node is marked as importing, in case this node has the only copy of its keys.
-        (``verifyClusterConfigWithData``.)
-        """
-        machine = self._machine
-        state = self._state
-        myself = state.myself
-        if not myself.is_master:
-            return
-        hidden = machine.slot_moves.imported
-        for slot in iterate_slots(used):
-            owner = state.owners[slot]
-            is_outdated = state.stale_slots >> slot & 1
-            if owner is myself or slot in state.importing or hidden >> slot & 1:
-                continue
-            if owner is None:
-                if is_outdated:
-                    continue  # keep the keys until another node claims the slot
-                machine.log(
-                    "warning", f"I have keys for unassigned slot {slot}. Taking ownership of it."
-                )
-                state.assign(slot, myself)
-                machine.save()
-                continue
-            text = f"I have keys for slot {slot}, but the slot is assigned to another node. "
-            if is_outdated:
-                machine.log("notice", text + "Deleting keys in the slot.")
-                machine.driver.delete_keys(1 << slot)
-            else:
-                machine.log("warning", text + "Setting it to importing state.")
-                state.importing[slot] = owner
-                machine.save()
-
-    def bump_epoch(self) -> bool:
-        """Take a config epoch larger than all known ones, without an election.
-
-        Return False if this node already has the largest one.
-        (``clusterBumpConfigEpochWithoutConsensus``.)
-        """
-        myself = self._state.myself
-        if myself.config_epoch and myself.config_epoch == self._state.max_epoch:
-            return False
-        self.take_epoch()
-        return True
 
     def bump_epoch_past_next(self) -> None:
         """Take a new config epoch, two above the largest known epoch.
@@ -206,16 +98,8 @@ class Ownership:
         Another node may have taken the epoch in between without this node's knowledge.
         """
         self._state.current_epoch = self._state.max_epoch + 1
-        self.take_epoch()
+        self._machine.take_epoch()
         self._machine.schedule_pong_broadcast()
-
-    def take_epoch(self) -> None:
-        """Take the epoch after the largest known one."""
-        state = self._state
-        state.current_epoch = state.max_epoch + 1
-        state.myself.config_epoch = state.current_epoch
-        self._machine.log("notice", f"New configEpoch set to {state.current_epoch}")
-        self._machine.save()
 
     # Other nodes' claims to slots.
 
@@ -237,12 +121,6 @@ class Ownership:
         if sender.is_master:
             sender.note_claims(packet.slots)
         head = sender if sender.is_master else sender.master
-        if head is not None and self._machine.catalog.view.lists_shard(head):
-            if head.slots != packet.slots:
-                self._machine.catalog.view.invalidate()
-            if self._machine.catalog.view.lists_shard(state.myself):
-                return  # the sentinels' catalog also prevents collisions of config epochs
-            head = None
         # Whether the sender again claims slots that it had stopped claiming, and that this node
         # still assigns to it.
         reclaims = sender.is_master and state.unclaimed & slot_bits(packet.slots) != 0
@@ -283,7 +161,7 @@ class Ownership:
         if to.link is None:
             return
         machine = self._machine
-        packet = machine.gossip.packet(message.UPDATE)
+        packet = machine.packet(message.UPDATE)
         packet.subject = about.name
         packet.subject_epoch = about.config_epoch
         packet.subject_slots = about.slots
@@ -293,7 +171,7 @@ class Ownership:
 
     def process_update(self, about: ClusterNode, epoch: int, slots: bytes) -> None:
         """Process an UPDATE: ``about`` owns ``slots`` with that epoch."""
-        if about.config_epoch >= epoch or self._machine.catalog.view.lists_shard(about):
+        if about.config_epoch >= epoch:
             return
         machine = self._machine
         if about.is_replica:
@@ -327,14 +205,13 @@ class Ownership:
             claims &= ~self._find_imports(claimant, claims)
         self._free_unclaimed(claimant, claims, is_new)
         gained = self._find_gains(claims & ~slot_bits(claimant.slots), claimant.config_epoch)
-        gained &= ~machine.shard.withhold(claimant, gained)
         lost = gained & slot_bits(mine.slots) if mine is not None else 0
         taken = lost.bit_count()
         dirty_slots = 0
         if mine is myself:
             dirty_slots = machine.driver.find_nonempty_slots(lost | gained & state.stale_slots)
         if gained:
-            self._reassign(gained, claimant)
+            machine.reassign(gained, claimant)
             state.stale_slots |= dirty_slots
         claimed = claims.bit_count()
         self._follow_slots(claimant, mine, taken, claimed, dirty_slots)
@@ -378,7 +255,7 @@ class Ownership:
             source.transferred_slots & slot_bits(myself.slots)
             and source.config_epoch >= myself.config_epoch
         ):
-            self.take_epoch()
+            self._machine.take_epoch()
             self._machine.schedule_pong_broadcast()
             source.transferred_slots = 0
         if source.claims is not None:
@@ -447,14 +324,13 @@ class Ownership:
             new_master = self._find_successor(mine)
             if new_master is None and (settings.allow_replica_migration or claimed == taken):
                 new_master = claimant
-            if new_master is not None and self._follow(new_master):
+            if new_master is not None:
+                self._follow(new_master)
                 return
         if dirty_slots:
             machine.driver.delete_keys(dirty_slots)
         master = myself.master
         if master is not None and master.master is not None and master.master is not myself:
-            if not machine.shard.may_follow(master.master):
-                return
             # The master has become a replica itself: replicate its master instead.
             machine.log(
                 "notice",
@@ -487,7 +363,7 @@ class Ownership:
         state = self._state
         myself = state.myself
         if slot_bits(slots) & slot_bits(myself.slots):
-            if machine.election.won_epoch != myself.config_epoch:
+            if self._election.won_epoch != myself.config_epoch:
                 since = self._contested.setdefault(sender, machine.now)
                 timeout = COLLISION_TIMEOUT_FACTOR * machine.settings.node_timeout
                 if machine.now - since < timeout or sender.name <= myself.name:

@@ -3,8 +3,8 @@
 1. The replica asks its master to pause (MFSTART).
 2. The master pauses its clients' writes, lets a running script end, and sends its replication
    offset.
-3. When the replica is connected and has reached that offset, it starts an election. Masters vote
-   for it although its master is up.
+3. When the replica is connected and has reached that offset, it asks for its promotion: by an
+   election in a plain cluster, and through the sentinels in a managed one.
 4. The replica takes over the slots. The old master becomes its replica and ends the pause, and the
    paused clients are redirected.
 
@@ -15,13 +15,11 @@ If this takes longer than ``cluster-manual-failover-timeout``, both sides give u
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.cluster.protocol import message
+from sentrio.cluster.protocol.core import MachineCore
 from sentrio.cluster.protocol.state import ClusterNode
-
-if TYPE_CHECKING:
-    from sentrio.cluster.protocol.machine import Machine
 
 PAUSE_FACTOR: Final = 2  # a master's pause lasts at most this many failover timeouts
 
@@ -31,7 +29,7 @@ UNKNOWN: Final = -1
 class ManualFailover:
     """The state of a manual failover, on the replica or on the master."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: MachineCore) -> None:
         self._machine = machine
         self._deadline = 0  # when this node gives up; 0: no manual failover is under way
         # On the replica: the offset of the paused master. UNKNOWN until the master sends it.
@@ -39,7 +37,7 @@ class ManualFailover:
         # On the master: the replica that has requested the failover.
         self._successor: ClusterNode | None = None
         self._is_offset_final = False  # on the master: the pause has taken effect
-        self.may_start = False  # on the replica: whether the election may start
+        self.may_start = False  # on the replica: whether it may ask for its promotion
 
     @property
     def in_progress(self) -> bool:
@@ -52,16 +50,8 @@ class ManualFailover:
 
     @property
     def is_pausing(self) -> bool:
-        """Whether this node is a master that is paused for one of its replicas.
-
-        False while a slot migration may still hand some of this master's slots to another master.
-        """
-        machine = self._machine
-        return (
-            self._is_offset_final
-            and machine.myself.is_master
-            and not machine.slot_moves.any_granted
-        )
+        """Whether this node is a master that is paused for one of its replicas."""
+        return self._is_offset_final and self._machine.myself.is_master
 
     @property
     def has_successor(self) -> bool:
@@ -79,7 +69,6 @@ class ManualFailover:
         machine = self._machine
         machine.now = now
         self.reset()
-        machine.election.reset()
         self._deadline = now + machine.settings.manual_failover_timeout
         if force:
             machine.log("notice", "Forced failover user request accepted.")
@@ -90,7 +79,7 @@ class ManualFailover:
             machine.log("notice", "The manual failover waits for the link to the master.")
         master = machine.myself.master
         assert master is not None
-        machine.send(master.link, machine.gossip.packet(message.MFSTART))
+        machine.send(master.link, machine.packet(message.MFSTART))
 
     def learn_offset(self, sender: ClusterNode, offset: int) -> None:
         """Note the offset at which the master is paused."""
@@ -103,7 +92,7 @@ class ManualFailover:
             )
 
     def advance(self) -> None:
-        """Let the election start once this replica has reached the master's offset."""
+        """Let the promotion start once this replica has reached the master's offset."""
         machine = self._machine
         if not self._deadline or self.may_start or self._offset == UNKNOWN:
             return
@@ -141,7 +130,7 @@ class ManualFailover:
         if self._successor is None or self._is_offset_final or machine.driver.is_busy():
             return
         self._is_offset_final = True
-        machine.gossip.ping(self._successor.link, message.PING)
+        machine.ping(self._successor.link, message.PING)
 
     # Timeout and cleanup, on both sides.
 

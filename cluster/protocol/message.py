@@ -55,7 +55,7 @@ TYPE_NAMES: Final = (
 MFLAG_PAUSED: Final = 1 << 0  # the sender has paused its clients for a manual failover
 MFLAG_FORCEACK: Final = 1 << 1  # a forced election: vote even if the master is up
 MFLAG_EXT_DATA: Final = 1 << 2  # the sender understands extensions
-MFLAG_SYNC: Final = 1 << 21  # the sender has sync-replication (Sentrio only)
+MFLAG_MANAGED: Final = 1 << 21  # the sender is a managed node (Sentrio only)
 MFLAG_INTEREST: Final = 1 << 22  # the sender understands PAYLOAD_INTEREST (Sentrio only)
 MFLAG_ADDRESSES: Final = 1 << 23  # the sender understands EXTENSION_ADDRESSES (Sentrio only)
 
@@ -115,7 +115,7 @@ class Malformed(ValueError):
 
 
 class Publication(NamedTuple):
-    """What a ping says about the sender's catalog and promotion, under synchronous replication.
+    """What a ping says about the sender's catalog and promotion, in a managed cluster.
 
     catalog         the ID of the sender's catalog, or ""
     epoch           the epoch of the sender's copy of the catalog

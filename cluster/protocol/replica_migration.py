@@ -7,12 +7,10 @@ without a working replica for five seconds. (``clusterHandleSlaveMigration`` in 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from sentrio.cluster.protocol.core import MachineCore
 from sentrio.cluster.protocol.state import MIGRATE_TO, ClusterNode
-
-if TYPE_CHECKING:
-    from sentrio.cluster.protocol.machine import Machine
 
 MIGRATION_DELAY_MS: Final = 5_000
 
@@ -20,7 +18,7 @@ MIGRATION_DELAY_MS: Final = 5_000
 class ReplicaMigration:
     """Decides whether this replica has to migrate."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: MachineCore) -> None:
         self._machine = machine
         self._state = machine.state
 
@@ -46,7 +44,7 @@ class ReplicaMigration:
             return
         if mine.working_replicas <= settings.migration_barrier:
             return
-        if self._candidate(max_replicas) is not machine.myself or not machine.shard.may_migrate:
+        if self._candidate(max_replicas) is not machine.myself:
             return
         if machine.now - target.orphaned_at > MIGRATION_DELAY_MS:
             machine.log("notice", f"Migrating to orphaned master {target.name}")

@@ -9,38 +9,27 @@ Valkey 9. Each message is a request, ``CLUSTER SYNCSLOTS`` and the word below::
     source: PAUSED              the rest has been sent
     target: REQUEST-FAILOVER    this node has everything: may it take the slots?
     source: FAILOVER-GRANTED
-    target: takes the slots in a new epoch, announces that on the cluster bus, and disconnects
+    target: takes the slots, and disconnects
 
 Both send an ACK each second. If anything goes wrong before FAILOVER-GRANTED, the source keeps the
-slots, and the target deletes what it has received. After that message, the target alone decides,
-and must do so within ``GRANT_TIMEOUT_MS``. The source postpones writes for at least twice as long.
-It continues to serve the slots, in a new epoch, once it knows that the target has not taken them.
-So no write is accepted by both.
+slots, and the target deletes what it has received. What decides the outcome after that message
+depends on the kind of cluster.
 
 A target's replicas, and its append-only file, get ESTABLISH and all commands as well. FINISH tells
 them the result. If the target fails, restarts or becomes a replica before that, the move fails.
-
-Between two shards with synchronous replication, the sentinels' catalog decides the outcome instead
-of timeouts (:mod:`.shard_slots`). Each side sends ``CAPA in-sync <shard> <epoch> <catalog>`` before
-REQUEST-FAILOVER and FAILOVER-GRANTED. Before it grants the slots, the source stops serving them and
-commits that change to its log. The target commits their keys, and then has the catalog transfer
-them, unless the source's entry has a later *fence* than the grant's epoch. A source that has waited
-too long, or its successor, sets such a fence, and then reads the outcome from the catalog.
 """
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from sentrio.cluster.managed.protocol import slot_invariants
-from sentrio.cluster.protocol.checking import CHECKS_INVARIANTS
+from sentrio.cluster.protocol.core import MachineCore
+from sentrio.cluster.protocol.health import ClusterHealth
+from sentrio.cluster.protocol.manual_failover import ManualFailover
 from sentrio.cluster.protocol.message import PING
-from sentrio.cluster.protocol.state import FAIL, PFAIL, ClusterNode, random_name, slot_bits
-
-if TYPE_CHECKING:
-    from sentrio.catalog.topology import CatalogTopology, ShardEntry
-    from sentrio.cluster.protocol.machine import Machine
+from sentrio.cluster.protocol.state import ClusterNode, random_name, slot_bits
 
 # States of an export (the source's side of a slot migration), in order.
 CONNECTING: Final = "connecting"
@@ -71,8 +60,6 @@ IMPORT_STEPS: Final = (WAITING_FOR_ACK, RECEIVING, WAITING_FOR_PAUSED, REQUESTED
 
 RESTARTED: Final = "The {0} has restarted, and its replicas may have keys that it lacks"
 FAILING_OVER: Final = "A failover of the {0} has begun"
-CUT_OFF: Final = "The target was cut off from the cluster. Try again when its state is ok"
-NOT_CLAIMED: Final = "The target has not claimed the slots in time"
 FLUSHED: Final = "Data was flushed"
 LOST: Final = (
     "Connection lost to {0}. Check CLUSTER GETSLOTMIGRATIONS on the {0} node for more information."
@@ -81,16 +68,7 @@ LOST: Final = (
 GRANT_TIMEOUT_MS: Final = 5_000
 """How long a target waits for FAILOVER-GRANTED, and a paused source for REQUEST-FAILOVER."""
 ACK_INTERVAL_MS: Final = 1_000
-REVOCATION_DELAY_MS: Final = 2_000
-"""How long a source with synchronous replication waits for the target before it revokes a grant."""
-MAX_GRANT_PAUSE_MS: Final = 3_000
-"""How long a source postpones requests for granted slots before it starts to refuse them."""
 IN_SYNC: Final = "in-sync"
-NOT_WRITABLE: Final = "The {0} cannot commit the change. See sync_state in its INFO"
-UNDECIDED: Final = "Waiting for a majority of the sentinels, which decides who owns the slots"
-NOT_LISTED: Final = (
-    "The sentinels' catalog does not list both shards. See cluster_catalog_* in their CLUSTER INFO"
-)
 
 
 class SlotMove:
@@ -122,9 +100,8 @@ class SlotMove:
         self.paused_at = 0  # when the source began to postpone writes; 0: it has not
         self.final_state = FAILED  # what follows CLEANING: FAILED or CANCELLED
         self.subscribers = 0  # for an import: how many subscriptions routers had at the source
-        # The remaining fields are used only with synchronous replication.
-        self.peer_shard = ""  # the other side's shard; "" if the catalog does not decide the move
-        self.peer_catalog = ""
+        # The remaining fields are used only in a managed cluster.
+        self.source_shard = ""
         self.grant_epoch = 0  # the source's catalog epoch when it sent FAILOVER-GRANTED
         self.grant_offset = 0  # this node's replication offset when the move became GRANTED
         self.is_prepared = False  # the target has committed all keys
@@ -154,18 +131,6 @@ class SlotMove:
         return (
             f"{{name: {self.name}, operation: {kind}, {role}_node_id: {other}, slots: {self.text}}}"
         )
-
-
-def is_grant_valid(move: SlotMove, topology: CatalogTopology) -> bool:
-    """Return whether the catalog lets the target take the slots that the source has granted.
-
-    The catalog is the sentinels' table of slot owners. In it, the source's shard must still own the
-    slots, and must not have revoked the grant by setting its ``fence`` to a later epoch.
-    """
-    source = topology.shards.get(move.peer_shard)
-    return (
-        source is not None and source.fence <= move.grant_epoch and not move.slots & ~source.slots
-    )
 
 
 class MoveRefused(Exception):
@@ -245,14 +210,20 @@ class MigrationDriver:
         return True
 
 
-class SlotMoves:
+class SlotMoves(ABC):
     """All moves to and from this node, including recent moves that have ended.
 
     A slot is part of at most one active import. ``all`` holds the newest move first, and keeps at
     most ``max_log_length`` moves that have ended.
     """
 
-    def __init__(self, machine: Machine, driver: MigrationDriver) -> None:
+    def __init__(
+        self,
+        machine: MachineCore,
+        driver: MigrationDriver,
+        health: ClusterHealth,
+        manual_failover: ManualFailover,
+    ) -> None:
         self.driver = driver
         self.max_log_length = 1000  # cluster-slot-migration-log-max-len
         self.timeout = 60_000  # repl-timeout: how long the other side may be silent
@@ -262,6 +233,24 @@ class SlotMoves:
         self.all: list[SlotMove] = []
         self._machine = machine
         self._state = machine.state
+        self._health = health
+        self._manual_failover = manual_failover
+
+    # What depends on the kind of cluster.
+
+    @abstractmethod
+    def _grant(self, move: SlotMove) -> None:
+        """Answer the target's REQUEST-FAILOVER."""
+
+    @abstractmethod
+    def _use_grant(self, move: SlotMove) -> None:
+        """Begin to take the slots of an import that has just become GRANTED."""
+
+    @abstractmethod
+    def _await_outcome(self, move: SlotMove) -> None:
+        """Check the timeouts of a GRANTED export. Called in each tick."""
+
+    # Queries.
 
     def active(self) -> list[SlotMove]:
         """Return the moves that have not ended."""
@@ -279,49 +268,24 @@ class SlotMoves:
     @property
     def granted(self) -> int:
         """The slots, as bits, that an export's target is allowed to take, and may have taken."""
-        slots = 0
-        for move in self.all:
-            if move.is_export and move.state == GRANTED:
-                slots |= move.slots
-        return slots
+        return self._find_exported(GRANTED)
 
     @property
     def leaving(self) -> int:
         """The slots, as bits, whose handover to another master is about to begin, or has begun."""
+        return self._find_exported(WAITING_TO_PAUSE, PAUSED, GRANTED)
+
+    def _find_exported(self, *states: str) -> int:
         slots = 0
         for move in self.all:
-            if move.is_export and move.state in (WAITING_TO_PAUSE, PAUSED, GRANTED):
+            if move.is_export and move.state in states:
                 slots |= move.slots
         return slots
 
     @property
     def withheld(self) -> int:
         """The slots, as bits, that this master does not serve, as another master may own them."""
-        return self.granted | self._machine.shard.withheld
-
-    @property
-    def any_observed(self) -> bool:
-        """Whether an import that this node knows only from its master or a file is unfinished."""
-        return any(move.state == OBSERVED for move in self.all)
-
-    def list_overdue(self) -> list[SlotMove]:
-        """Return the exports whose permission to take the slots must be revoked in the catalog.
-
-        Their target has disconnected, or has not taken the slots in time.
-        """
-        now = self._machine.now
-        return [
-            move
-            for move in self.all
-            if move.state == GRANTED
-            and move.is_export
-            and move.peer_shard
-            and (move.is_lost or now - move.updated > REVOCATION_DELAY_MS)
-        ]
-
-    def list_prepared(self) -> list[SlotMove]:
-        """Return the imports that only wait for the sentinels' catalog to transfer their slots."""
-        return [move for move in self.all if move.state == GRANTED and move.is_prepared]
+        return self.granted
 
     @property
     def exported(self) -> int:
@@ -404,15 +368,10 @@ class SlotMoves:
         get the slot without its keys. The new config epoch of the import would also win all other
         slots back from the replica, although this master's keys in them are outdated.
         """
-        machine = self._machine
-        if machine.failures.may_be_replaced:
-            return CUT_OFF
-        if machine.failures.may_lack_data:
+        if self._health.may_lack_data:
             return RESTARTED.format("target")
-        if machine.manual_failover.has_successor:
+        if self._manual_failover.has_successor:
             return FAILING_OVER.format("target")
-        if machine.shard.is_active and not machine.shard.driver.is_writable():
-            return NOT_WRITABLE.format("target")
         return ""
 
     def observe(self, name: str, ranges: list[tuple[int, int]], source: str, now: int) -> None:
@@ -451,7 +410,7 @@ class SlotMoves:
     def accepted(self, move: SlotMove, now: int) -> None:
         """Begin to send the keys, now that the target has accepted the export."""
         self._machine.now = move.last_received_at = now
-        if self._machine.failures.may_lack_data:
+        if self._health.may_lack_data:
             self.fail(move, RESTARTED.format("source"))
         elif move.state == CONNECTING:
             self._acknowledge(move)
@@ -480,7 +439,7 @@ class SlotMoves:
             # target. Its pong carries the claim, and comes back on the link that this node opened.
             target = self._state.find(move.target)
             if target is not None and target.link is not None:
-                self._machine.gossip.ping(target.link, PING)
+                self._machine.ping(target.link, PING)
             return
         self.fail(move, LOST.format("target" if move.is_export else "source"))
 
@@ -501,15 +460,13 @@ class SlotMoves:
                 return
             if word == "REQUEST-FAILOVER" and move.state == PAUSED:
                 move.is_requested = True
-                self._grant(move)
+                self._try_grant(move)
                 return
         elif word == "SNAPSHOT-EOF" and move.state == RECEIVING:
             self._set_state(move, WAITING_FOR_PAUSED)
             self.driver.prepare(move)
             return
         elif word == "PAUSED" and move.state == WAITING_FOR_PAUSED:
-            if self._machine.shard.is_registered:
-                self._send_shard(move)
             self.driver.send_message(move, "REQUEST-FAILOVER")
             self._set_state(move, REQUESTED)
             return
@@ -518,50 +475,13 @@ class SlotMoves:
             return
         self.fail(move, f"Received unexpected CLUSTER SYNCSLOTS {word}")
 
-    def _grant(self, move: SlotMove) -> None:
-        machine = self._machine
-        shard = machine.shard
-        if machine.manual_failover.has_successor:
+    def _try_grant(self, move: SlotMove) -> None:
+        if self._manual_failover.has_successor:
             # The replica that is taking over would claim these slots as well, and its writes to
             # them would be lost.
             self.fail(move, FAILING_OVER.format("source"))
-            return
-        if shard.is_frozen:
-            self.fail(move, NOT_WRITABLE.format("source"))
-            return
-        target = self._state.find(move.target)
-        is_peer = target is not None and machine.catalog.view.takes_part(target)
-        if not shard.is_serving:
-            move.peer_shard = ""
-        elif move.peer_shard or is_peer:
-            if not move.peer_shard or move.peer_catalog != self._state.catalog:
-                self.fail(move, NOT_LISTED)
-                return
-            if not shard.is_registered:
-                machine.catalog.expedite()
-                return
-            move.grant_epoch = machine.catalog.epoch
-        if target is not None:
-            # If these slots were once imported from the target, its claims to them are valid again.
-            target.transferred_slots &= ~move.slots
-        self._set_state(move, GRANTED)
-        if shard.is_serving:
-            self.apply_pauses()
-            shard.driver.confirm(lambda: self._send_grant(move), is_durable=True)
         else:
-            self._send_grant(move)
-
-    def _send_grant(self, move: SlotMove) -> None:
-        if move.state == GRANTED:
-            if CHECKS_INVARIANTS:
-                slot_invariants.check_grant(self._machine, move)
-            if move.peer_shard:
-                self._send_shard(move)
-            self.driver.send_message(move, "FAILOVER-GRANTED")
-
-    def _send_shard(self, move: SlotMove) -> None:
-        words = (self._machine.shard.driver.shard_id(), str(move.grant_epoch), self._state.catalog)
-        self.driver.send_message(move, "CAPA", IN_SYNC, *words)
+            self._grant(move)
 
     def prepared(self, move: SlotMove, now: int) -> None:
         """Ask the source to pause writes, now that this node is able to take the slots."""
@@ -580,24 +500,14 @@ class SlotMoves:
             self.driver.send_message(move, "PAUSED")
 
     def apply_pauses(self) -> None:
-        """Postpone or refuse the requests for the slots that are being handed over."""
-        shard = self._machine.shard
-        slots = shard.withheld
-        refused = slots if shard.is_overdue else 0
-        for move in self.all:
-            if move.is_export and move.state in (PAUSED, GRANTED):
-                slots |= move.slots
-                if move.message == UNDECIDED:
-                    refused |= move.slots
-        self.driver.withhold(self.withheld if shard.is_active else refused, refused)
-        self.driver.pause(slots & ~refused)
+        """Postpone the writes to the slots that are being handed over."""
+        self.driver.pause(self._find_exported(PAUSED, GRANTED))
 
     def _take_over(self, move: SlotMove) -> None:
         """Take the slots after FAILOVER-GRANTED. The change is announced once it is on disk."""
         if self.prevents_failover:
             return
         machine = self._machine
-        shard = machine.shard
         if machine.now - move.updated > GRANT_TIMEOUT_MS:
             self.fail(move, "The source has granted the failover too late")
             return
@@ -605,41 +515,7 @@ class SlotMoves:
             self.fail(move, reason)
             return
         self._set_state(move, GRANTED)
-        if not shard.is_serving:
-            self._claim(move)
-            return
-        shard.driver.confirm(lambda: self._note_committed(move), is_durable=True)
-
-    def _note_committed(self, move: SlotMove) -> None:
-        if move.state != GRANTED:
-            return
-        if move.peer_shard:
-            move.is_prepared = True
-        else:
-            self._claim(move)
-
-    def settle_grants(self, entry: ShardEntry) -> None:
-        """End the migrations in the GRANTED state whose outcome the sentinels' catalog has decided.
-
-        ``entry`` is this shard's entry in the catalog.
-        """
-        catalog = self._machine.catalog
-        topology = catalog.view.topology
-        for move in [move for move in self.all if move.state == GRANTED and move.peer_shard]:
-            if move.is_export:
-                if not move.slots & slot_bits(self._state.myself.slots):
-                    self._succeed(move)
-                elif entry.fence > move.grant_epoch:
-                    self._end(move, "The target has not taken the slots")
-            elif not move.slots & ~entry.slots:
-                self._complete_import(move)
-            elif catalog.epoch >= move.grant_epoch and not is_grant_valid(move, topology):
-                self._end(move, "The source has revoked its grant")
-
-    def _claim(self, move: SlotMove) -> None:
-        """Take the slots by Redis's rules: claim them on the bus in a new config epoch."""
-        self._machine.ownership.take_slots(move.slots, self._state.find(move.source))
-        self._complete_import(move)
+        self._use_grant(move)
 
     def _complete_import(self, move: SlotMove) -> None:
         machine = self._machine
@@ -658,10 +534,6 @@ class SlotMoves:
     def fail(self, move: SlotMove, message: str, final_state: str = FAILED) -> None:
         """End a move. The source keeps the slots, and the target deletes what it has received."""
         if move.has_ended or move.state == CLEANING:
-            return
-        if move.state == GRANTED and (not move.is_export or move.peer_shard):
-            # After FAILOVER-GRANTED, the sentinels' catalog or the target's commit decides the
-            # outcome.
             return
         self._end(move, message, final_state)
 
@@ -698,8 +570,7 @@ class SlotMoves:
         machine.log(
             "notice", f"Slot migration {move.title} state transition: {move.state} -> {state}"
         )
-        if CHECKS_INVARIANTS:
-            self._check_transition(move, state)
+        self._check_transition(move, state)
         move.state = state
         move.updated = machine.now
         if state == GRANTED:
@@ -725,8 +596,9 @@ class SlotMoves:
             assert move.is_export or old in (CLEANING, OBSERVED), "a failed import keeps its keys"
         elif (old, state) != (OBSERVED, SUCCESS):
             assert (old, state) in pairwise(steps), "a move skips a step"
-        if old == GRANTED and state != OBSERVED:
-            slot_invariants.check_outcome(self._machine, move, has_moved=state == SUCCESS)
+        if move.is_export and state == SUCCESS:
+            mine = slot_bits(self._state.myself.slots)
+            assert not move.slots & mine, "the source deletes the keys of slots that it has"
 
     def _acknowledge(self, move: SlotMove) -> None:
         move.acked_at = self._machine.now
@@ -750,14 +622,9 @@ class SlotMoves:
                 self.pause_if_ready(move)
             elif state == PAUSED and now - move.updated > GRANT_TIMEOUT_MS:
                 self.fail(move, "Unpaused before migration completed")
-            elif state == GRANTED and move.peer_shard:
-                if now - move.updated > MAX_GRANT_PAUSE_MS and move.message != UNDECIDED:
-                    move.message = UNDECIDED
-                    self._machine.log("warning", f"Slot migration {move.title}: {UNDECIDED}")
-                    self.apply_pauses()
-            elif state == GRANTED and now - move.updated > 2 * GRANT_TIMEOUT_MS:
-                self._resolve_grant(move)
-            elif state != GRANTED and now - move.last_received_at > self.timeout:
+            elif state == GRANTED:
+                self._await_outcome(move)
+            elif now - move.last_received_at > self.timeout:
                 self.fail(move, "Timed out after too long with no interaction")
             elif now - move.acked_at >= ACK_INTERVAL_MS and state not in (
                 *(CONNECTING, SNAPSHOTTING, WAITING_FOR_ACK),
@@ -773,36 +640,6 @@ class SlotMoves:
         else:
             self.fail(move, FLUSHED)
 
-    def _resolve_grant(self, move: SlotMove) -> None:
-        """Keep the slots if the target has let FAILOVER-GRANTED expire without taking them.
-
-        The target has certainly not taken them if it answers a ping sent after the grant expired,
-        and does not claim them. The same is assumed if the target is unreachable while this node
-        reaches a majority of masters, because those masters would have relayed a claim.
-        """
-        target = self._state.find(move.target)
-        if self._machine.shard.is_frozen:
-            return
-        reaches_majority = self._state.up and not self._machine.failures.is_in_minority
-        if target is None or (target.flags & (FAIL | PFAIL) and reaches_majority):
-            self._keep_slots(move)
-        elif not move.probed_at:
-            if target.link is not None and target.link.open:
-                self._machine.gossip.ping(target.link, PING)
-                move.probed_at = self._machine.now
-        elif not target.ping_sent:
-            self._keep_slots(move)
-
-    def _keep_slots(self, move: SlotMove) -> None:
-        """End an export whose target has not taken the slots, and serve the slots again."""
-        self._machine.log(
-            "warning",
-            f"The target of slot migration {move.title} has not claimed the slots in time. This "
-            "node keeps them.",
-        )
-        self._machine.ownership.bump_epoch_past_next()
-        self._end(move, NOT_CLAIMED)
-
     def _succeed(self, move: SlotMove) -> None:
         if self._state.myself.is_master:
             # Mark even empty slots as stale, because an old data file may have keys in them.
@@ -813,77 +650,35 @@ class SlotMoves:
         self.apply_pauses()
         self.driver.disconnect(move)
 
-    def leave_to_successor(self) -> None:
-        """Leave the slot moves to the shard's next master, because this node has been deposed."""
-        if not self._machine.shard.is_active:
-            self.continue_without_catalog()
-            return
-        for move in self.active():
-            if move.state in (CLEANING, OBSERVED):
-                continue
-            if not move.is_export:
-                self.driver.disconnect(move)
-                self._set_state(move, OBSERVED)
-            elif move.state != GRANTED:
-                self.fail(move, FAILING_OVER.format("source"))
-
-    def continue_without_catalog(self) -> None:
-        """Let Redis's rules decide the active migrations, in place of the sentinels' catalog."""
-        for move in self.active():
-            move.peer_shard = ""
-            if move.state == GRANTED and not move.is_export:
-                self._claim(move)
-
-    def abandon_grants(self) -> None:
-        """End the exports that were left in the GRANTED state when this node was last a master.
-
-        The slots stay listed as ``offered`` in the slot table, so the sentinels' catalog still
-        decides who owns them.
-        """
-        for move in self.active():
-            if move.is_export and move.state == GRANTED:
-                self._end(move, FAILING_OVER.format("source"))
-
     def review(self) -> None:
         """End the moves that new slot owners or node roles have completed or made impossible.
 
         Called after each event.
         """
-        state = self._state
-        myself = state.myself
-        shard = self._machine.shard
         for move in self.active():
-            if move.state == CLEANING:
-                continue
-            if move.state == OBSERVED:
-                is_undecided = shard.is_active and not shard.is_decided
-                if myself.is_master and not self.driver.is_loading() and not is_undecided:
-                    self._resolve_inherited_import(move)
-                continue
-            if move.state == GRANTED and (not move.is_export or move.peer_shard):
-                if myself.is_master or not move.is_export:
-                    # After FAILOVER-GRANTED, the sentinels' catalog or the target's commit decides
-                    # the outcome.
-                    continue
-                self._end(move, FAILING_OVER.format("source"))
-                continue
-            if move.state == PAUSED and move.is_requested and myself.is_master:
-                self._grant(move)
-                if move.state != PAUSED:
-                    continue
-            if myself.is_replica and not move.is_export:
-                self.fail(move, "A failover occurred during slot import")
-                continue
-            owner = myself if move.is_export else state.find(move.source)
-            mine = 0 if owner is None else slot_bits(owner.slots) & move.slots
-            if mine == move.slots and not myself.is_replica:
-                continue
-            if not move.is_export:
-                self.fail(move, "Slots are no longer owned by source node")
-            elif move.state == GRANTED and not mine:
-                self._succeed(move)
-            elif move.state != GRANTED or myself.is_replica:
-                self.fail(move, "Slots are no longer owned by myself")
+            if move.state != CLEANING:
+                self._review(move)
+
+    def _review(self, move: SlotMove) -> None:
+        myself = self._state.myself
+        if move.state == OBSERVED:
+            if myself.is_master and not self.driver.is_loading():
+                self._resolve_inherited_import(move)
+            return
+        if myself.is_replica and not move.is_export:
+            self.fail(move, "A failover occurred during slot import")
+            return
+        owner = myself if move.is_export else self._state.find(move.source)
+        mine = 0 if owner is None else slot_bits(owner.slots) & move.slots
+        if mine == move.slots and not myself.is_replica:
+            if move.state == PAUSED and move.is_requested:
+                self._try_grant(move)
+        elif not move.is_export:
+            self.fail(move, "Slots are no longer owned by source node")
+        elif move.state == GRANTED and not mine:
+            self._succeed(move)
+        elif move.state != GRANTED or myself.is_replica:
+            self.fail(move, "Slots are no longer owned by myself")
 
     def _resolve_inherited_import(self, move: SlotMove) -> None:
         """Finish an import that was begun by the former master, or by this node before a restart.
@@ -898,8 +693,6 @@ class SlotMoves:
             return
         self._set_state(move, SUCCESS)
         self.driver.unhide_keys(move)
-        if machine.shard.is_serving:
-            self.driver.report_end(move)
         if lost:
             self._state.stale_slots |= lost
             machine.save()

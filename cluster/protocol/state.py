@@ -41,7 +41,6 @@ NOFAILOVER: Final = 1 << 9
 EXTENSIONS: Final = 1 << 10
 VALKEY: Final = 1 << 11  # set by Valkey nodes, which accept messages with a shorter header
 ADDRESSES: Final = 1 << 16  # learned from MFLAG_ADDRESSES; not a flag on the bus
-SYNC: Final = 1 << 17  # learned from MFLAG_SYNC; not a flag on the bus
 
 NO_ADDRESS: Final[Address] = ("", 0, 0, 0)
 
@@ -299,7 +298,7 @@ class State:
         # Names of removed nodes, and until when gossip about them is ignored.
         self.forgotten: dict[str, int] = {}
 
-        # Whether the cluster is up. Set by FailureDetector.update_cluster_state.
+        # Whether the cluster is up. Set by ClusterHealth.update_cluster_state.
         self.up = False
         # Whether this master has just loaded its data, and a replica may yet report more data.
         self.awaits_replicas = False

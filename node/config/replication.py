@@ -208,13 +208,15 @@ SYNCHRONOUS: Final[list[Directive]] = [
     Bool(
         "sync-replication",
         False,
-        "Reply to a write only when all in-sync replicas have it, and promote no other replica.",
+        "Reply to a write only when all in-sync replicas have it, and promote no other replica. "
+        "In a cluster, `sync-sentinels` decides this.",
         deny_loading=True,
     ),
     ServerAddresses(
         "sync-sentinels",
         (),
-        "The sentinels that store the in-sync set. It changes only while most of them answer.",
+        "The sentinels that store the in-sync set. It changes only while most of them answer. "
+        "They make a cluster a managed one.",
         multiple=True,
     ),
     Text(

@@ -460,6 +460,8 @@ class Config:
         if self.find("cluster-enabled") is not None and self.find("replicaof") is not None:
             if self.boolean("cluster-enabled") and self.values("replicaof"):
                 raise ConfigFileError("replicaof directive not allowed in cluster mode")
+            if self.boolean("cluster-enabled") and self.values("sync-sentinels"):
+                self.adopt("sync-replication", True)  # a managed cluster always has it
         if self.find("sync-replication") is not None and self.boolean("sync-replication"):
             if not self.values("sync-sentinels"):
                 raise ConfigFileError(NO_SENTINELS)

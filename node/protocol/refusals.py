@@ -227,6 +227,10 @@ CATALOG_HAS_NO_QUORUM: Final = (
     b"REFUSED Users, settings, functions and indexes cannot be changed, because no majority of "
     b"sync-sentinels answers. Start them, or check sync-sentinels and the credentials for them."
 )
+NEEDS_MANAGED_CLUSTER: Final = (
+    b"REFUSED The command needs a managed cluster, and this one is plain. Start a cluster with "
+    b"`sentrio up`, and fill it with `sentrio migrate`."
+)
 CATALOG_IS_FULL: Final = (
     b"REFUSED The cluster's users, settings, functions and indexes would exceed 5 MB. Delete some."
 )

@@ -51,6 +51,9 @@ class CatalogAcceptor:
         if request.known.epoch == self.catalog.epoch:
             vote = cast_vote(self._vote, request.ballot, request.proposal)
             if vote != self._vote:
+                assert vote.promised is not None
+                assert vote.promised >= (self._vote.promised or vote.promised), "a broken promise"
+                assert vote.accepted or not self._vote.accepted, "an accepted batch is forgotten"
                 self._set_vote(vote)
         return replace(self._vote, record=self.catalog.describe(request.known.epoch))
 

@@ -65,6 +65,7 @@ class Catalog:
             return Batch(self.epoch, self.epoch, self.voters)
         if not self._recent or since < self._recent[0].since:
             return Batch(0, self.epoch, self.voters, _pack(self.entries))
+        assert self._recent[-1].epoch == self.epoch, "the recent batches have a gap"
         changes: Changes = {}
         for batch in self._recent:
             if batch.epoch > since:

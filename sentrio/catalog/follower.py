@@ -3,27 +3,32 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from random import Random
 from typing import Final
 
-from sentrio.catalog.contents import Batch, Catalog, Changes
+from sentrio.catalog.contents import Batch, Catalog, Change, Changes
 from sentrio.catalog.messages import (
     CatalogRequest,
     CatalogResponse,
     NodeReport,
 )
+from sentrio.catalog.topology import CatalogTopology, ShardEntry, TopologyDraft
 from sentrio.node.consensus.proposer import MAX_BACKOFF_MS, Proposer
 from sentrio.node.replication.sync.protocol.state import generate_id
 
+RESPONSE_VALIDITY_MS: Final = 2_000
+"""How long a sentinel's response counts as its current opinion."""
+# A rewritten catalog skips this many epochs, so that it also replaces the copy of a node that was
+# cut off during the recovery, and that knew a few more decisions than the others.
+RECOVERY_EPOCHS: Final = 1_000_000
 # The time between two polls of the sentinels while the node waits for a decision or an epoch.
-RETRY_INTERVAL_MS: Final = 200
+RETRY_INTERVAL_MS: Final = RESPONSE_VALIDITY_MS // 10
 # How long a node keeps requesting an epoch that another node or a sentinel has announced, before it
 # relies on its regular polls again.
-FETCH_TIMEOUT_MS: Final = 2_000
+FETCH_TIMEOUT_MS: Final = RESPONSE_VALIDITY_MS
 # Extra Paxos backoff per competing proposer, so that one proposer succeeds even in a large cluster.
 BACKOFF_MS_PER_NODE: Final = 5
-RESPONSE_VALIDITY_MS: Final = 2_000
 
 
 class CatalogFollower:
@@ -62,9 +67,6 @@ class CatalogFollower:
         # True if this node was the first to see the current epoch decided, and too few sentinels
         # have learned the decision yet.
         self._is_unannounced = False
-        # The catalog's voters (sentinel IDs) at the last time that a majority of them answered.
-        self._reached_voters: tuple[str, ...] = ()
-        self._known_voters: set[str] = set()  # the voters of all epochs that this node has seen
         self._polled_at = 0
         self._fetched_at = 0
         # An epoch that another node or a sentinel has announced. This node tries to fetch it until
@@ -88,10 +90,8 @@ class CatalogFollower:
         elif self._lagging.get(sentinel) != response.vote.epoch:
             self._lagging[sentinel] = response.vote.epoch
             self._request(sentinel)
-        self._known_voters.update(catalog.voters)
         if self.has_quorum(self.unanswered_since):
             self.unanswered_since = 0
-            self._reached_voters = catalog.voters
         if self._is_unannounced and 2 * len(self._lagging) < len(self.sentinels):
             self._is_unannounced = False
             self.must_announce = True
@@ -128,8 +128,13 @@ class CatalogFollower:
 
         ``interval`` is the longest time between two polls of all sentinels.
         """
-        assert wanted is None or wanted.since == self.catalog.epoch == wanted.epoch - 1
         proposer = self._proposer
+        if wanted is not None and wanted.since:
+            assert wanted.since == self.catalog.epoch == wanted.epoch - 1, "a stale proposal"
+        elif wanted is not None:
+            assert wanted.epoch > self.catalog.epoch, "a catalog is replaced by an older one"
+            proposer.is_forced = True
+        assert wanted is None or wanted.voters, "no sentinel could decide the next epoch"
         proposer.sentinels = self.sentinels
         proposer.backoff = MAX_BACKOFF_MS + self.contenders * BACKOFF_MS_PER_NODE
         retry = RETRY_INTERVAL_MS + self.contenders * BACKOFF_MS_PER_NODE
@@ -216,19 +221,32 @@ class CatalogFollower:
         responses = self._list_voters(now - RESPONSE_VALIDITY_MS).values()
         return list({each.node: each for r in responses for each in r.reports}.values())
 
-    def is_lost(self, now: int) -> bool:
-        """Return whether a majority of the sentinels that vote on the catalog is lost for good.
+    @property
+    def is_lost(self) -> bool:
+        """Whether all sentinels have answered, and they include no majority of the voters.
 
-        That is the case if all configured sentinels have answered, but they do not include a
-        majority of the voters. The quorum does not count as lost if the voters have changed, and
-        this node has not yet been configured with the new sentinels.
+        That is also the case for a catalog that has never been written.
         """
-        since = now - RESPONSE_VALIDITY_MS
-        answers = {name: each.voter for name, (each, at) in self._responses.items() if at >= since}
-        if not answers.keys() >= set(self.sentinels) or self.has_quorum(since):
-            return False
-        known = [name for name in self.sentinels if answers[name] in self._known_voters]
-        return self._reached_voters == self.catalog.voters or 2 * len(known) <= len(self.sentinels)
+        voters = self._proposer.list_voters()
+        remaining = set(voters).intersection(self.catalog.voters)
+        return bool(voters) and 2 * len(remaining) <= len(self.catalog.voters)
+
+    def draft_bootstrap(self, shards: Mapping[str, ShardEntry], is_alone: bool) -> Batch | None:
+        """Return the batch that writes a new or lost catalog, or None unless :attr:`is_lost`.
+
+        ``shards`` replace all shards of this copy, whose other entries are kept. ``is_alone`` means
+        that no other node can have a copy. All sentinels must accept the batch, and become voters.
+        """
+        if not self.is_lost:
+            return None
+        epoch = self.catalog.epoch + (1 if is_alone else RECOVERY_EPOCHS)
+        topology = CatalogTopology()
+        topology.apply(self.catalog.entries)
+        draft = TopologyDraft(topology)
+        draft.shards = {name: entry._replace(fence=epoch) for name, entry in shards.items()}
+        entries = self.catalog.entries | draft.list_changes()
+        changes = tuple(Change(key, value) for key, value in entries.items() if value is not None)
+        return Batch(0, epoch, self._proposer.list_voters(), changes)
 
     def _list_voters(self, since: int) -> dict[str, CatalogResponse]:
         voters = self.catalog.voters

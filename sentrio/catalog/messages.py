@@ -19,7 +19,6 @@ class NodeReport:
     entry         the new value of the node's entry
     known         the current value, which ``entry`` replaces, or ""
     master_epoch  the epoch of the shard's record in which the node was promoted, or 0
-    slots         the shard's slots as ``0-5,7-7``, if the catalog does not list the shard yet
     is_invited    whether the node may enter the catalog even if it was removed
     """
 
@@ -28,8 +27,8 @@ class NodeReport:
     known: str
     master_epoch: int
     config_epoch: int
-    slots: str
     is_invited: bool
+    slots: str = ""  # unused, but earlier builds reject a report without it in a rolling upgrade
 
 
 @dataclass(frozen=True, slots=True)

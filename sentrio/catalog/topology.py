@@ -62,12 +62,13 @@ class NodeEntry(NamedTuple):
 
 
 class ShardEntry(NamedTuple):
-    """The catalog's entry for a shard that has a record (an in-sync set) at the sentinels.
+    """The catalog's entry for a shard.
 
     master        the ID of the node that was promoted in ``master_epoch`` of the shard's record
+    master_epoch  0 from CLUSTER BOOTSTRAP until the master enters its promotion
     fence         a catalog epoch; if the shard granted slots to another shard before this epoch,
                   that grant is void
-    config_epoch  unique among the shards; used by clients and by nodes that know only gossip
+    config_epoch  unique among the shards; clients and tools compare views by it
     slots         a bitmap in which bit n stands for slot n
     """
 
@@ -145,14 +146,10 @@ class TopologyDraft:
         self.nodes[name] = node
         self.removed.pop(name, None)
 
-    def drop_node(self, name: str) -> None:
-        """Delete a node's entries from the catalog. The node may add itself again."""
-        self.nodes.pop(name, None)
-        self.failed.pop(name, None)
-
     def remove_node(self, name: str) -> None:
         """Delete a node's entries, and keep the node from adding itself again."""
-        self.drop_node(name)
+        self.nodes.pop(name, None)
+        self.failed.pop(name, None)
         self.removed[name] = None
         if len(self.removed) > MAX_REMOVED_NODES:
             del self.removed[next(iter(self.removed))]
@@ -167,14 +164,12 @@ class TopologyDraft:
             self.shards[shard] = entry._replace(slots=entry.slots | slots)
 
     def list_changes(self) -> Changes:
-        """Return the changes of the catalog's entries. Shards without nodes are deleted."""
+        """Return the changes of the catalog's entries. A shard is deleted with its last node."""
         base = self._base
-        inhabited = {node.shard for node in self.nodes.values()}
-        shards = {name: entry for name, entry in self.shards.items() if name in inhabited}
-        assigned = 0
-        for entry in shards.values():
-            assert not assigned & entry.slots, "a slot is in two shards"
-            assigned |= entry.slots
+        deserted = {node.shard for node in base.nodes.values()}
+        deserted -= {node.shard for node in self.nodes.values()}
+        shards = {name: entry for name, entry in self.shards.items() if name not in deserted}
+        self._check(shards)
         changes: Changes = {}
         for name in _find_differences(base.nodes, self.nodes):
             node = self.nodes.get(name)
@@ -187,6 +182,20 @@ class TopologyDraft:
         for name in _find_differences(base.removed, self.removed):
             changes[f"{REMOVED}/{name}"] = "" if name in self.removed else None
         return changes
+
+    def _check(self, shards: Mapping[str, ShardEntry]) -> None:
+        assert self.removed.keys().isdisjoint(self.nodes), "a removed node is a member"
+        assigned = 0
+        for name, entry in shards.items():
+            assert not assigned & entry.slots, "a slot is in two shards"
+            assigned |= entry.slots
+            old = self._base.shards.get(name, entry)
+            assert entry.fence >= old.fence, "a revoked grant becomes valid again"
+            if entry.master_epoch:
+                assert entry.master_epoch >= old.master_epoch, "a deposed master returns"
+                assert entry.config_epoch >= old.config_epoch, "a config epoch goes back"
+            if (entry.master, entry.master_epoch) != (old.master, old.master_epoch):
+                assert entry.fence > old.fence, "a promotion leaves earlier grants valid"
 
 
 def _find_differences(old: Mapping[str, object], new: Mapping[str, object]) -> list[str]:

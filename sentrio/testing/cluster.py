@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from sentrio.node.client.codec import raise_if_error
@@ -12,7 +13,7 @@ from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import View, parse_view
 from sentrio.node.config.router import concerns_routing
-from sentrio.node.protocol.slots import ALL_SLOTS, SLOTS
+from sentrio.node.protocol.slots import ALL_SLOTS, SLOTS, find_ranges, format_slots
 from sentrio.testing.cluster_node import ClusterNode
 from sentrio.testing.errors import NotWhole, Unsupported
 from sentrio.testing.group import FAILOVER_TIMEOUT_MS, PERIODS, ServerGroup, list_available
@@ -173,11 +174,38 @@ class Cluster(ServerGroup[ClusterNode]):
             if node is myself:
                 flags = f"myself,{flags}"
             address = f"{node.ip}:{node.port}@{node.bus_port}"
+            fields = [f"shard-id={ids[shard][::-1]}"] if self._sentinel_count else []
             if self.tls:
-                address += ",,tcp-port=0"  # marks the port in `address` as the TLS port
+                fields.append("tcp-port=0")  # marks the port in `address` as the TLS port
+            if fields:
+                address = ",".join([address, "", *fields])
             epoch = shard + 1
             lines.append(f"{ids[index]} {address} {flags} {master} 0 0 {epoch} connected{slots}\n")
-        return "".join([*lines, f"vars currentEpoch {len(ranges)} lastVoteEpoch 0\n"])
+        catalog = f" catalog {ids[0]}" if self._sentinel_count else ""
+        return "".join([*lines, f"vars currentEpoch {len(ranges)} lastVoteEpoch 0{catalog}\n"])
+
+    def _form_fixture(self) -> None:
+        if self.sentinels:
+            self._bootstrap(sorted(self._first_slots))
+        super()._form_fixture()
+
+    def _bootstrap(self, shares: Sequence[int]) -> None:
+        """Write the catalog, in which each of the first nodes has one of these masks of slots."""
+        words = []
+        for node, slots in zip(self.nodes, shares, strict=False):
+            if slots:
+                words += [node.id, node.call("CLUSTER", "MYSHARDID"), format_slots(slots)]
+
+        def is_written() -> bool:
+            try:
+                self.nodes[0].call("CLUSTER", "BOOTSTRAP", *words)
+            except ErrorReply as error:
+                if error.code != "TRYAGAIN":
+                    raise
+                return False
+            return True
+
+        self.wait_until(is_written, "the sentinels' catalog")
 
     # Forming a cluster by commands.
 
@@ -245,12 +273,17 @@ class Cluster(ServerGroup[ClusterNode]):
         for epoch, node in enumerate(self.nodes, start=1):
             node.call("CLUSTER", "SET-CONFIG-EPOCH", epoch)
         assigned = 0  # the slots assigned so far within each stripe
-        for node, share in zip(self.nodes, masters, strict=False):
+        shares = []
+        for share in masters:
             width = share // stripes
             firsts = range(assigned, SLOTS, SLOTS // stripes)
-            bounds = [slot for first in firsts for slot in (first, first + width - 1)]
-            node.call("CLUSTER", "ADDSLOTSRANGE", *bounds)
+            shares.append(sum((1 << width) - 1 << first for first in firsts))
             assigned += width
+        if self.sentinels:
+            self._bootstrap(shares)
+        else:
+            for node, slots in zip(self.nodes, shares, strict=False):
+                node.call("CLUSTER", "ADDSLOTSRANGE", *chain.from_iterable(find_ranges(slots)))
         for node in self.nodes[1:]:
             self.meet(node)
         self.wait_for_members(len(self.nodes))

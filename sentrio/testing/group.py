@@ -224,12 +224,16 @@ class ServerGroup(FaultTarget, Generic[N]):
         import sentrio.testing.clients  # noqa: F401
 
         start_all(self.members)
-        self.wait_until_whole()
+        self._form_fixture()
         for node, (settings, users) in self._ask(self.nodes, SETTINGS, USERS).items():
             self._settings[node], self._users[node] = parse_pairs(settings), str(users)
         self._first_members = self.members
         for server in self.members:
             server.mark_log()
+
+    def _form_fixture(self) -> None:
+        """Wait until the servers, which have just started, work together."""
+        self.wait_until_whole()
 
     def stop(self) -> None:
         """Kill all servers and remove their data. A fixture can start again, with new servers.

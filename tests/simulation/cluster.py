@@ -7,7 +7,7 @@ What must hold after each step:
   a slot to it, or if another master has the same epoch. If a node wins the same epoch at that
   moment, one of the two then takes the next one.)
 - A master votes once in an epoch, even if it restarts.
-- Each node's state is consistent, as :meth:`sentrio.cluster.protocol.state.State.check` asserts from
+- Each node's state is consistent, as :meth:`State.check` asserts from
   time to time.
 
 What must hold within a few minutes after the last fault:
@@ -203,7 +203,7 @@ class ClusterWorld(BusWorld):
         if master is None:
             return None
         force = self.draw.random() < 0.3
-        peer.machine.manual_failover.begin(peer.now(), force=force)
+        peer.machine.fail_over(peer.now(), force=force)
         peer.settle()
         return f"{peer.port}{' by force' if force else ''}"
 

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.member.commands.topology import TopologyEncoder
 from sentrio.cluster.member.config_file import format_state, parse_state
-from sentrio.cluster.protocol.machine import ClusterDriver, Machine, Settings
+from sentrio.cluster.plain.machine import PlainMachine
+from sentrio.cluster.protocol.driver import ClusterDriver, Settings
 from sentrio.cluster.protocol.message import FAILOVER_AUTH_ACK, decode
 from sentrio.cluster.protocol.slot_moves import MigrationDriver
 from sentrio.cluster.protocol.state import (
@@ -66,7 +67,7 @@ class Peer(Host, ClusterDriver):
         self.followed: ClusterNode | None = None
         self.heard_at = 0.0
         self.paused_until = 0.0
-        self.machine: Machine
+        self.machine: PlainMachine
         self.topology: TopologyEncoder
         self._serial = 0  # number of the last save that was begun, in all lives
         self._unsaved = 0  # the same, or 0 when that save is complete
@@ -107,7 +108,7 @@ class Peer(Host, ClusterDriver):
         myself.port = self.port - 10_000
         myself.bus_port = self.port
         state.set_client_addresses(myself, self.client_addresses)
-        self.machine = Machine(state, self.settings, self, self.migration_driver, self.draw)
+        self.machine = PlainMachine(state, self.settings, self, self.migration_driver, self.draw)
         self.topology = TopologyEncoder(state, self.replication_offset)
         self.save()
         if myself.master is not None:

@@ -113,7 +113,7 @@ class StoringPeer(Peer, MigrationDriver):
         for entry in list(self.imports.values()):
             self._observe(entry)
         self.loading = False
-        self.machine.ownership.verify_with_data(self.find_nonempty_slots(-1))
+        self.machine.verify_with_data(self.find_nonempty_slots(-1))
         marked = self.machine.state.importing
         if marked.keys() - self.inherited:
             raise Broken(f"{self.port} refuses moves, since it marks {list(marked)} as importing")

@@ -165,7 +165,7 @@ def test_an_old_request_to_join_does_not_bring_a_forgotten_node_back() -> None:
         await cluster.call(cluster.first[0], "CLUSTER", "FORGET", name)
         await cluster.wait_until(lambda: name in catalog.view.topology.removed)
         follower = Mock(catalog=Mock(epoch=catalog.epoch))
-        follower.list_reports.return_value = [NodeReport(name, entry, "", 0, 0, "", True)]
+        follower.list_reports.return_value = [NodeReport(name, entry, "", 0, 0, True)]
         draft = TopologyDraft(catalog.view.topology)
         catalog.planner.add_reports(draft, follower)
         assert draft.list_changes() == {}

@@ -24,8 +24,8 @@ SHIPPED: Final = "cluster-require-full-coverage no"
 async def kill_second_shard(cluster: TwoShards) -> None:
     for node in cluster.second:
         node.crash(power=False)
-    detectors = [get_machine(node).failures for node in cluster.first]
-    await cluster.wait_until(lambda: all(each.is_in_minority for each in detectors))
+    states = [get_machine(node).state for node in cluster.first]
+    await cluster.wait_until(lambda: all(any(each.count_failing()) for each in states))
 
 
 def test_the_shard_serves_through_a_failover_and_a_restart_of_all_its_nodes() -> None:

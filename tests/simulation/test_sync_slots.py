@@ -14,6 +14,7 @@ from typing import Final
 import pytest
 import trio
 
+from sentrio.cluster.managed.protocol.timing import MAX_GRANT_PAUSE_MS
 from sentrio.cluster.protocol import slot_moves
 from sentrio.cluster.protocol.replica_migration import MIGRATION_DELAY_MS
 from sentrio.cluster.protocol.state import MIGRATE_TO
@@ -332,26 +333,6 @@ def test_a_deposed_master_changes_no_slots() -> None:
     run_scenario(scenario)
 
 
-@pytest.mark.long
-def test_a_member_is_promoted_although_gossip_has_taken_its_masters_slots() -> None:
-    """A master of the other shard claims them all, and the replica has a wrong shard ID."""
-
-    async def scenario(cluster: TwoShards) -> None:
-        master, replica = cluster.first
-        assert await cluster.write(master)
-        machine = get_machine(replica)
-        claimant = machine.state.nodes[await cluster.identify(cluster.second[0])]
-        master.crash(power=False)
-        machine.myself.shard = "f" * 40
-        machine.ownership.process_update(claimant, 100, b"\xff" * (SLOTS // 8))
-        await cluster.call(replica, "CLUSTER", "FAILOVER", "TAKEOVER")
-        await cluster.wait_until(partial(owns_slot, replica))
-        assert await cluster.read(replica)
-        assert machine.myself.slot_count == SLOTS // 2
-
-    run_scenario(scenario)
-
-
 # Open slots.
 
 
@@ -412,7 +393,7 @@ def test_the_table_survives_a_full_resync_and_a_rewrite(preamble: str) -> None:
         await cluster.order(replica, "BGREWRITEAOF")
         await cluster.wait_until(lambda: isinstance(replica, Node) and not replica.child.running)
         get_machine(replica).state.migrating.clear()
-        get_machine(replica).shard.end()  # only nodes.conf forgets the open slot
+        get_machine(replica).slots.end()  # only nodes.conf forgets the open slot
         await cluster.call(replica, "CLUSTER", "SAVECONFIG")
         replica.crash(power=False)
         await trio.sleep(0.1)
@@ -522,7 +503,7 @@ def test_a_master_that_is_reset_begins_a_new_shard() -> None:
         kill(cluster.first)  # they have not forgotten it
         for node in (replica, master):
             await cluster.call(node, "CLUSTER", "RESET")
-        await cluster.call(master, "CLUSTER", "ADDSLOTSRANGE", 0, SLOTS - 1)
+        await cluster.assign_slots({master: (0, SLOTS - 1)})
         await cluster.order(master, "SET", BUSY_KEY, 1)
         assert get_record(master).shard != old
         await cluster.route(master, "SHUTDOWN")
@@ -589,7 +570,7 @@ def test_a_router_hides_a_failover_during_a_move() -> None:
                 assert await client.call("INCR", BUSY_KEY) == 3
 
     async def repair_later(cluster: TwoShards) -> None:
-        await trio.sleep(slot_moves.MAX_GRANT_PAUSE_MS / 1000 + 0.5)
+        await trio.sleep(MAX_GRANT_PAUSE_MS / 1000 + 0.5)
         cluster.repair()
 
     run_scenario(scenario)

@@ -15,8 +15,8 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.member.component import ClusterMode
-from sentrio.cluster.protocol.machine import Machine
+from sentrio.cluster.managed.component import ManagedCluster
+from sentrio.cluster.managed.protocol.machine import ManagedMachine
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
@@ -39,10 +39,10 @@ REQUEST_INTERVAL_SECONDS: Final = 0.2
 CLIENT_TIMEOUT_SECONDS: Final = 5.0  # longer than a node postpones a request or holds its reply
 
 
-def get_machine(node: Process) -> Machine:
+def get_machine(node: Process) -> ManagedMachine:
     """Return the cluster machine of a node that is running."""
     assert isinstance(node, Node)
-    return next(each for each in node.engine.components if isinstance(each, ClusterMode)).machine
+    return next(each for each in node.engine.components if isinstance(each, ManagedCluster)).machine
 
 
 def is_recorded(node: Process) -> bool:
@@ -92,11 +92,8 @@ class TwoShards(Cluster):
         self.voter = self.nodes[0]  # where the tool begins
         for process in (*self.nodes, sentinel):
             process.start()
-        for epoch, (master, _) in enumerate(self.shards, 1):
-            await self.order(master, "CLUSTER", "SET-CONFIG-EPOCH", epoch)
-        await self.order(self.first[0], "CLUSTER", "ADDSLOTSRANGE", 0, split - 1)
-        if split < SLOTS:
-            await self.order(self.second[0], "CLUSTER", "ADDSLOTSRANGE", split, SLOTS - 1)
+        rest = {self.second[0]: (split, SLOTS - 1)} if split < SLOTS else {}
+        await self.assign_slots({self.first[0]: (0, split - 1)} | rest)
         for node, other in itertools.combinations(self.nodes, 2):
             await self.meet(node, other)
         for master, replica in self.shards:

@@ -81,14 +81,14 @@ class OneShard(SyncMonitored):
         for node in self.nodes:
             node.start()
         master, *replicas = self.nodes
-        await self.order(master, "CLUSTER", "ADDSLOTSRANGE", 0, SLOTS - 1)
+        for sentinel in self.sentinels:
+            self.start_sentinel(sentinel, master)
+        await self.assign_slots({master: (0, SLOTS - 1)})
         name = await self.order(master, "CLUSTER", "MYID")
         address = (master.host, self.platform.port, self.platform.bus_port)
         for replica in replicas:
             await self.order(replica, "CLUSTER", "MEET", *address)
             await self.order(replica, "CLUSTER", "REPLICATE", name)
-        for sentinel in self.sentinels:
-            self.start_sentinel(sentinel, master)
 
     def start_sentinel(self, sentinel: Process, node: Process) -> None:
         directive = "monitor-cluster" if self.is_cluster else "monitor"

@@ -221,6 +221,19 @@ class Deployment(ABC):
         """Send a request until it succeeds, and return its reply. Raises Broken."""
         return await self.insist(lambda: self.call(process, *words))
 
+    async def assign_slots(self, owners: dict[Process, tuple[int, int]]) -> None:
+        """Begin a cluster in which each of these nodes has a range of slots. Raises Broken."""
+        words: list[Word] = []
+        for epoch, (node, (first, last)) in enumerate(owners.items(), 1):
+            if b"cluster_kind:managed" in await self.order(node, "CLUSTER", "INFO"):
+                ids = await self.ask(node, ("CLUSTER", "MYID"), ("CLUSTER", "MYSHARDID"))
+                words += [*ids, f"{first}-{last}"]
+            else:
+                await self.order(node, "CLUSTER", "SET-CONFIG-EPOCH", epoch)
+                await self.order(node, "CLUSTER", "ADDSLOTSRANGE", first, last)
+        if words:
+            await self.order(next(iter(owners)), "CLUSTER", "BOOTSTRAP", *words)
+
     async def check_protection(self) -> None:
         """Raise Broken if the applications' password allows a failover, or NotYet."""
         login = ("AUTH", self.password)
@@ -299,9 +312,9 @@ class Cluster(Deployment):
         for node in self.nodes:
             node.start()
         owners = {others[0]: (1, SLOTS // 2), others[size]: (SLOTS // 2 + 1, SLOTS - 1)}
-        for epoch, (node, slots) in enumerate((owners | {self.voter: (0, 0)}).items(), 1):
-            await self.order(node, "CLUSTER", "SET-CONFIG-EPOCH", epoch)
-            await self.order(node, "CLUSTER", "ADDSLOTSRANGE", *slots)
+        for sentinel in self.sentinels:
+            self.start_sentinel(sentinel, self.voter)
+        await self.assign_slots(owners | {self.voter: (0, 0)})
         for at, node in enumerate(self.nodes):
             for other in self.nodes[:at]:
                 await self.meet(node, other)

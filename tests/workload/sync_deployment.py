@@ -149,8 +149,6 @@ class SyncCluster(SyncDeployment, Cluster):
         await super().form()
         self.router = self.start_router("router")
         self.start_router("router2")
-        for sentinel in self.sentinels:
-            self.start_sentinel(sentinel, self.voter)
 
     async def force_failover(self, replica: Process) -> None:
         await self.call(replica, "CLUSTER", "FAILOVER", self.draw.choice(["FORCE", "TAKEOVER"]))

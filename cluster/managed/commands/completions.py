@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.cluster.managed.commands.family import refuse_unmanaged
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
-from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
 
@@ -46,7 +46,7 @@ class CompletionCommands(Component):
         """
         log = self._log
         if log is None:
-            raise ReplyError(CLUSTER_DISABLED)
+            raise refuse_unmanaged(self.engine)
         word = argv[2].upper()
         if word == b"ACK" and (len(argv) == 4 or (len(argv) > 5 and argv[4].upper() == b"KEEP")):
             if ctx.stream is None:

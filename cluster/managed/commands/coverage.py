@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.member.commands.family import ClusterFamily
+from sentrio.cluster.managed.commands.family import ManagedFamily
 from sentrio.cluster.member.slot_keys import ForeignSlots
 from sentrio.cluster.protocol.state import slot_bitmap, slot_bits
 from sentrio.node.acl.selector import KEY_REPORTS
@@ -21,7 +21,7 @@ from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
-    from sentrio.cluster.member.component import ClusterMode
+    from sentrio.cluster.managed.component import ManagedCluster
     from sentrio.node.engine.engine import Engine
 
 GROUP: Final = Group("cluster")
@@ -30,14 +30,14 @@ ALL_SLOTS: Final = (1 << SLOTS) - 1
 OUTDATED: Final = Error(b"TRYAGAIN A slot has changed its owner since CLUSTER COVERAGE")
 
 
-class CoverageCommand(ClusterFamily):
+class CoverageCommand(ManagedFamily):
     """Implements CLUSTER COVERAGE.
 
     It also checks that the reply is still valid when the client sends its next DBSIZE, INFO, KEYS
     or RANDOMKEY.
     """
 
-    def __init__(self, engine: Engine, cluster: ClusterMode | None) -> None:
+    def __init__(self, engine: Engine, cluster: ManagedCluster | None) -> None:
         super().__init__(engine, cluster)
         self._promised: dict[Session, tuple[int, int]] = {}
 

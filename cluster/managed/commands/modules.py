@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.cluster.managed.commands.family import refuse_unmanaged
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
-from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Reply, ReplyError
 
@@ -61,7 +61,7 @@ class ModuleCommands(Component):
     def serve_coordinator(self, ctx: Session, argv: list[bytes]) -> Reply:
         assert ctx.running is not None
         if self._shards is None:
-            raise ReplyError(CLUSTER_DISABLED)
+            raise refuse_unmanaged(self.engine)
         if not ctx.user.unlimited:
             raise ReplyError(NEEDS_ALL_RIGHTS % ctx.running.name)
         return self._shards.receive(ctx, argv)

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.member.commands.family import ClusterFamily
+from sentrio.cluster.managed.commands.family import ManagedFamily
 from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer
 from sentrio.node.engine.command import Group
@@ -19,7 +19,7 @@ from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 
 if TYPE_CHECKING:
-    from sentrio.cluster.member.component import ClusterMode
+    from sentrio.cluster.managed.component import ManagedCluster
     from sentrio.node.engine.engine import Engine
     from sentrio.node.engine.session import Session
 
@@ -32,10 +32,10 @@ RETENTION_MS: Final = 10 * 60 * 1000
 MAX_ROUTERS: Final = 1_000
 
 
-class RouterRegistry(ClusterFamily):
+class RouterRegistry(ManagedFamily):
     """CLUSTER ROUTERS and CLUSTER ROUTER_ANNOUNCE."""
 
-    def __init__(self, engine: Engine, cluster: ClusterMode | None) -> None:
+    def __init__(self, engine: Engine, cluster: ManagedCluster | None) -> None:
         super().__init__(engine, cluster)
         # Maps a router's address to the time of its last announcement (in milliseconds) and the ID
         # of its connection. The most recent announcement comes last.

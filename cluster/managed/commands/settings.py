@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.cluster.managed.commands.family import ManagedFamily
 from sentrio.cluster.managed.protocol.definitions import DIRECTIVE, LIBRARY, USER, Proposal
-from sentrio.cluster.member.commands.family import ClusterFamily
+from sentrio.cluster.member.authority import postpone
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Group
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
 GROUP: Final = Group("cluster")
 
 
-class SettingsCommand(ClusterFamily):
+class SettingsCommand(ManagedFamily):
     """Lists or removes the directives, users and libraries stored in the sentinels' catalog.
 
     :mod:`sentrio.cluster.managed.sharing` stores them there, so that all nodes get them.
@@ -50,7 +51,7 @@ class SettingsCommand(ClusterFamily):
         if not entries:
             return OK
         if not self._mode.changes.prepare(ctx):
-            return self._postpone(ctx, argv)
+            return postpone(ctx, argv)
         proposals = {Proposal(key, entry.stamp, None, entry.stamp) for key, entry in entries}
         sharing.propose(sorted(proposals))
         return self._mode.changes.await_change(

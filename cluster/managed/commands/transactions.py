@@ -9,20 +9,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.member.commands.family import ClusterFamily, parse_slot
+from sentrio.cluster.managed.commands.family import ManagedFamily, refuse_unmanaged
+from sentrio.cluster.member.commands.family import parse_slot
 from sentrio.cluster.transactions.protocol.messages import (
     TransactionRequest,
 )
 from sentrio.node.engine.arguments import arity_error
 from sentrio.node.engine.command import WRITE, Group
-from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Encoded, Reply, ReplyError
 
 if TYPE_CHECKING:
+    from sentrio.cluster.managed.component import ManagedCluster
     from sentrio.cluster.managed.open_slots import OpenSlots
     from sentrio.cluster.managed.recovery.steps import RecoverySteps
-    from sentrio.cluster.member.component import ClusterMode
     from sentrio.node.engine.engine import Engine
 
 GROUP: Final = Group("cluster")
@@ -38,13 +38,13 @@ SYNTAX: Final = (
 NEEDS_ALL_RIGHTS: Final = b"NOPERM Only a user with all rights may coordinate transactions"
 
 
-class TransactionCommands(ClusterFamily):
+class TransactionCommands(ManagedFamily):
     """CLUSTER TRANSACTION and the other CLUSTER TRANSACTION_* subcommands."""
 
     def __init__(
         self,
         engine: Engine,
-        cluster: ClusterMode | None,
+        cluster: ManagedCluster | None,
         open_slots: OpenSlots | None = None,
         recovery: RecoverySteps | None = None,
     ) -> None:
@@ -133,7 +133,7 @@ class TransactionCommands(ClusterFamily):
     def recover(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Execute one step of the rollback (:mod:`sentrio.cluster.managed.recovery.messages`)."""
         if self._recovery is None:
-            raise ReplyError(CLUSTER_DISABLED)
+            raise refuse_unmanaged(self.engine)
         try:
             return self._recovery.execute(ctx, argv[2].upper(), argv[3:])
         except (ValueError, IndexError) as error:

@@ -16,15 +16,14 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sentrio.cluster.member.commands.family import ClusterFamily
+from sentrio.cluster.managed.commands.family import ManagedFamily, refuse_unmanaged
 from sentrio.node.engine.arguments import integer
 from sentrio.node.engine.command import Group, key
-from sentrio.node.engine.proxies import CLUSTER_DISABLED
-from sentrio.node.protocol.resp import Reply, ReplyError, encode_request
+from sentrio.node.protocol.resp import Reply, encode_request
 from sentrio.node.services.tracking.invalidations import PUSH
 
 if TYPE_CHECKING:
-    from sentrio.cluster.member.component import ClusterMode
+    from sentrio.cluster.managed.component import ManagedCluster
     from sentrio.node.engine.engine import Engine
     from sentrio.node.engine.session import Session
 
@@ -50,10 +49,10 @@ class _Entry(NamedTuple):
     updated_ns: int
 
 
-class WaiterRegistry(ClusterFamily):
+class WaiterRegistry(ManagedFamily):
     """Implements CLUSTER WAIT_RANK, and tracks which routers have clients waiting for a key."""
 
-    def __init__(self, engine: Engine, cluster: ClusterMode | None) -> None:
+    def __init__(self, engine: Engine, cluster: ManagedCluster | None) -> None:
         super().__init__(engine, cluster)
         # The entries of each queue by session ID. The least recently updated queue comes first.
         self._queues: dict[QueueName, dict[int, _Entry]] = {}
@@ -84,7 +83,7 @@ class WaiterRegistry(ClusterFamily):
         gets an invalidation message, if the key exists.
         """
         if self._cluster is None:
-            raise ReplyError(CLUSTER_DISABLED)
+            raise refuse_unmanaged(self.engine)
         waited_us, now_ns = integer(argv[4]), self.engine.ended_ns
         arrived_ns = now_ns - waited_us * 1000
         if self._last_session not in (0, ctx.id):

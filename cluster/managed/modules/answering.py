@@ -26,7 +26,7 @@ from sentrio.node.protocol.resp import Reply, ReplyError
 from sentrio.node.protocol.slots import iterate_slots
 
 if TYPE_CHECKING:
-    from sentrio.cluster.member.component import ClusterMode
+    from sentrio.cluster.managed.component import ManagedCluster
 
 COMMIT_POLL_SECONDS: Final = 0.001
 
@@ -34,7 +34,11 @@ NO_USER: Final = b"NOPERM A shard does not know the user %b. Create it on all no
 
 
 def answer_call(
-    cluster: ClusterMode, modules: Modules, link: Session, argv: list[bytes], request: ShardRequest
+    cluster: ManagedCluster,
+    modules: Modules,
+    link: Session,
+    argv: list[bytes],
+    request: ShardRequest,
 ) -> Reply:
     """Run the module function that another node has requested with CALL. Raises ReplyError.
 
@@ -82,7 +86,7 @@ class Answering:
     """
 
     def __init__(
-        self, cluster: ClusterMode, ctx: Context, function: ShardFunction, request: ShardRequest
+        self, cluster: ManagedCluster, ctx: Context, function: ShardFunction, request: ShardRequest
     ) -> None:
         self._cluster = cluster
         self._ctx = ctx

@@ -10,18 +10,16 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.managed.catalog_changes import (
-    CONFIRMATION_TIMEOUT_MS,
-    MAX_PREPARATION_MS,
-)
+from sentrio.cluster.managed.catalog_changes import CONFIRMATION_TIMEOUT_MS
 from sentrio.cluster.managed.modules.retries import ShardUnavailable
 from sentrio.cluster.managed.protocol.definitions import MODULES, Proposal
+from sentrio.cluster.managed.protocol.timing import DECISION_TIMEOUT_MS
 from sentrio.node.module_api.metadata import INITIAL, Metadata, Revision, parse_revision
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError
 
 if TYPE_CHECKING:
-    from sentrio.cluster.member.component import ClusterMode
+    from sentrio.cluster.managed.component import ManagedCluster
 
 KEY: Final = MODULES, b""
 POLL_SECONDS: Final = 0.005
@@ -33,7 +31,7 @@ class CatalogedMetadata:
     The stamp of that entry is the version of the revision that it holds.
     """
 
-    def __init__(self, cluster: ClusterMode, metadata: Metadata) -> None:
+    def __init__(self, cluster: ManagedCluster, metadata: Metadata) -> None:
         self._cluster = cluster
         self._sharing = cluster.sharing
         self._metadata = metadata
@@ -77,7 +75,7 @@ class CatalogedMetadata:
     async def await_quorum(self) -> None:
         """Wait until a majority of the sentinels answers. Raises ReplyError after a timeout."""
         cluster = self._cluster
-        deadline = cluster.now() + MAX_PREPARATION_MS
+        deadline = cluster.now() + DECISION_TIMEOUT_MS
         while True:
             cluster.machine.now = cluster.now()
             if cluster.machine.catalog.has_quorum:

@@ -34,7 +34,7 @@ from sentrio.node.protocol.resp import Reply, ReplyError
 from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
-    from sentrio.cluster.member.component import ClusterMode
+    from sentrio.cluster.managed.component import ManagedCluster
     from sentrio.node.server.server import Server
 
 IS_REPLICA: Final = b"TRYAGAIN The node is no master"
@@ -44,7 +44,7 @@ MALFORMED: Final = b"ERR The request for a module is malformed"
 class ClusterShards(Component):
     """Implements :class:`sentrio.node.module_api.shards.Shards`, and answers other nodes."""
 
-    def __init__(self, server: Server, cluster: ClusterMode, modules: Modules) -> None:
+    def __init__(self, server: Server, cluster: ManagedCluster, modules: Modules) -> None:
         super().__init__(server.engine)
         self._cluster = cluster
         self._state = cluster.state

@@ -23,7 +23,7 @@ from sentrio.node.protocol import refusals, retries
 from sentrio.node.protocol.resp import ReplyError
 
 if TYPE_CHECKING:
-    from sentrio.cluster.member.component import ClusterMode
+    from sentrio.cluster.managed.component import ManagedCluster
     from sentrio.node.server.server import Server
 
 CONNECT_SECONDS: Final = 5.0
@@ -39,7 +39,7 @@ TRANSIENT_CODES: Final = retries.list_codes(
 class Links:
     """A pool of connections to the masters, and the calls in flight on them."""
 
-    def __init__(self, server: Server, cluster: ClusterMode) -> None:
+    def __init__(self, server: Server, cluster: ManagedCluster) -> None:
         self._server = server
         self._cluster = cluster
         # The idle connections to each node, with the monotonic time of their last use in

@@ -45,7 +45,7 @@ from sentrio.node.protocol.retries import TRANSIENT
 from sentrio.node.protocol.slots import ALL_SLOTS
 
 if TYPE_CHECKING:
-    from sentrio.cluster.member.component import ClusterMode
+    from sentrio.cluster.managed.component import ManagedCluster
 
 # The first byte of a shard's reply to MODULE_CALL. A ShardAnswer or an error's text follows.
 ANSWERED: Final = b"+"
@@ -60,7 +60,9 @@ class Relaying:
     The handlers raise ValueError for a malformed step.
     """
 
-    def __init__(self, cluster: ClusterMode, modules: Modules, catalog: CatalogedMetadata) -> None:
+    def __init__(
+        self, cluster: ManagedCluster, modules: Modules, catalog: CatalogedMetadata
+    ) -> None:
         self._cluster = cluster
         self._engine = cluster.engine
         self._modules = modules

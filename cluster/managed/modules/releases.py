@@ -25,7 +25,7 @@ from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.rdb.module import peek_module_format
 
 if TYPE_CHECKING:
-    from sentrio.cluster.member.component import ClusterMode
+    from sentrio.cluster.managed.component import ManagedCluster
     from sentrio.node.engine.session import Session
     from sentrio.node.module_api.component import Modules
 
@@ -44,7 +44,7 @@ class MixedReleases(Component):
     could not read are refused.
     """
 
-    def __init__(self, cluster: ClusterMode, modules: Modules) -> None:
+    def __init__(self, cluster: ManagedCluster, modules: Modules) -> None:
         super().__init__(cluster.engine)
         self._state = cluster.state
         self._modules = modules

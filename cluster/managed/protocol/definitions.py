@@ -118,11 +118,9 @@ class Definitions:
         if has_changed:
             self.propose(())
 
-    def clear(self, *, is_moving: bool) -> None:
-        """Forget all entries. With ``is_moving``, propose them to the cluster's next catalog."""
-        known = [Proposal(key, *entry, entry.stamp) for key, entry in self.entries.items()]
-        self.proposals = known + self.proposals if is_moving else []
-        self.entries, self.size = {}, 0
+    def clear(self) -> None:
+        """Forget all entries and proposals."""
+        self.entries, self.proposals, self.size = {}, [], 0
         self.version += 1
 
     def list_changes(self) -> Changes:

@@ -1,4 +1,10 @@
-"""Decides which links a node of a large cluster opens.
+"""The bus of a managed cluster: whom a node admits, links to and pings.
+
+A node admits only managed nodes with the same catalog. A node without a catalog takes that of the
+first member that it meets. Pings carry no gossip, and their claims to slots decide nothing. They
+announce the sender's promotion and its epoch of the catalog. A node regularly pings only its own
+shard and the nodes to which it has sent a message, so its idle traffic does not grow with the
+cluster.
 
 Redis links every node with every other. With 100 nodes, setting up those 9,900 links takes longer
 than the rest of the startup, and the catalog makes most of them unnecessary. So in a cluster of
@@ -8,112 +14,255 @@ more than `cluster-mesh-limit` nodes, a node opens a link only
 - to a node that has opened a link to it;
 - to random nodes until one has linked back, because a node learns its own address from an inbound
   link;
-- to all nodes, while its clients are subscribed to anything, while it publishes the routers'
-  addresses, for a change of users that all nodes must confirm, and while it is cut off from the
-  sentinels. Such a node is *fully linked*.
+- to all nodes, while its clients are subscribed to anything. Such a node is *fully linked*.
 
 A node thus has a link to every node that may want its published messages.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+import sys
+from typing import Final
 
-if TYPE_CHECKING:
-    from sentrio.cluster.protocol.machine import Machine
-    from sentrio.cluster.protocol.state import ClusterNode
+from sentrio.cluster.managed.protocol.client import CatalogClient
+from sentrio.cluster.managed.protocol.shard import OwnShard
+from sentrio.cluster.managed.protocol.view import Announcement
+from sentrio.cluster.protocol import message
+from sentrio.cluster.protocol.core import MachineCore
+from sentrio.cluster.protocol.manual_failover import ManualFailover
+from sentrio.cluster.protocol.message import Packet, Publication
+from sentrio.cluster.protocol.peers import CONNECT_TIMEOUT_MS, SYN_RETRANSMIT_MS, BusPeers
+from sentrio.cluster.protocol.slot_moves import SlotMoves
+from sentrio.cluster.protocol.state import ADDRESSES, PFAIL, ClusterLink, ClusterNode
 
 # How long a node keeps its links to all other nodes after it last needed them.
 FULLY_LINKED_TIMEOUT_MS: Final = 60_000
 # How long a node that has just linked to all others waits for them to link back.
-LINK_TIMEOUT_MS: Final = 2_000
-# How long the sentinels may be silent before a node with an outdated copy of their catalog (the
-# table of nodes and slots) links to all nodes. The time is long because the silence may be due to
-# overload, and opening links adds more load.
-MAX_SILENCE_MS: Final = 10_000
+LINK_TIMEOUT_MS: Final = CONNECT_TIMEOUT_MS
+
+# The minimum time between two attempts to connect to another shard's node that seems to be down.
+# Retrying slowly is enough, because a restarted node connects to its peers, and they connect back
+# at once.
+MIN_REDIAL_INTERVAL_MS: Final = SYN_RETRANSMIT_MS
+FULLY_LINKED_REDIAL_INTERVAL_MS: Final = MIN_REDIAL_INTERVAL_MS // 4
+# How many connections to other shards' nodes one scan starts. In a larger burst, the handshakes
+# would delay each other.
+MAX_DIALS: Final = 12
+# Without gossip, nothing would restart a handshake that timed out because the other node was busy.
+HANDSHAKE_TIMEOUT_MS: Final = 15_000
+# Pings to random nodes serve only to detect silently broken links.
+RANDOM_PING_INTERVAL_MS: Final = 15_000
 
 
-class LinkPolicy:
-    """Decides which links this node opens.
+class ManagedPeers(BusPeers):
+    """The links and pings of a node in a managed cluster."""
 
-    ``is_sparse`` is True while the node opens only the links that it needs, instead of a full mesh.
-    :meth:`update` sets it.
-    """
-
-    def __init__(self, machine: Machine) -> None:
-        self.is_sparse = False
-        self._machine = machine
-        self._state = machine.state
+    def __init__(
+        self,
+        machine: MachineCore,
+        manual_failover: ManualFailover,
+        catalog: CatalogClient,
+        shard: OwnShard,
+        moves: SlotMoves,
+    ) -> None:
+        super().__init__(machine, manual_failover)
+        self._catalog = catalog
+        self._view = catalog.view
+        self._shard = shard
+        self._moves = moves
+        self._is_reached = False  # whether another node has pinged this node since it started
+        self._sampled_at = 0  # when the last random ping was sent
+        self._refused_at = 0  # when the refusal of a node was last logged
         self._fully_linked_since = 0
         self._fully_linked_until = 0
-        self._shards: set[str] = set()  # the shards to whose nodes this node needs links
+        self._published: tuple[object, ...] = ()  # the last result of `_describe_myself`
+        self._broadcast: tuple[object, ...] = ()  # the state sent in the last PONG broadcast
 
-    @property
-    def is_large(self) -> bool:
-        """Whether this node knows more nodes than `cluster-mesh-limit`."""
-        return len(self._state.nodes) > self._machine.settings.mesh_limit
+    # Admission.
 
-    @property
-    def is_fully_linked(self) -> bool:
-        """Whether this node temporarily links to all others, although ``is_sparse`` is set."""
-        return self.is_sparse and self._machine.now < self._fully_linked_until
+    def process(self, link: ClusterLink, packet: Packet) -> ClusterNode | None:
+        if packet.is_ping and (reason := self._explain_refusal(packet)):
+            self._refuse(link, packet, reason)
+            return None
+        if (publication := packet.publication) is not None:
+            if packet.type == message.MEET or (link.node is not None and link.node.in_handshake):
+                self._state.catalog = self._state.catalog or publication.catalog
+                self._catalog.note_meeting()
+            self._catalog.note_epoch(publication.catalog, publication.epoch)
+        return super().process(link, packet)
 
-    def update(self) -> None:
-        """Recompute whether this node can do without a full mesh, and which shards to link to."""
+    def _explain_refusal(self, packet: Packet) -> str:
+        """Return why the sender of a ping cannot be in one cluster with this node, or ""."""
+        if not packet.mflags & message.MFLAG_MANAGED:
+            return "it has no sync-sentinels. To copy a plain cluster's data, use `sentrio migrate`"
+        ours = self._state.catalog
+        theirs = "" if packet.publication is None else packet.publication.catalog
+        if ours and theirs and ours != theirs:
+            return "it belongs to another cluster. To use it here, send it CLUSTER RESET"
+        if not (ours or theirs):
+            return "neither node belongs to a cluster. Run `sentrio cluster create`"
+        return ""
+
+    def _refuse(self, link: ClusterLink, packet: Packet, reason: str) -> None:
         machine = self._machine
-        state = self._state
-        view = machine.catalog.view
-        # A node that the sentinels' catalog does not list yet is still joining. It does not know
-        # the size of the cluster, so it assumes that the cluster is large.
-        self.is_sparse = (
-            (self.is_large or not view.lists(machine.myself))
-            and machine.catalog.is_binding
-            and all(node.in_handshake or view.takes_part(node) for node in state.others())
-        )
-        if not self.is_sparse:
-            return
-        if machine.announcer.has_subscribers or self._depends_on_gossip():
-            self._fully_linked_until = machine.now + FULLY_LINKED_TIMEOUT_MS
-        names = [
-            name for move in machine.slot_moves.active() for name in (move.source, move.target)
-        ]
-        peers = [*map(state.find, names), *state.migrating.values(), *state.importing.values()]
-        peers += [machine.myself, machine.myself.master, machine.shard.next_master]
-        if not machine.gossip.is_reached and (others := state.others()):
-            peers.append(machine.random.choice(others))
-        self._shards = {node.shard for node in peers if node is not None}
+        if machine.now - self._refused_at > HANDSHAKE_TIMEOUT_MS:
+            self._refused_at = machine.now
+            machine.log("warning", f"Refusing the node at {link.peer}:{packet.port}: {reason}.")
+        if link.inbound or link.node is None:
+            machine.drop_link(link)
+        elif link.node.in_handshake:
+            machine.remove(link.node)
+        else:
+            self._clear_address(link.node, packet)
 
-    def _depends_on_gossip(self) -> bool:
-        """Return whether this node's catalog is stale, and the sentinels have long been silent.
+    # Links.
 
-        The catalog is the sentinels' table of nodes and slots, of which each node has a copy.
+    @property
+    def _is_fully_linked(self) -> bool:
+        return self._view.is_sparse and self._machine.now < self._fully_linked_until
+
+    def _is_remote(self, node: ClusterNode) -> bool:
+        return node.shard != self._state.myself.shard and not node.in_handshake
+
+    def connect_all(self, *, is_urgent: bool = False) -> None:
+        """Open the links that this node needs.
+
+        With ``is_urgent``, nodes that have not failed are dialed without waiting for their backoff.
         """
-        catalog = self._machine.catalog
-        since = 0 if catalog.follower is None else catalog.follower.unanswered_since
-        return catalog.view.is_outdated and 0 < since < self._machine.now - MAX_SILENCE_MS
+        is_meshed = self._is_fully_linked or not self._view.is_sparse
+        shards = set() if is_meshed else self._list_needed_shards()
+        due = []
+        for node in self._list_unlinked(max(self._settings.node_timeout, HANDSHAKE_TIMEOUT_MS)):
+            if not self._is_remote(node):
+                self._connect(node)
+            elif not (is_meshed or node.inbound or node.shard in shards):
+                node.ping_sent = 0
+                node.flags &= ~PFAIL
+            elif self._is_dial_due(node) or (is_urgent and not node.failed):
+                due.append(node)
+        due.sort(key=lambda node: (node.dialed_at, node.name < self._state.myself.name, node.name))
+        for node in due if self._is_fully_linked else due[:MAX_DIALS]:
+            self._connect(node)
 
-    def is_unneeded(self, node: ClusterNode) -> bool:
-        """Return whether this node can do without a link to ``node``."""
-        is_needed = node.inbound is not None or node.in_handshake or node.shard in self._shards
-        return self.is_sparse and not is_needed and not self.is_fully_linked
+    def _list_needed_shards(self) -> set[str]:
+        state = self._state
+        names = [name for move in self._moves.active() for name in (move.source, move.target)]
+        peers = [*map(state.find, names), *state.migrating.values(), *state.importing.values()]
+        peers += [state.myself.master, self._shard.next_master]
+        if not self._is_reached and (others := state.others()):
+            peers.append(self._machine.random.choice(others))
+        return {node.shard for node in peers if node is not None}
+
+    def _is_dial_due(self, node: ClusterNode) -> bool:
+        machine = self._machine
+        if node.inbound is not None:
+            return True
+        if self._is_fully_linked:
+            # Retry quickly. A restarted node does not know that this node has subscribers, and
+            # those subscribers miss the messages published there until the link is back.
+            return machine.now - node.dialed_at >= FULLY_LINKED_REDIAL_INTERVAL_MS
+        down_for = node.dialed_at - (node.ping_sent or node.dialed_at)
+        interval = max(MIN_REDIAL_INTERVAL_MS, min(down_for, self._settings.node_timeout))
+        return machine.now - node.dialed_at >= interval
 
     def link_to_all(self, now: int) -> None:
         """Link to all nodes now, and keep the links for ``FULLY_LINKED_TIMEOUT_MS``."""
         self._machine.now = now
         was_fully_linked = now < self._fully_linked_until
         self._fully_linked_until = now + FULLY_LINKED_TIMEOUT_MS
-        if self.is_sparse and not was_fully_linked:
+        if self._view.is_sparse and not was_fully_linked:
             self._fully_linked_since = now
-            self._machine.gossip.connect_all(is_urgent=True)
+            self.connect_all(is_urgent=True)
 
-    def find_deadline(self, now: int) -> int:
-        """Return the deadline for other nodes to link back after :meth:`link_to_all`.
+    def is_linking(self, now: int) -> bool:
+        if now >= self._fully_linked_since + LINK_TIMEOUT_MS:
+            return False
+        return any(n.link and not n.inbound and not n.failed for n in self._state.others())
 
-        Return 0 if there is nothing to wait for.
-        """
-        deadline = self._fully_linked_since + LINK_TIMEOUT_MS
-        if not self.is_sparse or now >= deadline:
-            return 0
-        others = self._state.others()
-        is_waiting = any(n.inbound is None and n.link is not None and not n.failed for n in others)
-        return deadline if is_waiting else 0
+    def _attach_inbound_link(self, link: ClusterLink, sender: ClusterNode) -> None:
+        is_replaced = sender.inbound is not None
+        super()._attach_inbound_link(link, sender)
+        if self._is_remote(sender):
+            if sender.link is None and sender.has_address:
+                self._connect(sender)
+            elif is_replaced and not sender.ping_sent:
+                self.ping(sender.link, message.PING)  # the sender's host may have restarted
+
+    # Sending pings.
+
+    def list_watched(self) -> list[ClusterNode]:
+        return [node for node in self._state.others() if not self._is_remote(node)]
+
+    def ping_random_node(self) -> None:
+        if self._machine.now - self._sampled_at >= RANDOM_PING_INTERVAL_MS:
+            self._sampled_at = self._machine.now
+            super().ping_random_node()
+
+    def _find_ping_timeout(self, node: ClusterNode) -> int:
+        return self._settings.node_timeout // (1 if self._is_remote(node) else 2)
+
+    def find_ping_time(self, node: ClusterNode) -> int:
+        due = super().find_ping_time(node)
+        view = self._view
+        # While the sentinels are silent, only pings can show whether this node is cut off. A large
+        # cluster does without, since its sentinels may be silent due to overload.
+        if node.used_at > node.pong_received or not (view.is_current or view.is_sparse):
+            return due
+        if node.master is self._state.myself:
+            # The replica's own pings show that it is alive, and this master's pongs keep the
+            # replica up to date. So ping it only after a whole node timeout of silence.
+            return max(due, node.data_received + self._settings.node_timeout)
+        return sys.maxsize if self._is_remote(node) else due
+
+    def _extend_ping(self, packet: Packet, receiver: ClusterNode | None) -> None:
+        packet.mflags |= message.MFLAG_MANAGED
+        master_epoch = self._shard.driver.master_epoch()
+        packet.publication = Publication(self._state.catalog, self._view.epoch, master_epoch)
+        self._add_extensions(packet, ADDRESSES)
+
+    def announce_changes(self) -> None:
+        """Tell the other nodes and the catalog if this node's role or addresses have changed."""
+        old, self._published = self._published, self._describe_myself()
+        if old != self._published:
+            self._machine.schedule_pong_broadcast()
+            self._catalog.replan()
+
+    def broadcast_pong(self) -> None:
+        myself = self._state.myself
+        old = self._broadcast
+        self._broadcast = (self._describe_myself(), self._view.epoch, myself.master, myself.slots)
+        self._broadcast += (myself.config_epoch,)
+        if old != self._broadcast:
+            super().broadcast_pong()
+
+    def _describe_myself(self) -> tuple[object, ...]:
+        """Return the facts about this node that other nodes learn only from its pings."""
+        machine = self._machine
+        myself = machine.myself
+        # Replicas whose offset is 0 are hidden from clients.
+        has_data = myself.is_master or machine.driver.replication_offset() != 0
+        return (
+            *(self._shard.driver.master_epoch(), has_data, myself.shard),
+            *(machine.settings.announce_ip, myself.address[1:]),
+            *(myself.hostname, myself.human_name, myself.client_addresses.text),
+        )
+
+    # Receiving pings.
+
+    def _learn_own_address(self, link: ClusterLink, may_change: bool) -> None:
+        # The catalog has the address that a node reports for itself, which a restart may change.
+        super()._learn_own_address(link, may_change or (link.inbound and not self._is_reached))
+        self._is_reached |= link.inbound
+
+    def _learn_from_ping(self, sender: ClusterNode, packet: Packet) -> None:
+        if packet.config_epoch > sender.config_epoch:
+            sender.config_epoch = packet.config_epoch
+            self._machine.save()
+        if sender.is_master and packet.config_epoch == sender.config_epoch:
+            sender.note_claims(packet.slots)
+        if (sender.master or sender).slots != packet.slots:
+            self._view.invalidate()
+        self._learn_extensions(sender, packet)
+        if packet.publication is not None and packet.shard is not None:
+            announcement = Announcement(packet.publication, packet.shard, packet.master)
+            self._view.announce(sender, announcement)

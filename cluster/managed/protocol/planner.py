@@ -21,8 +21,7 @@ start, or are promoted, at the same time.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from sentrio.catalog.follower import CatalogFollower
 from sentrio.catalog.messages import NodeReport
 from sentrio.catalog.topology import (
     NodeEntry,
@@ -31,42 +30,29 @@ from sentrio.catalog.topology import (
     format_node,
     parse_node,
 )
-from sentrio.cluster.protocol.slot_moves import is_grant_valid
-from sentrio.cluster.protocol.state import slot_bits
-from sentrio.node.protocol.slots import format_slots, parse_slots
-
-if TYPE_CHECKING:
-    from sentrio.catalog.follower import CatalogFollower
-    from sentrio.cluster.managed.protocol.view import CatalogView
-    from sentrio.cluster.protocol.machine import Machine
+from sentrio.cluster.managed.protocol.shard import OwnShard
+from sentrio.cluster.managed.protocol.slot_moves import ManagedMoves, is_grant_valid
+from sentrio.cluster.managed.protocol.view import CatalogView
+from sentrio.cluster.protocol.core import MachineCore
 
 
 class CatalogPlanner:
     """Computes the changes of the topology that this node proposes to the catalog.
 
-    departures  the IDs of listed nodes that have switched synchronous replication off
     removals    the IDs of nodes that an operator has told this node to forget
     is_invited  whether a CLUSTER MEET has involved this node since its entry last changed
     """
 
-    def __init__(self, machine: Machine, view: CatalogView) -> None:
-        self.departures: dict[str, None] = {}
+    def __init__(
+        self, machine: MachineCore, view: CatalogView, shard: OwnShard, moves: ManagedMoves
+    ) -> None:
         self.removals: dict[str, None] = {}
         self.is_invited = False
         self._machine = machine
         self._state = machine.state
         self._view = view
-
-    def note_entries(self, names: list[str]) -> None:
-        """Note that the catalog entries of these nodes have changed.
-
-        Stop proposing their :attr:`departures`. Also stop proposing the :attr:`removals` of those
-        that the catalog no longer lists.
-        """
-        for name in names:
-            self.departures.pop(name, None)
-            if name not in self._view.topology.nodes:
-                self.removals.pop(name, None)
+        self._shard = shard
+        self._moves = moves
 
     def find_voters(self, follower: CatalogFollower) -> tuple[str, ...]:
         """Return the sentinels that should be the catalog's voters once the proposal is accepted.
@@ -74,7 +60,7 @@ class CatalogPlanner:
         Masters may be configured with different sentinels for a while, so only the master of the
         first live shard changes the voters.
         """
-        shard = self._machine.shard
+        shard = self._shard
         topology = self._view.topology
         # The sentinels do not monitor shards without slots, so such a shard may be dead without
         # being marked as failed.
@@ -84,7 +70,7 @@ class CatalogPlanner:
             if each.slots and each.master not in topology.failed
         ]
         is_first = shard.is_registered and shard.driver.shard_id() == min(alive, default="")
-        if is_first or not follower.catalog.epoch:
+        if is_first:
             return shard.driver.voters()
         return follower.catalog.voters
 
@@ -100,12 +86,9 @@ class CatalogPlanner:
             draft.failed.update({name: None for name in sorted(down) if name in draft.nodes})
             if myself.name not in down:
                 draft.failed.pop(myself.name, None)
-        shard = self._machine.shard
+        shard = self._shard
         if shard.is_registered and shard.entry is not None:
             self._plan_shard(draft, shard.entry, epoch)
-        for name in self.departures:
-            draft.drop_node(name)
-            draft.shards = {key: each for key, each in draft.shards.items() if each.master != name}
         for name in self.removals:
             draft.remove_node(name)
         return draft
@@ -116,9 +99,7 @@ class CatalogPlanner:
         Those nodes then need not make proposals of their own. A removed node must propose its
         return itself, because the report with which it first joined may still be passed on.
         """
-        reports = follower.list_reports(self._machine.now)
-        # If two new shards claim a slot, the one with the greater config epoch wins, as in Redis.
-        for report in sorted(reports, key=lambda report: -report.config_epoch):
+        for report in follower.list_reports(self._machine.now):
             if report.node != self._state.myself.name and report.node not in draft.removed:
                 self._enter(draft, report, follower.catalog.epoch + 1)
 
@@ -130,21 +111,19 @@ class CatalogPlanner:
         myself = machine.myself
         topology = self._view.topology
         entry = self._describe_myself()
-        is_leader = machine.shard.is_serving and myself.is_master
-        master_epoch = machine.shard.driver.master_epoch() if is_leader else 0
+        is_leader = self._shard.is_serving and myself.is_master
+        master_epoch = self._shard.driver.master_epoch() if is_leader else 0
         shard = topology.shards.get(myself.shard)
         is_promoted = master_epoch > (0 if shard is None else shard.master_epoch)
         known = topology.nodes.get(myself.name)
         if entry == known and not is_promoted:
             return None
-        slots = slot_bits(myself.slots) & ~self._find_contested() if shard is None else 0
         return NodeReport(
             myself.name,
             format_node(entry),
             "" if known is None else format_node(known),
             master_epoch,
             myself.config_epoch,
-            format_slots(slots),
             self.is_invited,
         )
 
@@ -181,44 +160,20 @@ class CatalogPlanner:
         shard = ShardEntry(report.node, report.master_epoch, epoch, 0, 0)
         if old is not None:
             shard = shard._replace(config_epoch=old.config_epoch, slots=old.slots)
-        else:
-            slots = _read_slots(report.slots)
-            for other in draft.shards.values():
-                slots &= ~other.slots
-            shard = shard._replace(slots=slots)
         draft.shards[entry.shard] = shard
-        self._plan_config_epoch(draft, entry.shard, report.config_epoch, is_gain=old is not None)
-
-    def _find_contested(self) -> int:
-        """Return the slots, as bits, claimed by masters of shards that are not in the catalog.
-
-        A master counts only if the sentinels have recorded its promotion, it has not failed, and
-        its config epoch exceeds this node's, so that its claim wins by Redis's rules.
-        """
-        myself = self._state.myself
-        slots = 0
-        for name, (publication, shard, _) in self._view.announcements.items():
-            node = self._state.nodes[name]
-            is_rival = publication.master_epoch and shard != myself.shard and not node.failed
-            if is_rival and node.config_epoch > myself.config_epoch:
-                if shard not in self._view.topology.shards:
-                    slots |= slot_bits(node.claims or b"")
-        return slots
+        is_failover = old is not None and old.master_epoch > 0
+        self._plan_config_epoch(draft, entry.shard, report.config_epoch, is_gain=is_failover)
 
     # Changes of this master's own shard.
 
     def _plan_shard(self, draft: TopologyDraft, entry: ShardEntry, epoch: int) -> None:
         machine = self._machine
-        shard = machine.shard
+        shard = self._shard
         name = shard.driver.shard_id()
-        if any(move.grant_epoch >= entry.fence for move in machine.slot_moves.list_overdue()):
+        assert shard.is_serving, "a deposed master changes its shard's slots"
+        if any(move.grant_epoch >= entry.fence for move in self._moves.list_overdue()):
             draft.shards[name] = entry._replace(fence=epoch)
-        mine = slot_bits(machine.myself.slots)
-        if unlisted := mine & ~self._view.topology.slots & ~shard.released:
-            draft.assign(unlisted & ~self._find_contested(), name)
-        if entry.slots & ~mine:
-            draft.assign(entry.slots & self._view.find_foreign_slots(), "")
-        for move in machine.slot_moves.list_prepared():
+        for move in self._moves.list_prepared():
             if is_grant_valid(move, self._view.topology):
                 draft.assign(move.slots, name)
         for assignment in shard.assignments:
@@ -226,7 +181,7 @@ class CatalogPlanner:
             if node is machine.myself:
                 draft.assign(assignment.slots, name)
             elif assignment.is_logged:
-                target = node.shard if node and self._view.lists_shard(node) else ""
+                target = node.shard if node and node.shard in draft.shards else ""
                 draft.assign(assignment.slots & entry.slots, target)
         is_gain = draft.shards[name].slots & ~entry.slots != 0
         self._plan_config_epoch(draft, name, machine.myself.config_epoch, is_gain=is_gain)
@@ -247,10 +202,3 @@ class CatalogPlanner:
         if not epoch or epoch in used or (is_gain and not is_greatest):
             epoch = max(epoch, self._state.max_epoch, *used) + 1
         draft.shards[name] = entry._replace(config_epoch=epoch)
-
-
-def _read_slots(text: str) -> int:
-    try:
-        return parse_slots(text)
-    except ValueError:
-        return 0

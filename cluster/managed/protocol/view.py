@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from sentrio.catalog.contents import Changes
 from sentrio.catalog.topology import (
     NODE,
     REMOVED,
@@ -11,21 +12,16 @@ from sentrio.catalog.topology import (
     NodeEntry,
     ShardEntry,
 )
+from sentrio.cluster.managed.protocol.driver import Membership, ShardDriver
+from sentrio.cluster.protocol.core import MachineCore
+from sentrio.cluster.protocol.message import Publication
 from sentrio.cluster.protocol.state import (
-    ADDRESSES,
-    EXTENSIONS,
     FAIL,
     MASTER,
     NOFAILOVER,
-    SYNC,
     ClusterNode,
     slot_bits,
 )
-
-if TYPE_CHECKING:
-    from sentrio.catalog.contents import Changes
-    from sentrio.cluster.protocol.machine import Machine
-    from sentrio.cluster.protocol.message import Publication
 
 
 class Announcement(NamedTuple):
@@ -40,18 +36,16 @@ class CatalogView:
     """The catalog's topology, and the code that applies it to the cluster state.
 
     announcements   the last announcement of each node, by node ID
-    is_exclusive    the catalog lists this node, and no other node depends on gossip
-    is_in_force     ``is_exclusive`` holds, and the sentinels answer
-    is_outdated     other nodes know a later epoch, and the sentinels do not answer. The slots of
-                    other shards are then taken from gossip.
+    epoch           the epoch of this node's copy of the catalog, or 0 if it has none yet
+    is_current      this node has a copy, and a majority of the sentinels answers its polls
     """
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: MachineCore, driver: ShardDriver) -> None:
         self.topology = CatalogTopology()
         self.announcements: dict[str, Announcement] = {}
-        self.is_exclusive = False
-        self.is_in_force = False
-        self.is_outdated = False
+        self.epoch = 0
+        self.is_current = False
+        self._driver = driver
         self._machine = machine
         self._state = machine.state
         # By shard, the latest promotion announced on the bus: its epoch and the promoted node's ID.
@@ -64,35 +58,19 @@ class CatalogView:
         """Return whether the catalog lists a node."""
         return node.name in self.topology.nodes
 
-    def lists_shard(self, node: ClusterNode) -> bool:
-        """Return whether the catalog lists a node, and decides on the slots of its shard."""
-        return not self.is_outdated and self.lists(node) and node.shard in self.topology.shards
+    @property
+    def is_removed(self) -> bool:
+        """Whether an operator has removed this node from the cluster."""
+        return self._state.myself.name in self.topology.removed
 
-    def takes_part(self, node: ClusterNode) -> bool:
-        """Return whether a node uses, or may be using, synchronous replication."""
-        if node.flags & SYNC or self.lists(node):
-            return True
-        # If no packet has arrived from the node yet, guess from NOFAILOVER. Nodes with synchronous
-        # replication always have that flag, and `nodes.conf` and gossip preserve it.
-        return not node.data_received and node.flags & NOFAILOVER != 0
+    @property
+    def is_sparse(self) -> bool:
+        """Whether this node opens only the links that it needs, instead of a full mesh.
 
-    def decides_health(self, node: ClusterNode) -> bool:
-        """Return whether only the sentinels may declare that a node has failed."""
-        return self._machine.catalog.is_binding and self.takes_part(node)
-
-    def is_remote_peer(self, node: ClusterNode) -> bool:
-        """Return whether ``node`` is in another shard, and both nodes use sync-replication."""
-        is_remote = node.shard != self._state.myself.shard
-        return is_remote and self._machine.catalog.is_enabled and self.takes_part(node)
-
-    def is_quiet(self, node: ClusterNode) -> bool:
-        """Return whether this node can skip its regular pings to ``node``."""
-        return (
-            self.is_in_force
-            and node.name in self.topology.nodes
-            and node.shard != self._state.myself.shard
-            and (node.name in self.announcements or node.ping_sent != 0)
-        )
+        A node that is still joining assumes that the cluster is large.
+        """
+        is_large = len(self._state.nodes) > self._machine.settings.mesh_limit
+        return is_large or not self.lists(self._state.myself)
 
     def find_head(self, shard: str) -> ClusterNode | None:
         """Return the master that the sentinels chose for a shard in the catalog.
@@ -104,14 +82,6 @@ class CatalogView:
         node = self._state.find(name if epoch > entry.master_epoch else entry.master)
         return node if node is not None and node.is_master and node.shard == shard else None
 
-    def find_foreign_slots(self) -> int:
-        """Return the slots, as bits, of the masters without synchronous replication."""
-        slots = 0
-        for node in self._state.others():
-            if node.slot_count and not self.takes_part(node):
-                slots |= slot_bits(node.slots)
-        return slots
-
     # Events.
 
     def invalidate(self) -> None:
@@ -119,9 +89,9 @@ class CatalogView:
         self._is_stale = True
 
     def clear(self) -> None:
-        """Forget the catalog. The cluster state stays as it is, and gossip takes over."""
+        """Forget the catalog, because this node leaves the cluster."""
         self.topology = CatalogTopology()
-        self.is_exclusive = self.is_in_force = self.is_outdated = False
+        self.epoch, self.is_current = 0, False
         self._promotions.clear()
 
     def forget(self, node: ClusterNode) -> None:
@@ -144,9 +114,11 @@ class CatalogView:
             self._promotions[announcement.shard] = (epoch, node.name)
             self._is_stale = True
 
-    def apply(self, changes: Changes) -> list[str]:
+    def apply(self, changes: Changes, epoch: int) -> list[str]:
         """Apply changes of the catalog. Return the IDs of the nodes whose entries have changed."""
         topology = self.topology
+        assert epoch > self.epoch, "the catalog's epoch goes back"
+        self.epoch = epoch
         changed = topology.apply(changes)
         names = [name for kind, name in changed if kind in (NODE, REMOVED)]
         others = dict.fromkeys(name for name in names if name != self._state.myself.name)
@@ -161,8 +133,8 @@ class CatalogView:
             if node is not None and node is not self._state.myself:
                 if not self._is_in_contact(node):
                     self._adopt_role(node, entry)
-        for shard, (epoch, _) in list(self._promotions.items()):
-            if shard not in topology.shards or epoch <= topology.shards[shard].master_epoch:
+        for shard, (promoted, _) in list(self._promotions.items()):
+            if shard not in topology.shards or promoted <= topology.shards[shard].master_epoch:
                 del self._promotions[shard]
         for _, name in changed:
             if name in topology.shards:
@@ -193,12 +165,11 @@ class CatalogView:
             self._state.add(node)
             machine.save()
         elif entry.ip and node.address != address and not (node.link and node.link.open):
-            machine.gossip.move(node, address)
-        node.flags |= EXTENSIONS | ADDRESSES
+            machine.set_address(node, address)
         if not self._is_in_contact(node):
             node.hostname, node.human_name = entry.hostname, entry.human_name
             node.offset = node.offset or entry.offset
-            machine.gossip.learn_client_addresses(node, entry.client_addresses)
+            machine.learn_client_addresses(node, entry.client_addresses)
             machine.save()
 
     def _remove_node(self, name: str) -> None:
@@ -248,14 +219,13 @@ class CatalogView:
                 self._adopt_health(node)
                 if node.is_replica and node.master is None:
                     self._adopt_role(node, entry)
-        if self.is_outdated:
-            return
         # If the sentinels have recorded this node as a master, only `ShardSlots` may change the
         # slots that it owns.
-        kept = self._machine.shard.find_protected_slots()
+        own = self._driver.shard_id() if self._driver.membership() is Membership.MASTER else ""
+        kept = slot_bits(self._state.myself.slots) if own else 0
         for name, shard in topology.shards.items():
             head = self.find_head(name)
-            if head is not None and not self._machine.shard.leads(name):
+            if head is not None and name != own:
                 self._place_slots(head, shard, kept)
 
     def _adopt_health(self, node: ClusterNode) -> None:
@@ -263,7 +233,7 @@ class CatalogView:
         has_failed = node.name in self.topology.failed
         if has_failed and not node.failed:
             machine.log("notice", f"The sentinels report node {node.name} as failing.")
-            machine.failures.fail(node)
+            machine.mark_failed(node)
         elif node.failed and not has_failed:
             machine.log("notice", f"Clear FAIL state for node {node.name}: the sentinels reach it.")
             node.flags &= ~FAIL
@@ -275,17 +245,9 @@ class CatalogView:
         machine = self._machine
         state = self._state
         had = slot_bits(head.slots)
-        if state.unclaimed:
-            state.unclaimed &= ~entry.slots
         if had == entry.slots:
             return
         gained = entry.slots & ~had & ~kept
-        for node in state.others():
-            # If a node without synchronous replication has a greater config epoch, it has won its
-            # slots by Redis's rules. Leave those slots with that node. The shard that owns them in
-            # the catalog will give them up.
-            if node.config_epoch > entry.config_epoch and not self.takes_part(node):
-                gained &= ~slot_bits(node.slots)
         # Unassign only the slots that no shard in the catalog owns. A slot that has moved to
         # another shard stays with `head` until this method is called for that shard.
         lost = had & ~self.topology.slots
@@ -293,7 +255,6 @@ class CatalogView:
             return
         state.release(lost)
         state.move(gained, head)
-        head.gained_at = machine.now
         if gained & state.stale_slots:
             machine.driver.delete_keys(gained & state.stale_slots)
         machine.save()

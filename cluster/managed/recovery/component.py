@@ -26,7 +26,7 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.protocol.resp import ReplyError
 
 if TYPE_CHECKING:
-    from sentrio.cluster.member.component import ClusterMode
+    from sentrio.cluster.managed.component import ManagedCluster
     from sentrio.node.composition import NodeComponents
     from sentrio.node.server.server import Server
 
@@ -43,7 +43,7 @@ class CutRecovery(TaskComponent):
     part of a recovery, whichever master coordinates it.
     """
 
-    def __init__(self, server: Server, cluster: ClusterMode, node: NodeComponents) -> None:
+    def __init__(self, server: Server, cluster: ManagedCluster, node: NodeComponents) -> None:
         super().__init__(server.engine)
         self.steps = RecoverySteps(server, cluster, node.aof)
         self._server = server
@@ -129,7 +129,7 @@ class CutRecovery(TaskComponent):
             # This shard has no slots, or it is the only shard, so there is nothing to roll back. A
             # shard fsyncs its log before it gives slots away, so it has lost no writes to the slots
             # that other shards own now.
-            if self._cluster.machine.shard.is_decided and self.steps.may_write():
+            if self._cluster.machine.shard.is_registered and self.steps.may_write():
                 self._participant.close_gaps(NOTHING_TO_DO.encode())
             return
         for peer in peers[: peers.index(own)]:

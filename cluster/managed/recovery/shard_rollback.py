@@ -22,7 +22,7 @@ from sentrio.node.rdb.payload import dump_chunks
 from sentrio.node.system.files import FileWriter, explain
 
 if TYPE_CHECKING:
-    from sentrio.cluster.member.component import ClusterMode
+    from sentrio.cluster.managed.component import ManagedCluster
     from sentrio.cluster.transactions.protocol.dependencies import Gap
     from sentrio.cluster.transactions.protocol.participant import TransactionPart
     from sentrio.cluster.transactions.shard.scratch import ScratchEngine
@@ -45,7 +45,7 @@ class ShardRollback:
     """
 
     def __init__(
-        self, server: Server, cluster: ClusterMode, aof: AppendOnlyFile, part: TransactionPart
+        self, server: Server, cluster: ManagedCluster, aof: AppendOnlyFile, part: TransactionPart
     ) -> None:
         self.part = part
         self._server = server

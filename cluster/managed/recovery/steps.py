@@ -32,7 +32,7 @@ from sentrio.node.persistence.aof_writer import NEVER
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
 
 if TYPE_CHECKING:
-    from sentrio.cluster.member.component import ClusterMode
+    from sentrio.cluster.managed.component import ManagedCluster
     from sentrio.node.engine.session import Session
     from sentrio.node.persistence.aof import AppendOnlyFile
     from sentrio.node.server.server import Server
@@ -48,7 +48,7 @@ class RecoverySteps(TaskComponent):
     It executes the steps (:mod:`.messages`) that the coordinating master sends.
     """
 
-    def __init__(self, server: Server, cluster: ClusterMode, aof: AppendOnlyFile) -> None:
+    def __init__(self, server: Server, cluster: ManagedCluster, aof: AppendOnlyFile) -> None:
         super().__init__(server.engine)
         self._server = server
         self._cluster = cluster

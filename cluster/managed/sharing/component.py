@@ -21,7 +21,7 @@ from sentrio.node.replication.sync.confirmation import await_commit
 
 if TYPE_CHECKING:
     from sentrio.cluster.managed.catalog_changes import CatalogChanges
-    from sentrio.cluster.member.context import ClusterContext
+    from sentrio.cluster.managed.context import ManagedContext
     from sentrio.cluster.transactions.shard.component import ShardTransactions
     from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
@@ -38,7 +38,7 @@ class Sharing(TaskComponent):
     def __init__(
         self,
         server: Server,
-        cluster: ClusterContext,
+        cluster: ManagedContext,
         changes: CatalogChanges,
         transactions: ShardTransactions,
     ) -> None:
@@ -62,11 +62,7 @@ class Sharing(TaskComponent):
     def scope(self) -> str:
         """What this node shares via the sentinels' catalog: NOTHING, NO_PASSWORDS or EVERYTHING."""
         catalog = self._cluster.machine.catalog
-        if not (catalog.is_enabled and catalog.is_binding and self.is_trusted):
-            return NOTHING
-        view = catalog.view
-        others = [] if view.is_exclusive else self._cluster.state.others()
-        if not all(node.in_handshake or view.takes_part(node) for node in others):
+        if not (self._cluster.state.catalog and self.is_trusted):
             return NOTHING
         return NO_PASSWORDS if catalog.is_open else EVERYTHING
 

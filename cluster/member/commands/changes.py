@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from sentrio.cluster.member.authority import postpone
 from sentrio.cluster.member.commands.family import ClusterFamily, expand_ranges, parse_slot
 from sentrio.cluster.member.restrictions import restrict_commands
 from sentrio.cluster.member.slot_contents import BATCH_KEYS
@@ -137,15 +138,6 @@ class ClusterCommands(ClusterFamily):
         cluster.saver.save_before_reply(flush)
         return OK
 
-    def _slots_changed(self, ctx: Session, flush: bool = True) -> Status:
-        """Return OK after a change of slot ownership, and save the state before the reply.
-
-        With synchronous replication, the reply also waits until the change is committed. See
-        :meth:`_changed` for ``flush``.
-        """
-        self._mode.shard_log.record_change(ctx)
-        return self._changed(flush)
-
     # Commands that change how a client's requests are routed.
 
     @GROUP.command(
@@ -261,54 +253,25 @@ class ClusterCommands(ClusterFamily):
         return self._assign(ctx, argv, _parse_ranges(argv), False)
 
     def _assign(self, ctx: Session, argv: list[bytes], slots: list[int], add: bool) -> Reply:
-        cluster = self._mode
-        cluster.shard_log.check_master()
-        state = cluster.state
-        shard = cluster.machine.shard
-        if cluster.machine.catalog.is_binding and not cluster.changes.prepare(ctx, gains_slots=add):
-            return self._postpone(ctx, argv)
-        released = shard.released
+        state, changes = self._mode.state, self._mode.changes
+        changes.check_master()
+        if not changes.prepare(ctx, gains_slots=add):
+            return postpone(ctx, argv)
+        busy = changes.find_busy_slots()
         outdated = state.stale_slots
-        seen: set[int] = set()
+        bits = 0
         for slot in slots:
-            if add and state.owners[slot] is not None and not released >> slot & 1:
+            if add and busy >> slot & 1:
                 raise ReplyError(b"ERR Slot %d is already busy" % slot)
             if not add and state.owners[slot] is None:
                 raise ReplyError(b"ERR Slot %d is already unassigned" % slot)
-            if slot in seen:
+            if bits >> slot & 1:
                 raise ReplyError(b"ERR Slot %d specified multiple times" % slot)
-            seen.add(slot)
-        if shard.is_registered:
-            bits = sum(1 << slot for slot in slots)
-            mine = bits & slot_bits(state.myself.slots)
-            if not add:
-                # Other nodes' slots are unassigned only in this node's view. The next update from
-                # the sentinels' catalog assigns them again.
-                state.release(bits & ~mine)
-            if add or mine:
-                return self._assign_in_catalog(
-                    ctx, argv, bits if add else mine, state.myself if add else None
-                )
-        for slot in slots:
-            if not add:
-                state.unassign(slot)
-                continue
-            # An explicit assignment by the operator ends any import of the slot.
-            state.importing.pop(slot, None)
-            state.assign(slot, state.myself)
+            bits |= 1 << slot
+        reply = changes.add_slots(ctx, argv, bits) if add else changes.delete_slots(ctx, argv, bits)
         # As with SETSLOT, the reply usually does not wait for an fsync of `nodes.conf`. Repairing a
         # cluster takes one command per slot, so an fsync for each would be slow.
-        return self._slots_changed(ctx, flush=state.stale_slots != outdated)
-
-    def _assign_in_catalog(
-        self, ctx: Session, argv: list[bytes], slots: int, owner: ClusterNode | None
-    ) -> Reply:
-        """Have the sentinels' catalog assign slots to the shard of ``owner``, and then reply.
-
-        ``slots`` is a bit mask. If ``owner`` is None, the slots are unassigned.
-        """
-        assignment = self._mode.machine.shard.assign(slots, owner)
-        return self._mode.changes.await_change(ctx, argv, lambda: assignment.is_done)
+        return self._changed(flush=state.stale_slots != outdated) if reply is None else reply
 
     @GROUP.command(
         "cluster|flushslots",
@@ -323,13 +286,11 @@ class ClusterCommands(ClusterFamily):
         state = self._mode.state
         if self.engine.keyspace.count:
             raise ReplyError(b"ERR DB must be empty to perform CLUSTER FLUSHSLOTS.")
-        self._mode.shard_log.check_master()
+        self._mode.changes.check_master()
         if not self._mode.changes.prepare(ctx):
-            return self._postpone(ctx, argv)
-        if self._mode.machine.shard.is_registered:
-            return self._assign_in_catalog(ctx, argv, slot_bits(state.myself.slots), None)
-        state.unassign_all(state.myself)
-        return self._slots_changed(ctx)
+            return postpone(ctx, argv)
+        reply = self._mode.changes.delete_slots(ctx, argv, slot_bits(state.myself.slots))
+        return self._changed() if reply is None else reply
 
     @GROUP.command(
         "cluster|setslot",
@@ -357,28 +318,24 @@ class ClusterCommands(ClusterFamily):
         slot = parse_slot(argv[2])
         action = argv[3].lower()
         moves = self._mode.machine.slot_moves
-        self._mode.shard_log.check_master()
+        self._mode.changes.check_master()
         if moves.exported:
             raise ReplyError(b"ERR Slot export in progress.")
         if moves.imported:
             raise ReplyError(b"ERR Slot import in progress.")
         if action == b"migrating" and len(argv) == 5:
             if not self._begin_migration(ctx, slot, argv[4]):
-                return self._postpone(ctx, request)
+                return postpone(ctx, request)
         elif action == b"importing" and len(argv) == 5:
             if not self._begin_import(ctx, slot, argv[4]):
-                return self._postpone(ctx, request)
+                return postpone(ctx, request)
         elif action == b"stable" and len(argv) == 4:
             state.migrating.pop(slot, None)
             state.importing.pop(slot, None)
         elif action == b"node" and len(argv) == 5:
             owner = self._check_new_owner(slot, argv[4])
-            machine = self._mode.machine
-            if self._needs_catalog(slot, owner):
-                if not self._mode.changes.prepare(ctx, gains_slots=owner is state.myself):
-                    return self._postpone(ctx, request)
-                return self._assign_in_catalog(ctx, request, 1 << slot, owner)
-            machine.ownership.set_slot(slot, owner, self._mode.now())
+            if (reply := self._mode.changes.set_slot(ctx, request, slot, owner)) is not None:
+                return reply
         else:
             raise ReplyError(
                 b"ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"
@@ -389,20 +346,8 @@ class ClusterCommands(ClusterFamily):
         # tool restores it. Changes to the epoch, the role or the set of stale slots are synced
         # before the reply.
         is_new = (state.current_epoch, state.stale_slots) != (epoch, outdated)
-        return self._slots_changed(ctx, flush=is_new or state.myself.is_replica)
-
-    def _needs_catalog(self, slot: int, owner: ClusterNode) -> bool:
-        """Return whether assigning the slot to ``owner`` must go through the sentinels' catalog.
-
-        That can be the case only if this master's shard gains or loses the slot.
-        """
-        machine = self._mode.machine
-        myself, old = machine.myself, machine.state.owners[slot]
-        if not machine.catalog.is_binding or (owner is myself) == (old is myself):
-            return False
-        if old is myself:
-            return machine.shard.is_serving
-        return old is None or machine.catalog.view.takes_part(old)
+        self._mode.changes.confirm_change(ctx)
+        return self._changed(flush=is_new or state.myself.is_replica)
 
     def _begin_migration(self, ctx: Session, slot: int, name: bytes) -> bool:
         """Mark a slot as migrating to a node. Return False if that must wait for the sentinels."""
@@ -421,7 +366,7 @@ class ClusterCommands(ClusterFamily):
         return True
 
     def _require_data(self) -> None:
-        if self._mode.machine.failures.may_lack_data:
+        if self._mode.machine.health.may_lack_data:
             raise ReplyError(b"TRYAGAIN " + RESTARTED.format("source").encode())
 
     def _begin_import(self, ctx: Session, slot: int, name: bytes) -> bool:
@@ -436,7 +381,7 @@ class ClusterCommands(ClusterFamily):
         node = self._find(name, b"ERR I don't know about node %b")
         if node.is_replica:
             raise ReplyError(b"ERR Target node is not a master")
-        if not cluster.changes.prepare(ctx, gains_slots=True, source=node):
+        if not cluster.changes.prepare(ctx, gains_slots=True):
             return False
         if state.stale_slots >> slot & 1:
             if not ctx.deny_blocking and cluster.count_keys(slot) > BATCH_KEYS:
@@ -529,14 +474,10 @@ class ClusterCommands(ClusterFamily):
             raise ReplyError(b"ERR I tried hard but I can't forget myself...")
         if node is state.myself.master:
             raise ReplyError(b"ERR Can't forget my master!")
-        catalog = cluster.machine.catalog
-        if catalog.is_binding and not cluster.changes.prepare(ctx):
-            return self._postpone(ctx, argv)
-        if catalog.is_binding and catalog.view.lists(node):
-            catalog.planner.removals[node.name] = None
-            return cluster.changes.await_change(ctx, argv, lambda: not catalog.view.lists(node))
-        cluster.machine.forget(node, cluster.now())
-        return self._changed()
+        if not cluster.changes.prepare(ctx):
+            return postpone(ctx, argv)
+        reply = cluster.changes.forget(ctx, argv, node)
+        return self._changed() if reply is None else reply
 
     @GROUP.command(
         "cluster|replicate",
@@ -588,7 +529,7 @@ class ClusterCommands(ClusterFamily):
         if ctx.from_master and [word.lower() for word in argv[2:-1]] == [b"force", b"replicaid"]:
             # The master is shutting down (SHUTDOWN FAILOVER), and sends this to all its replicas.
             if argv[-1] == machine.myself.name.encode() and machine.myself.is_replica:
-                machine.manual_failover.begin(cluster.now(), force=True)
+                machine.fail_over(cluster.now(), force=True)
                 cluster.settle()
             return OK
         if len(argv) > 3:
@@ -615,10 +556,9 @@ class ClusterCommands(ClusterFamily):
             cluster.sync.check_promotion()
         if word == b"takeover":
             machine.log("notice", "Taking over the master (user request).")
-            if cluster.may_take_over(is_planned=False):
-                machine.ownership.force_take_over(cluster.now())
+            machine.take_over(cluster.now())
         else:
-            machine.manual_failover.begin(cluster.now(), force=word == b"force")
+            machine.fail_over(cluster.now(), force=word == b"force")
         return self._changed()
 
     @GROUP.command(
@@ -663,27 +603,6 @@ class ClusterCommands(ClusterFamily):
     # Epochs and the cluster configuration file.
 
     @GROUP.command(
-        "cluster|catalog",
-        4,
-        "admin stale loading noscript allow_busy",
-        since="8.8.0",
-        complexity="O(1)",
-        summary="Announces an epoch of the cluster's catalog. Used by sentinels.",
-        syntax="id:string epoch:integer",
-        doc_flags=("syscmd",),
-    )
-    def announce_epoch(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return OK, and poll the sentinels if this node's copy of their catalog is older.
-
-        The arguments are the catalog's ID and its latest epoch (version).
-        """
-        cluster = self._mode
-        cluster.machine.now = cluster.now()
-        cluster.machine.catalog.note_epoch(argv[2].decode("latin-1"), integer(argv[3]))
-        cluster.settle()
-        return OK
-
-    @GROUP.command(
         "cluster|bumpepoch",
         2,
         ADMIN,
@@ -695,7 +614,7 @@ class ClusterCommands(ClusterFamily):
     def bump_epoch(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return ``BUMPED`` or ``STILL``, and the epoch."""
         cluster = self._mode
-        word = b"BUMPED" if cluster.machine.ownership.bump_epoch() else b"STILL"
+        word = b"BUMPED" if cluster.machine.bump_epoch() else b"STILL"
         self._changed()
         return Status(b"%b %d" % (word, cluster.machine.myself.config_epoch))
 

@@ -8,13 +8,12 @@ from sentrio.cluster.protocol.state import ClusterNode
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.protocol.number import parse_integer
-from sentrio.node.protocol.resp import NO_REPLY, Reply, ReplyError
+from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
     from sentrio.cluster.member.component import ClusterMode
     from sentrio.node.engine.engine import Engine
-    from sentrio.node.engine.session import Session
 
 BAD_SLOT: Final = b"ERR Invalid or out of range slot"
 
@@ -32,12 +31,6 @@ class ClusterFamily(Component):
         if self._cluster is None:
             raise ReplyError(CLUSTER_DISABLED)
         return self._cluster
-
-    def _postpone(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Postpone the running command, so that it runs again when postponed requests resume."""
-        assert ctx.running is not None
-        self.engine.blocking.postpone(ctx, ctx.running, argv)
-        return NO_REPLY
 
     def _find(self, name: bytes, text: bytes = b"ERR Unknown node %b") -> ClusterNode:
         """Return the node with that name. Raises ReplyError with ``text`` if it is unknown."""

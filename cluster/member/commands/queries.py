@@ -164,7 +164,7 @@ class ClusterQueries(ClusterFamily):
     )
     def count_failure_reports(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the number of masters."""
-        return self._mode.machine.failures.count_reports(self._find(argv[2]))
+        return self._mode.machine.health.count_reports(self._find(argv[2]))
 
     @GROUP.command(
         "cluster|links",
@@ -216,8 +216,7 @@ class ClusterQueries(ClusterFamily):
         engine = self.engine
         epochs = state.current_epoch, (state.myself.master or state.myself).config_epoch
         slots = state.up, state.assigned, state.size
-        sharing = self._mode.sharing
-        catalog = self._mode.machine.catalog.epoch, sharing.is_pending, sharing.scope
+        catalog = self._mode.describe()
         source = engine.ended_ns // INFO_CACHE_NS, len(state.nodes), epochs, slots, catalog
         return self._info.get(source, ctx.protocol)
 
@@ -242,17 +241,7 @@ class ClusterQueries(ClusterFamily):
             ("cluster_current_epoch", state.current_epoch),
             ("cluster_my_epoch", head.config_epoch),
         ]
-        catalog = cluster.machine.catalog
-        if catalog.is_enabled:
-            fields += [
-                ("cluster_catalog_id", state.catalog),
-                ("cluster_catalog_epoch", catalog.epoch),
-                ("cluster_catalog_nodes", len(catalog.view.topology.nodes)),
-                ("cluster_catalog_slots", catalog.view.topology.slots.bit_count()),
-                ("cluster_catalog_definition_bytes", catalog.definitions.size),
-                ("cluster_catalog_sharing", cluster.sharing.scope),
-                ("cluster_catalog_pending", int(cluster.sharing.is_pending)),
-            ]
+        fields += cluster.describe()
         counts = cluster.machine.counts
         for what, numbers in (("sent", counts.sent), ("received", counts.received)):
             for name, number in zip(message.TYPE_NAMES, numbers, strict=True):

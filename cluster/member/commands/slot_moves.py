@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.cluster.member.authority import postpone
 from sentrio.cluster.member.commands.family import ClusterFamily
 from sentrio.cluster.member.migration.subscribers import SUBSCRIBERS
 from sentrio.cluster.protocol.slot_moves import (
@@ -90,7 +91,7 @@ class SlotMoveCommands(ClusterFamily):
             self._check_source(slots)
             wanted.append((ranges, node))
         if not cluster.changes.prepare(ctx):
-            return self._postpone(ctx, argv)
+            return postpone(ctx, argv)
         for ranges, node in wanted:
             cluster.machine.slot_moves.export(ranges, node, cluster.now())
         cluster.settle()
@@ -113,7 +114,7 @@ class SlotMoveCommands(ClusterFamily):
         moves = self._mode.machine.slot_moves
         if state.myself.is_replica:
             raise ReplyError(b"ERR Slot migration can only be used on primary nodes.")
-        self._mode.shard_log.check_master()
+        self._mode.changes.check_master()
         owners = set()
         for slot in iterate_slots(slots):
             owner = state.owners[slot]
@@ -198,8 +199,8 @@ class SlotMoveCommands(ClusterFamily):
         move = migration.find_move(ctx)
         words = [argument.decode("latin-1") for argument in argv[3:]]
         if word == b"CAPA":
-            if move is not None and len(words) == 4 and words[0] == IN_SYNC:
-                move.peer_shard, move.peer_catalog = words[1], words[3]
+            if move is not None and not move.is_export and len(words) == 4 and words[0] == IN_SYNC:
+                move.source_shard = words[1]
                 move.grant_epoch = parse_integer(argv[5]) or 0
             elif move is not None and len(words) == 2 and words[0] == SUBSCRIBERS:
                 move.subscribers = parse_integer(argv[4]) or 0
@@ -252,13 +253,11 @@ class SlotMoveCommands(ClusterFamily):
         assert migration is not None
         name, source, ranges = _read_request(argv)
         try:
-            if not cluster.changes.prepare(
-                ctx, gains_slots=True, source=cluster.state.find(source)
-            ):
+            if not cluster.changes.prepare(ctx, gains_slots=True):
                 raise TryAgain
             move = cluster.machine.slot_moves.establish(name, ranges, source, cluster.now())
         except TryAgain:
-            return self._postpone(ctx, argv)
+            return postpone(ctx, argv)
         except MoveRefused as refusal:
             text = b"ERR " + str(refusal).encode()
             migration.requests.answer(source, combine_ranges(ranges), Error(text))

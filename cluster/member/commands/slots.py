@@ -75,7 +75,7 @@ class SlotCommands(ClusterFamily):
             raise ReplyError(b"ERR Invalid slot")
         if slot in cluster.hidden_slots:
             return 0
-        cluster.shard_log.confirm_keys(ctx, slot)
+        cluster.changes.confirm_keys(ctx, slot)
         staged = [key for key in list_staged(ctx.db) if key_slot(key) == slot]
         return slot_index(ctx.db).count(slot) - len(staged)
 
@@ -103,7 +103,7 @@ class SlotCommands(ClusterFamily):
             raise ReplyError(b"ERR Invalid slot or number of keys")
         if slot in cluster.hidden_slots:
             return []
-        cluster.shard_log.confirm_keys(ctx, slot)
+        cluster.changes.confirm_keys(ctx, slot)
         staged = list_staged(ctx.db)
         keys = slot_index(ctx.db).keys(slot, limit + len(staged))
         keys = [key for key in keys if key not in staged][:limit]

@@ -134,7 +134,6 @@ class SlotMigration(TaskComponent, MigrationDriver):
         self.exported_bytes = 0
         # Each callback gets a bit mask of slots, and returns whether a transaction is using any.
         self.slot_users: list[Callable[[int], bool]] = []
-        cluster.redirector.is_granted = self._is_granted
         self.engine.observers.import_errors.append(self._fail_import)
 
     @property
@@ -406,9 +405,6 @@ class SlotMigration(TaskComponent, MigrationDriver):
     def leaving(self) -> int:
         """The bit mask of the exported slots that the target may already have taken over."""
         return self._pause.slots | self._grants.granted
-
-    def _is_granted(self, slot: int) -> bool:
-        return bool(self._moves.withheld >> slot & 1)
 
     def copied_on_write(self, move: SlotMove) -> int:
         """Return the copy-on-write bytes of the child process that writes the move's snapshot."""

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import trio
 
-from sentrio.catalog.topology import MAX_MESHED_NODES
+from sentrio.cluster.operator.admin.bootstrap import write_catalog
 from sentrio.cluster.operator.admin.layout import (
     MIN_MASTERS,
     Assignment,
@@ -55,14 +55,9 @@ from sentrio.node.protocol.slots import SLOTS
 
 JOIN_TIMEOUT_SECONDS: Final = 60.0
 """Seconds that nodes may take to discover each other."""
-CATALOG_TIMEOUT_SECONDS: Final = 15.0
 MEET_INTERVAL_SECONDS: Final = 3.0
 """Seconds after which CLUSTER MEET is sent again."""
 POLL_INTERVAL_SECONDS: Final = 0.1
-STAR_TIMEOUT_SECONDS: Final = 10.0
-"""In a large cluster, each node initially meets only the first node. After this many seconds
-without progress, CLUSTER MEET is sent for every pair of nodes instead.
-"""
 
 
 async def create(
@@ -85,6 +80,7 @@ async def create(
     ids = {address: member.id for address, member in members.items()}
     if len(set(ids.values())) != len(ids):
         raise Refused("Two of the addresses belong to the same node. Name each node once.")
+    await _refuse_mixture(pool, list(members.values()))
     _refuse_other_clusters(members)
     if _is_formed(members):
         _compare_with_plan(members, places)
@@ -109,23 +105,19 @@ async def create(
     if display.dry_run:
         return document
     display.confirm("Form the cluster?")
-    display.step("Assigning slots and epochs")
-    await _assign(pool, places, members)
-    # In a large cluster with synchronous replication, each node meets only the first node (a star).
-    # The nodes then learn of each other from the catalog, the list of members that the sentinels
-    # store. That is much cheaper than a handshake for every pair.
-    is_star = len(nodes) > MAX_MESHED_NODES and all(m.sync.takes_part for m in members.values())
-    if is_star:
-        # Attach the replicas to their masters before the shards meet each other, so that the role
-        # changes need not be announced to all nodes.
-        display.step("Forming the shards")
-        await _make_replicas(pool, places, members, introduces=True)
-        await _await_catalog(pool, nodes[0])
+    if members[nodes[0]].sync.takes_part:
+        display.step("Writing the sentinels' catalog")
+        hosts = [await _bootstrap(pool, places, members)]
+    else:
+        display.step("Assigning slots and epochs")
+        await _assign(pool, places, members)
+        hosts = nodes  # all pairs of nodes meet, because gossip alone would take seconds
     display.step("Introducing the nodes to each other")
-    await _meet_all(pool, members, is_star=is_star)
-    if not is_star:
-        display.step("Making replicas")
-        await _make_replicas(pool, places, members, introduces=False)
+    await _meet_all(pool, members, hosts)
+    display.step("Making replicas")
+    for place in places:
+        if place.master and members[place.address].me.master != ids[place.master]:
+            await replicate(pool, place.address, ids[place.master])
     display.step("Waiting until all nodes agree")
     masters = {ids[place.address] for place in places if place.slots is not None}
     await pool.wait_for(
@@ -193,6 +185,26 @@ async def _inspect_all(pool: NodePool, nodes: Sequence[Address]) -> dict[Address
     return {node: found[node] for node in nodes}
 
 
+async def _refuse_mixture(pool: NodePool, members: Sequence[Member]) -> None:
+    """Raise Refused unless all nodes are plain, or all are managed and have one catalog at most."""
+    managed = [member for member in members if member.sync.takes_part]
+    plain = [member for member in members if not member.sync.takes_part]
+    if managed and plain:
+        raise Refused(
+            f"{managed[0].name} has sync-sentinels, and {plain[0].name} has none. A managed "
+            "cluster needs Sentrio with sync-sentinels on all nodes, and a plain one on none. To "
+            "move data from one kind to the other, use `sentrio migrate`."
+        )
+    catalog = ""
+    for member in managed:
+        found = parse_info(await pool.call(member.address, "CLUSTER", "INFO"))["cluster_catalog_id"]
+        catalog = catalog or found
+        if found not in ("", catalog):
+            raise Refused(
+                f"{member.name} belongs to another cluster. To use it here, send it CLUSTER RESET."
+            )
+
+
 def _refuse_other_clusters(members: dict[Address, Member]) -> None:
     ids = {member.id for member in members.values()}
     for member in members.values():
@@ -254,6 +266,20 @@ def _show_layout(
     display.table(["role", "node", "slots", "id"], rows, "Layout")
 
 
+async def _bootstrap(
+    pool: NodePool, places: Sequence[Assignment], members: dict[Address, Member]
+) -> Address:
+    """Write the first catalog of a managed cluster, and return a node that has it."""
+    shards = [
+        (members[place.address], sum(1 << slot for slot in place.slots))
+        for place in places
+        if place.slots is not None
+    ]
+    founder = shards[0][0]
+    await write_catalog(pool, founder, shards)
+    return founder.address
+
+
 async def _assign(
     pool: NodePool, places: Sequence[Assignment], members: dict[Address, Member]
 ) -> None:
@@ -283,47 +309,15 @@ async def meet_arguments(member: Member) -> list[Word]:
     return [host, member.address.port, *([] if usual else [bus_port])]
 
 
-async def _make_replicas(
-    pool: NodePool,
-    places: Sequence[Assignment],
-    members: dict[Address, Member],
-    *,
-    introduces: bool,
+async def _meet_all(
+    pool: NodePool, members: dict[Address, Member], hosts: Sequence[Address]
 ) -> None:
-    """Attach the planned replicas. With ``introduces``, first send each of them CLUSTER MEET."""
-    pairs = [(place.address, members[place.master]) for place in places if place.master]
-    pairs = [(node, master) for node, master in pairs if members[node].me.master != master.id]
-    for node, master in pairs if introduces else ():
-        await _send(pool, node, "CLUSTER", "MEET", *await meet_arguments(master))
-    for node, master in pairs:
-        await replicate(pool, node, master.id)
-
-
-async def _await_catalog(pool: NodePool, founder: Address) -> None:
-    """Wait until ``founder``, the owner of slot 0, has created the catalog.
-
-    The catalog is the list of members that the sentinels store. Gives up silently after a timeout,
-    since the sentinels may not be running yet.
-    """
-    with trio.move_on_after(CATALOG_TIMEOUT_SECONDS):
-        while True:
-            if parse_info(await pool.call(founder, "CLUSTER", "INFO")).get("cluster_catalog_id"):
-                return
-            await trio.sleep(POLL_INTERVAL_SECONDS)
-
-
-async def _meet_all(pool: NodePool, members: dict[Address, Member], *, is_star: bool) -> None:
-    """Send CLUSTER MEET until all nodes know each other. Raises Failed.
-
-    With ``is_star``, each node meets only the first node. If that makes no progress for
-    STAR_TIMEOUT_SECONDS, all pairs of nodes meet.
-    """
+    """Introduce the nodes to ``hosts`` until all nodes know each other. Raises Failed."""
     nodes = list(members)
     first = members[nodes[0]]
     ids = [member.id for member in members.values()]
     deadline = trio.current_time() + JOIN_TIMEOUT_SECONDS
     meet_again = 0.0
-    acquaintances, progressed_at = 0, 0.0
     while True:
         began = trio.current_time()
         now = await _inspect_all(pool, nodes)
@@ -336,16 +330,11 @@ async def _meet_all(pool: NodePool, members: dict[Address, Member], *, is_star: 
                 f"{JOIN_TIMEOUT_SECONDS:g} s. Check that the nodes can reach each other's bus "
                 f"ports (such as {first.me.bus_port})."
             )
-        before, acquaintances = acquaintances, sum(len(m.view.members()) for m in now.values())
-        if acquaintances > before:
-            progressed_at = trio.current_time()
         if trio.current_time() >= meet_again:
             meet_again = trio.current_time() + MEET_INTERVAL_SECONDS
-            is_star &= trio.current_time() - progressed_at < STAR_TIMEOUT_SECONDS
-            # Introduce the nodes directly, because gossip alone would take seconds.
-            for position, node in enumerate(nodes):
+            for node in nodes:
                 known = now[node].view.members()
-                for other in nodes[: min(position, 1) if is_star else position]:
+                for other in hosts[: hosts.index(node)] if node in hosts else hosts:
                     if members[other].id not in known:
                         words = await meet_arguments(members[other])
                         await _send(pool, node, "CLUSTER", "MEET", *words)
@@ -411,6 +400,7 @@ async def add_node(
     address = Address(await resolve_host(address.host), address.port)
     new = await pool.inspect(address)
     address = new.address
+    await _refuse_mixture(pool, [topology.members[topology.entry], new])
     member = topology.members.get(new.id)
     wanted = ""
     if master:

@@ -12,8 +12,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from sentrio.cluster.protocol.core import MachineCore
 from sentrio.cluster.protocol.interest.updates import (
     CHANNEL,
     EVERYTHING,
@@ -24,11 +25,8 @@ from sentrio.cluster.protocol.interest.updates import (
     Update,
     measure,
 )
+from sentrio.cluster.protocol.state import ClusterLink
 from sentrio.node.engine.proxies import HELLO_CHANNEL
-
-if TYPE_CHECKING:
-    from sentrio.cluster.protocol.machine import Machine
-    from sentrio.cluster.protocol.state import ClusterLink
 
 BATCH_INTERVAL_MS: Final = 100
 # This node asks for all messages once SUBSCRIBE has caused MAX_UPDATES_PER_WINDOW updates within a
@@ -67,7 +65,7 @@ class Announcer:
     Times are in milliseconds, on the clock of ``Machine.now``.
     """
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: MachineCore) -> None:
         self._machine = machine
         self._publishers: dict[ClusterLink, _Publisher] = {}
         self._counts: dict[Topic, int] = {}  # the subscriber count of each announced topic
@@ -221,7 +219,7 @@ class Announcer:
     def _send(self, publisher: _Publisher, version: int = 0, lease: int = 0) -> None:
         counts = [(topic, self._counts.get(topic, REMOVED)) for topic in publisher.changed]
         publisher.changed = {}
-        self._machine.gossip.send_update(publisher.link, Update(version, lease, counts))
+        self._machine.send_interest(publisher.link, Update(version, lease, counts))
 
     def _is_known(self, version: int) -> bool:
         """Return whether all updates up to ``version`` are acknowledged or have timed out."""

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from sentrio.cluster.protocol.core import MachineCore
 from sentrio.cluster.protocol.interest.updates import (
     CHANNEL,
     EVERYTHING,
@@ -23,11 +24,8 @@ from sentrio.cluster.protocol.interest.updates import (
     Update,
     measure,
 )
+from sentrio.cluster.protocol.state import ClusterLink, ClusterNode
 from sentrio.node.protocol import pattern as glob
-
-if TYPE_CHECKING:
-    from sentrio.cluster.protocol.machine import Machine
-    from sentrio.cluster.protocol.state import ClusterLink, ClusterNode
 
 # A lease lets a publisher skip the messages that another node has not subscribed to. The publisher
 # uses only 90% of the lease's duration, to allow for clocks that run at different rates.
@@ -72,7 +70,7 @@ class Forwarder:
     Times are in milliseconds, on the clock of ``Machine.now``.
     """
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: MachineCore) -> None:
         self._machine = machine
         self._subscribers: dict[ClusterLink, _Subscriber] = {}
         # By topic, the number of subscribed clients at each node that has announced the topic.
@@ -122,7 +120,7 @@ class Forwarder:
             subscriber.is_late = self._machine.now >= subscriber.leased_until
             self._send_kept(subscriber, is_filtered=not subscriber.is_late)
         if update.version:
-            self._machine.gossip.send_update(link, Update(update.version))
+            self._machine.send_interest(link, Update(update.version))
 
     def _add(self, subscriber: _Subscriber, topic: Topic, count: int) -> None:
         if topic not in subscriber.topics:
@@ -162,7 +160,7 @@ class Forwarder:
         else:
             nodes = self._choose_nodes(channel, text, wanting, now)
         if nodes:
-            self._machine.gossip.publish(channel, text, nodes)
+            self._machine.publish(channel, text, nodes)
 
     def advance(self) -> None:
         """Send the buffered messages of peers that have not granted a lease in time.
@@ -221,7 +219,7 @@ class Forwarder:
         if now - asked_at >= (RENEWAL_INTERVAL_MS if is_answered else USABLE_LEASE_MS):
             subscriber.is_late = not is_answered
             subscriber.asked_at = now
-            self._machine.gossip.send_update(subscriber.link, Update(lease=now))
+            self._machine.send_interest(subscriber.link, Update(lease=now))
         if now < subscriber.leased_until:
             return True
         size = len(channel) + len(text) + MESSAGE_OVERHEAD_BYTES
@@ -235,4 +233,4 @@ class Forwarder:
         kept, subscriber.kept, subscriber.kept_size = subscriber.kept, [], 0
         for channel, text in kept:
             if not is_filtered or subscriber in self._find(channel):
-                self._machine.gossip.publish(channel, text, [subscriber.node])
+                self._machine.publish(channel, text, [subscriber.node])

@@ -27,6 +27,7 @@ from typing import Final
 
 from sentrio.cluster.protocol.checking import CHECKS_INVARIANTS
 
+COMPLETIONS: Final = b"sentrio-completions"  # the name of these records in the shard's log
 MAX_TABLE_BYTES: Final = 32 * 1024 * 1024
 MAX_STREAM_BYTES: Final = 8 * 1024 * 1024
 STREAM_OVERHEAD_BYTES: Final = 1024

@@ -98,7 +98,6 @@ class ShardTransactions(TaskComponent):
         engine.keyspace.logged_states[LOG_NAME] = self
         node.loading.expired_key_checks.append(self._needs_expired_keys)
         engine.keyspace.hide_uncommitted = self.workspace.in_place.undo_all
-        cluster.redirector.has_locks = self.participant.locks.has_holders
         migration.slot_users.append(self.participant.is_using)
         node.replication.role.on_change.append(self._follow_role)
         server.loaded_hooks.append(self._begin)

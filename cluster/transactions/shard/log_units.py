@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.managed.completion_log import COMPLETIONS
-from sentrio.cluster.transactions.protocol.completions import REQUESTS
+from sentrio.cluster.transactions.protocol.completions import COMPLETIONS, REQUESTS
 from sentrio.cluster.transactions.protocol.dependencies import COMMIT_RECORD, SEEN_RECORD
 from sentrio.cluster.transactions.protocol.participant import TransactionPart
 from sentrio.cluster.transactions.protocol.rollback import CannotRollBack, Commit, LogUnit

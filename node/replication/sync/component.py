@@ -66,6 +66,10 @@ STALLED: Final = (
     "a replica in its in-sync set is silent, and no majority of sync-sentinels records its "
     "removal, or the append-only file cannot be synced."
 )
+FIXED_KIND: Final = (
+    "a cluster stays managed or plain, as it was created. Create one of the other kind, and copy "
+    "the data with `sentrio migrate`"
+)
 CONNECTION_DIRECTIVES: Final = (
     *("sync-sentinels", "sync-sentinel-user", "sync-sentinel-pass"),
     *("bind-source-addr", "protected-control", "cluster-secret"),
@@ -251,7 +255,10 @@ class SyncReplication(Component):
     def _configure(self) -> None:
         """Apply CONFIG SET. Raises ConfigError."""
         is_enabled = self._config.boolean("sync-replication")
-        if is_enabled and not self._config.values("sync-sentinels"):
+        has_sentinels = bool(self._config.values("sync-sentinels"))
+        if self._role.clustered and not is_enabled == has_sentinels == self.is_enabled:
+            raise ConfigError(FIXED_KIND)
+        if is_enabled and not has_sentinels:
             raise ConfigError(NO_SENTINELS)
         is_switched = is_enabled != self.is_enabled
         self.is_enabled = self.replies.is_enabled = is_enabled

@@ -21,6 +21,7 @@ import pytest
 from tests.support.checkout.installation import ROOT
 
 LAYERED_PACKAGES: Final = (
+    "sentrio.cluster",
     "sentrio.cluster.member",
     "sentrio.cluster.router",
     "sentrio.node.engine",

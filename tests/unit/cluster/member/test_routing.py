@@ -335,8 +335,8 @@ def test_failed_slot_owner_takes_the_cluster_down(node: LocalNode) -> None:
     machine = node.cluster.machine
     node.other.flags |= FAIL | MIGRATE_TO
     machine.now = node.cluster.now() + 10_000
-    machine.failures.update_cluster_state()
-    machine.failures.update_cluster_state()
+    machine.health.update_cluster_state()
+    machine.health.update_cluster_state()
     assert not node.state.up
 
 

@@ -13,7 +13,9 @@ from random import Random
 from typing import Final, NamedTuple
 
 from sentrio.cluster.member.config_file import format_state, parse_state
-from sentrio.cluster.protocol.machine import TICKS_PER_SECOND, ClusterDriver, Machine, Settings
+from sentrio.cluster.plain.machine import PlainMachine
+from sentrio.cluster.protocol.driver import ClusterDriver, Settings
+from sentrio.cluster.protocol.machine import TICKS_PER_SECOND
 from sentrio.cluster.protocol.message import (
     FAIL,
     FAILOVER_AUTH_ACK,
@@ -116,7 +118,7 @@ class Stage(ClusterDriver):
         self._opening: list[ClusterLink] = []
         self._pongs: list[ClusterLink] = []
         self.disk = self._form(masters, replicas)
-        self.machine: Machine
+        self.machine: PlainMachine
         self.restart()
         self.run(4_000)
         assert self.machine.state.up
@@ -157,7 +159,7 @@ class Stage(ClusterDriver):
             fake.link = None
         state = parse_state(self.disk, self.now)
         self.disk = format_state(state)
-        self.machine = Machine(state, self.settings, self, MigrationDriver(), Random(1))
+        self.machine = PlainMachine(state, self.settings, self, MigrationDriver(), Random(1))
         if state.myself.master is not None:
             self.follow(state.myself.master)
 

@@ -7,7 +7,7 @@ from string import ascii_letters
 
 import pytest
 
-from sentrio.cluster.protocol.machine import Settings
+from sentrio.cluster.protocol.driver import Settings
 from sentrio.cluster.protocol.message import (
     MEET,
     MFLAG_ADDRESSES,
@@ -383,7 +383,7 @@ def test_a_message_is_sent_to_all_nodes_that_announce_no_subscriptions() -> None
 
 def test_a_sharded_message_is_sent_to_the_nodes_of_the_shard() -> None:
     stage = Stage("abm", x="m", y="a")
-    stage.machine.gossip.publish_in_shard(b"channel", b"hello")
+    stage.machine.forward(b"channel", b"hello", True, stage.now)
     assert stage.receivers(PUBLISHSHARD) == "x"
 
 

@@ -26,7 +26,7 @@ LIMIT = 5_000
 
 def fail_over(stage: Stage, *, force: bool = False) -> None:
     """Execute CLUSTER FAILOVER on the machine's node."""
-    stage.machine.manual_failover.begin(stage.now, force=force)
+    stage.machine.fail_over(stage.now, force=force)
 
 
 # As a replica.

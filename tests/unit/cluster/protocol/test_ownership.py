@@ -130,7 +130,7 @@ def test_keys_of_lost_slots_are_deleted_after_a_restart_too() -> None:
     claim(stage, "a", own(stage, "a") | 1 << LAST | 1 << LAST - 1, 4)
     stage.restart()
     stage.forget_past()
-    stage.machine.ownership.verify_with_data(0b11 << LAST - 1)
+    stage.machine.verify_with_data(0b11 << LAST - 1)
     assert stage.actions == [f"delete {LAST}"]
     # No key was there when this slot was lost. So nothing shows that its new owner has this one.
     assert list(stage.machine.state.importing) == [LAST - 1]
@@ -143,7 +143,7 @@ def test_outdated_keys_wait_for_an_owner() -> None:
     claim(stage, "a", own(stage, "a") | 1 << LAST, 4)
     stage.unassign(LAST)
     stage.forget_past()
-    stage.machine.ownership.verify_with_data(1 << LAST)
+    stage.machine.verify_with_data(1 << LAST)
     assert not stage.actions
     assert stage.owner(LAST) == ""
     claim(stage, "b", own(stage, "b") | 1 << LAST, 5)
@@ -156,7 +156,7 @@ def test_a_promoted_replica_keeps_keys_in_slots_of_others() -> None:
     stage.keys = {0}
     stage.fakes["a"].slots &= ~1
     claim(stage, "b", own(stage, "b") | 1, 4)
-    stage.machine.ownership.take_over()
+    stage.machine.election.take_over()
     assert stage.machine.myself.is_master
     assert stage.owner(0) == "b"
     assert not any(action.startswith("delete") for action in stage.actions)
@@ -503,5 +503,5 @@ def test_each_slot_conflict_gets_its_own_two_node_timeouts() -> None:
     assert collide(stage, "z", slots=slot_bitmap(slots)) == 3
     claim(stage, "z", rival.slots, 4)
     stage.run(3 * TIMEOUT)
-    assert stage.machine.ownership.bump_epoch()
+    assert stage.machine.bump_epoch()
     assert collide(stage, "z", slots=slot_bitmap(slots)) == 5

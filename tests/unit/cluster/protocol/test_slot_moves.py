@@ -252,7 +252,7 @@ def test_a_promoted_replica_keeps_slots_that_its_master_had_imported() -> None:
     stage.hear("b")
     assert stage.owner(0) == "b"
     stage.forget_past()
-    stage.machine.ownership.take_over()
+    stage.machine.election.take_over()
     stage.settle()
     assert moves.all[0].state == SUCCESS
     assert [action for action in stage.actions if action.startswith("delete")] == ["delete 0"]
@@ -294,8 +294,8 @@ def test_a_master_that_was_cut_off_imports_nothing() -> None:
     stage = Stage("abm")
     begin(stage)
     for name in "ab":
-        stage.machine.failures.process_fail(stage.node("a"), stage.node(name).name)
-    stage.machine.failures.update_cluster_state()
+        stage.machine.health.process_fail(stage.node("a"), stage.node(name).name)
+    stage.machine.health.update_cluster_state()
     with pytest.raises(MoveRefused, match="cut off"):
         stage.machine.slot_moves.establish("0" * 40, [(0, 0)], stage.node("a").name, stage.now)
 

@@ -1,0 +1,131 @@
+"""The commands with which tools write a catalog, and sentinels announce its epochs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from sentrio.catalog.topology import ShardEntry
+from sentrio.cluster.managed.commands.family import ManagedFamily
+from sentrio.cluster.managed.protocol.slot_table import SlotTable
+from sentrio.cluster.member.commands.family import BAD_SLOT
+from sentrio.cluster.protocol.message import NAME_LENGTH
+from sentrio.node.engine.arguments import arity_error, integer
+from sentrio.node.engine.command import Group
+from sentrio.node.engine.session import Session
+from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
+from sentrio.node.protocol.slots import format_slots, parse_slots
+
+GROUP: Final = Group("cluster")
+
+EXISTS: Final = b"ERR This node's cluster already has a catalog, and a majority of its sentinels."
+NOT_WRITTEN: Final = (
+    b"TRYAGAIN The catalog cannot be written until all sync-sentinels answer. Start them, or check "
+    b"sync-sentinels and the credentials for them."
+)
+
+
+class CatalogCommands(ManagedFamily):
+    """CLUSTER BOOTSTRAP, SLOT-TABLE and CATALOG."""
+
+    def groups(self) -> Sequence[Group]:
+        return (GROUP,)
+
+    @GROUP.command(
+        "cluster|bootstrap",
+        -5,
+        "admin stale noscript no_multi",
+        since="8.8.0",
+        complexity="O(N) where N is the size of the catalog",
+        summary="Writes a new or lost catalog. Used by `sentrio cluster create` and `recover`.",
+        syntax="<master-id:string shard-id:string slots:string> "
+        "[<master-id:string shard-id:string slots:string> ...]",
+        doc_flags=("syscmd",),
+    )
+    def bootstrap(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return OK once all sentinels have accepted a catalog with exactly these shards.
+
+        Slots are ranges, as in ``0-5,7-7``. A node without a cluster creates a catalog, which the
+        other nodes join with CLUSTER MEET. A member rewrites its catalog, but only if the majority
+        of its sentinels is lost. After TRYAGAIN, the change may still take effect.
+        """
+        cluster = self._mode
+        shards = _parse_shards(argv)
+        catalog = cluster.machine.catalog
+        if not cluster.state.catalog and cluster.state.myself.shard not in shards:
+            raise ReplyError(b"ERR The node that creates a cluster must be one of its masters.")
+        cluster.machine.now = cluster.now()
+        catalog.bootstrap(shards)
+        cluster.saver.save_before_reply()
+
+        def find_reply() -> Reply:
+            if catalog.layout is not None:
+                return NO_REPLY
+            if not catalog.has_quorum:
+                return Error(NOT_WRITTEN)
+            listed = catalog.view.topology.shards.items()
+            owners = {name: entry.slots for name, entry in listed if entry.slots}
+            wanted = {name: entry.slots for name, entry in shards.items()}
+            return OK if owners == wanted else Error(EXISTS)
+
+        return cluster.changes.await_outcome(ctx, argv, find_reply, Error(NOT_WRITTEN))
+
+    @GROUP.command(
+        "cluster|slot-table",
+        2,
+        "admin stale noscript",
+        since="8.8.0",
+        complexity="O(1)",
+        summary="Returns the slots in this node's log. Used by `sentrio cluster recover`.",
+        doc_flags=("syscmd",),
+    )
+    def slot_table(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return the slots that the shard serves, has offered to another shard, and is importing.
+
+        Each of the three is a list of ranges, as in ``0-5,7-7``.
+        """
+        machine = self._mode.machine
+        table = machine.shard.table or SlotTable("")
+        imported = machine.slot_moves.imported | sum(1 << int(slot) for slot in table.importing)
+        return [format_slots(slots).encode() for slots in (table.owned, table.offered, imported)]
+
+    @GROUP.command(
+        "cluster|catalog",
+        4,
+        "admin stale loading noscript allow_busy",
+        since="8.8.0",
+        complexity="O(1)",
+        summary="Announces an epoch of the cluster's catalog. Used by sentinels.",
+        syntax="id:string epoch:integer",
+        doc_flags=("syscmd",),
+    )
+    def announce_epoch(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return OK, and poll the sentinels if this node's copy of their catalog is older.
+
+        The arguments are the catalog's ID and its latest epoch (version).
+        """
+        cluster = self._mode
+        cluster.machine.now = cluster.now()
+        cluster.machine.catalog.note_epoch(argv[2].decode("latin-1"), integer(argv[3]))
+        cluster.settle()
+        return OK
+
+
+def _parse_shards(argv: list[bytes]) -> dict[str, ShardEntry]:
+    """Return the shards that CLUSTER BOOTSTRAP lists, by ID. Raises ReplyError."""
+    if len(argv) % 3 != 2:
+        raise arity_error(b"cluster|bootstrap")
+    shards: dict[str, ShardEntry] = {}
+    assigned = 0
+    for master, shard, ranges in zip(argv[2::3], argv[3::3], argv[4::3], strict=True):
+        if not all(len(name) == NAME_LENGTH and name.isalnum() for name in (master, shard)):
+            raise ReplyError(b"ERR Invalid ID. Use those of CLUSTER MYID and CLUSTER MYSHARDID.")
+        try:
+            slots = parse_slots(ranges.decode())
+        except ValueError:
+            raise ReplyError(BAD_SLOT) from None
+        if not slots or slots & assigned or shard.decode() in shards:
+            raise ReplyError(b"ERR Shard %b must be listed once, with slots of its own." % shard)
+        assigned |= slots
+        shards[shard.decode()] = ShardEntry(master.decode(), 0, 0, 0, slots)
+    return shards

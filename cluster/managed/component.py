@@ -1,0 +1,117 @@
+"""Connects the state machine of a managed cluster with the server."""
+
+from __future__ import annotations
+
+from sentrio.cluster.managed.catalog_changes import CatalogChanges
+from sentrio.cluster.managed.held_messages import HeldMessages
+from sentrio.cluster.managed.protocol.machine import ManagedMachine
+from sentrio.cluster.managed.shard_log import ShardLog
+from sentrio.cluster.managed.sharing.component import Sharing
+from sentrio.cluster.member.component import ClusterMode
+from sentrio.cluster.protocol.driver import Settings
+from sentrio.cluster.protocol.state import State
+from sentrio.cluster.transactions.shard.component import ShardTransactions
+from sentrio.node.client.address import Address
+from sentrio.node.composition import NodeComponents
+from sentrio.node.server.server import Server
+
+
+class ManagedCluster(ClusterMode):
+    """Makes this node a member of a managed cluster."""
+
+    machine: ManagedMachine
+    changes: CatalogChanges
+
+    def __init__(self, server: Server, node: NodeComponents) -> None:
+        super().__init__(server, node)
+        self.sync.on_promotion.append(self._take_over)
+        self.describe_shard()
+
+    def _explain_wrong_kind(self, state: State) -> str:
+        if state.catalog or not (state.assigned or state.others()):
+            return ""
+        return (
+            "belongs to a plain cluster, which cannot become a managed one. Start its nodes "
+            "without sync-sentinels and sync-replication. Then create a managed cluster, and copy "
+            "the data with `sentrio migrate`."
+        )
+
+    def _create_machine(self, node: NodeComponents) -> None:
+        server, random = self._server, self.engine.keyspace.random
+        self.shard_log = ShardLog(server, self, node)
+        self.changes = CatalogChanges(server, self)
+        self.machine = ManagedMachine(
+            self.state, Settings(), self, self.migration, self.shard_log, random
+        )
+        self.messages = HeldMessages(self.engine, self)
+        self.transactions = ShardTransactions(server, self, self.migration, node)
+        self.on_slots_moved.append(self.transactions.note_new_slots)
+        self.sharing = Sharing(server, self, self.changes, self.transactions)
+        self.shard_log.on_catalog_response += [self.sharing.review, self.changes.review]
+
+    def _has_locks(self) -> bool:
+        return self.transactions.participant.locks.has_holders()
+
+    def _may_start_election(self) -> bool:
+        return False
+
+    def publish(self, channel: bytes, text: bytes, is_sharded: bool) -> None:
+        self.messages.publish(channel, text, is_sharded)
+
+    def describe(self) -> list[tuple[str, object]]:
+        catalog = self.machine.catalog
+        return [
+            ("cluster_kind", "managed"),
+            ("cluster_catalog_id", self.state.catalog),
+            ("cluster_catalog_epoch", catalog.epoch),
+            ("cluster_catalog_nodes", len(catalog.view.topology.nodes)),
+            ("cluster_catalog_slots", catalog.view.topology.slots.bit_count()),
+            ("cluster_catalog_definition_bytes", catalog.definitions.size),
+            ("cluster_catalog_sharing", self.sharing.scope),
+            ("cluster_catalog_pending", int(self.sharing.is_pending)),
+            (
+                "cluster_catalog_lost",
+                int(catalog.follower is not None and catalog.follower.is_lost),
+            ),
+        ]
+
+    def settle(self) -> None:
+        super().settle()
+        self.describe_shard()
+
+    def describe_shard(self) -> None:
+        """Tell synchronous replication the shard's ID, and whether the shard needs a record.
+
+        The record is the sentinels' entry that names a shard's master and its in-sync replicas.
+        """
+        machine = self.machine
+        myself = machine.myself
+        has_slots = bool(myself.slot_count or self.state.importing) or bool(
+            machine.slot_moves.all and machine.slot_moves.imported
+        )
+        address = Address(myself.ip or myself.name, myself.port or myself.tls_port)
+        may_be_replaced = any(
+            not (replica.data_received or replica.suspect or replica.failed)
+            for replica in myself.replicas
+        )
+        has_slots = has_slots or self.changes.first_slot_at != 0
+        self.sync.set_importing(bool(machine.state.importing))
+        self.sync.join_shard(myself.shard, str(address), has_slots, may_be_replaced)
+
+    def _take_over(self) -> None:
+        """Replace the master, since the sentinels have recorded this node's promotion."""
+        if self.machine.myself.is_replica:
+            self.machine.take_over(self.now())
+            self.settle()
+
+    def leave_shard(self) -> None:
+        # A master that starts a new shard after CLUSTER RESET clears `lacks_data` in `promote`.
+        super().leave_shard()
+        self.changes.first_slot_at = 0
+        self.sync.leave_shard()
+        self.machine.shard.table = None
+
+    def promote(self) -> None:
+        if not self._replication.is_replica:
+            self._replication.history.lacks_data = False
+        super().promote()

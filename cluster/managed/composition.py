@@ -1,0 +1,67 @@
+"""Assembles the components of a node in a managed cluster."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sentrio.cluster.managed.commands.catalog import CatalogCommands
+from sentrio.cluster.managed.commands.completions import CompletionCommands
+from sentrio.cluster.managed.commands.coverage import CoverageCommand
+from sentrio.cluster.managed.commands.modules import ModuleCommands
+from sentrio.cluster.managed.commands.routers import RouterRegistry
+from sentrio.cluster.managed.commands.settings import SettingsCommand
+from sentrio.cluster.managed.commands.transactions import TransactionCommands
+from sentrio.cluster.managed.commands.waiters import WaiterRegistry
+from sentrio.cluster.managed.completion_log import CompletionLog
+from sentrio.cluster.managed.component import ManagedCluster
+from sentrio.cluster.managed.modules.component import ClusterShards
+from sentrio.cluster.managed.modules.releases import MixedReleases
+from sentrio.cluster.managed.open_slots import OpenSlots
+from sentrio.cluster.managed.recovery.component import CutRecovery
+from sentrio.cluster.managed.sent_keys import SentKeys
+from sentrio.cluster.managed.sharing.libraries import SharedLibraries
+from sentrio.cluster.managed.sharing.settings import SharedSettings
+from sentrio.cluster.member.composition import install_member
+from sentrio.node.engine.component import Component
+
+if TYPE_CHECKING:
+    from sentrio.node.composition import NodeComponents
+    from sentrio.node.server.server import Server
+
+
+def install_managed(server: Server, node: NodeComponents) -> list[Component]:
+    """Make the components. Raises ConfigFileError if `nodes.conf` is unusable."""
+    engine = server.engine
+    cluster = ManagedCluster(server, node)
+    shared = install_member(server, node, cluster)
+    completions = CompletionLog(engine, cluster, cluster.shard_log)
+    shards = ClusterShards(server, cluster, node.modules)
+    open_slots = OpenSlots(server, cluster, node.migration)
+    recovery = CutRecovery(server, cluster, node)
+    return [
+        *shared,
+        cluster.shard_log,
+        cluster.changes,
+        completions,
+        cluster.messages,
+        CatalogCommands(engine, cluster),
+        cluster.transactions,
+        recovery,
+        recovery.steps,
+        SentKeys(engine, cluster, node.migration),
+        open_slots,
+        CompletionCommands(engine, completions),
+        CoverageCommand(engine, cluster),
+        cluster.sharing,
+        SharedSettings(
+            server, cluster.state, cluster.sharing, cluster.changes, node.access, node.scrub
+        ),
+        SharedLibraries(cluster.state, cluster.sharing, node.functions),
+        SettingsCommand(engine, cluster),
+        RouterRegistry(engine, cluster),
+        TransactionCommands(engine, cluster, open_slots, recovery.steps),
+        WaiterRegistry(engine, cluster),
+        shards,
+        ModuleCommands(engine, shards),
+        MixedReleases(cluster, node.modules),
+    ]

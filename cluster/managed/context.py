@@ -1,0 +1,20 @@
+"""What the parts of a managed node need from the component that creates them."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from sentrio.cluster.managed.protocol.machine import ManagedMachine
+from sentrio.cluster.member.context import ClusterContext
+
+
+class ManagedContext(ClusterContext, Protocol):
+    """A :class:`ClusterContext` whose state machine follows the catalog."""
+
+    machine: ManagedMachine
+
+    def describe_shard(self) -> None:
+        """Tell synchronous replication the shard's ID, and whether the shard needs a record.
+
+        The record is the sentinels' entry that names a shard's master and its in-sync replicas.
+        """

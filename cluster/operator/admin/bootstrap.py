@@ -1,0 +1,40 @@
+"""Writes the catalog of a managed cluster, for `create` and `recover`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+import trio
+
+from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.deployment.node_pool import NodePool, pause_polling
+from sentrio.cluster.operator.deployment.topology import Member
+from sentrio.node.client.codec import Word
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.protocol.slots import format_slots
+
+TIMEOUT_SECONDS: Final = 60.0
+"""Seconds that the sentinels may take to start."""
+
+
+async def write_catalog(pool: NodePool, node: Member, shards: Iterable[tuple[Member, int]]) -> None:
+    """Have ``node`` write a catalog with these shards, each given by a member and a slot mask.
+
+    Raises Failed if the sentinels do not answer or already have another catalog, and Unreachable.
+    """
+    words: list[Word] = []
+    for master, slots in shards:
+        shard = await pool.call(master.address, "CLUSTER", "MYSHARDID")
+        words += [master.id, shard, format_slots(slots)]
+    deadline = trio.current_time() + TIMEOUT_SECONDS
+    while True:
+        began = trio.current_time()
+        try:
+            await pool.call(node.address, "CLUSTER", "BOOTSTRAP", *words)
+        except ErrorReply as error:
+            if error.code != "TRYAGAIN" or began > deadline:
+                raise Failed(f"{node.name}: {error.text.partition(' ')[2]}") from None
+            await pause_polling(began)
+        else:
+            return

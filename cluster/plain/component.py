@@ -1,0 +1,82 @@
+"""Connects the state machine of a plain cluster with the server."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from sentrio.cluster.member.authority import Authority
+from sentrio.cluster.member.component import ClusterMode
+from sentrio.cluster.plain.machine import PlainMachine
+from sentrio.cluster.protocol.driver import Settings
+from sentrio.cluster.protocol.state import ClusterNode, State
+from sentrio.node.composition import NodeComponents
+from sentrio.node.engine.session import Session
+from sentrio.node.protocol.slots import iterate_slots
+
+
+class LocalChanges(Authority):
+    """Applies an operator's changes to this node's state, from which gossip spreads them."""
+
+    def __init__(self, machine: PlainMachine, now: Callable[[], int]) -> None:
+        self._machine = machine
+        self._state = machine.state
+        self._now = now
+
+    def check_master(self) -> None:
+        pass
+
+    def prepare(self, session: Session, *, gains_slots: bool = False) -> bool:
+        return True
+
+    def confirm_change(self, session: Session) -> None:
+        pass
+
+    def confirm_keys(self, session: Session, slot: int) -> None:
+        pass
+
+    def find_busy_slots(self) -> int:
+        return self._state.find_assigned()
+
+    def add_slots(self, session: Session, argv: list[bytes], slots: int) -> None:
+        for slot in iterate_slots(slots):
+            self._state.importing.pop(slot, None)
+        self._state.move(slots, self._state.myself)
+
+    def delete_slots(self, session: Session, argv: list[bytes], slots: int) -> None:
+        self._state.release(slots)
+
+    def set_slot(self, session: Session, argv: list[bytes], slot: int, owner: ClusterNode) -> None:
+        self._machine.ownership.set_slot(slot, owner, self._now())
+
+    def forget(self, session: Session, argv: list[bytes], node: ClusterNode) -> None:
+        self._machine.forget(node, self._now())
+
+
+class PlainCluster(ClusterMode):
+    """Makes this node a member of a plain cluster."""
+
+    def _explain_wrong_kind(self, state: State) -> str:
+        if not state.catalog:
+            return ""
+        return (
+            "belongs to a managed cluster, so this node needs its sync-sentinels. To get a plain "
+            "cluster, create one, and copy the data with `sentrio migrate`."
+        )
+
+    def _create_machine(self, node: NodeComponents) -> None:
+        random = self.engine.keyspace.random
+        self.machine = machine = PlainMachine(self.state, Settings(), self, self.migration, random)
+        self.changes = LocalChanges(machine, self.now)
+
+    def _has_locks(self) -> bool:
+        return False
+
+    def _may_start_election(self) -> bool:
+        return not self._config.boolean("cluster-replica-no-failover")
+
+    def publish(self, channel: bytes, text: bytes, is_sharded: bool) -> None:
+        self.machine.forward(channel, text, is_sharded, self.now())
+
+    def _check_data(self) -> None:
+        self.machine.verify_with_data(self.contents.used() & ~self.machine.slot_moves.imported)
+        super()._check_data()
