@@ -60,7 +60,7 @@ x-environment: &environment
     --cluster-require-full-coverage no
     --sync-replication ${SYNC_REPLICATION:-yes}
     --sync-sentinels sentinel-1:26379 sentinel-2:26380 sentinel-3:26381
-    --appendonly yes
+    --appendonly ${APPENDONLY:-yes}
     --appendfsync ${APPENDFSYNC:-everysec}
     --maxmemory ${MAXMEMORY:-256mb}
     --maxmemory-policy ${MAXMEMORY_POLICY:-noeviction}

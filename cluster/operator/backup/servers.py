@@ -11,6 +11,7 @@ from sentrio.cluster.operator.backup.attempts import Unavailable, gather
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.guarantees import (
     DISK,
+    MEMORY,
     REPLICAS,
     UNAVAILABLE_STATES,
     read_sync_report,
@@ -104,7 +105,7 @@ class ShardMaster:
     def has_all_acknowledged_writes(self) -> bool:
         """Whether sync replication guarantees that no write of an earlier master was lost."""
         report = read_sync_report(self.info)
-        return report.guarantee in (REPLICAS, DISK) and not report.last_loss
+        return report.guarantee in (REPLICAS, DISK, MEMORY) and not report.last_loss
 
     @property
     def product(self) -> str:

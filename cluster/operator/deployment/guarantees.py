@@ -12,10 +12,11 @@ from typing import Any, Final, NamedTuple
 
 from sentrio.cluster.operator.deployment.remedies import format_request
 
-# The guarantees, which say where acknowledged writes are stored. The first three are values of the
+# The guarantees, which say where acknowledged writes are stored. The first four are values of the
 # INFO field ``sync_guarantee``.
 REPLICAS: Final = "replicas"
 DISK: Final = "disk"
+MEMORY: Final = "memory"
 NO_WRITES: Final = "no-writes"
 ASYNCHRONOUS: Final = "asynchronous"
 
@@ -78,6 +79,8 @@ class SyncReport:
             return f"synchronous: acknowledged writes are on {len(self.members)} nodes"
         if self.guarantee == DISK:
             return "synchronous: acknowledged writes are on the master's disk only"
+        if self.guarantee == MEMORY:
+            return "a cache: acknowledged writes are in the master's memory only"
         if self.guarantee == NO_WRITES:
             return "synchronous: the master accepts no writes"
         return "asynchronous: a failover may lose acknowledged writes"
@@ -335,6 +338,7 @@ def _explain_refusal(report: SyncReport) -> str:
     if report.state == "read-only":
         return (
             "refuses writes, which would have too few copies. Start a replica, lower "
-            "min-sync-replicas, or set `appendonly yes`."
+            "min-sync-replicas, or set `appendonly yes`. If this is a cluster that may lose its "
+            "data, set `appendfsync no`."
         )
     return ""

@@ -10,7 +10,7 @@ from typing import Final
 
 from rich.text import Text
 
-from sentrio.cluster.operator.deployment.guarantees import ASYNCHRONOUS, DISK, REPLICAS
+from sentrio.cluster.operator.deployment.guarantees import ASYNCHRONOUS, DISK, MEMORY, REPLICAS
 from sentrio.cluster.operator.observer.health import assess
 from sentrio.cluster.operator.observer.survey import (
     OK,
@@ -178,6 +178,8 @@ def _draw_guarantee(node: NodeStatus) -> Text:
         return Text("in sync") if node.is_in_sync else Text("not in sync", warning)
     if node.guarantee == REPLICAS:
         return Text("synchronous")
+    if node.guarantee == MEMORY:
+        return Text("memory only")
     return Text("disk only" if node.guarantee == DISK else "no writes", warning)
 
 

@@ -232,6 +232,8 @@ class SyncReplication(Component):
         config = self._config
         has_aof = self._aof.state == ON
         writer = self._aof.writer
+        # `appendonly no` is the default, so by itself it does not show that data may be lost.
+        is_volatile = not config.boolean("appendonly") and config.text("appendfsync") == "no"
         return SyncSettings(
             self._shard if self._role.clustered else config.text("sync-master-name"),
             self._name or self._find_address(),
@@ -243,6 +245,7 @@ class SyncReplication(Component):
             has_aof,
             has_aof and writer.policy == ALWAYS and not writer.skip_sync_during_child,
             self._is_importing,
+            is_cache=self._role.clustered and is_volatile,
         )
 
     def _find_address(self) -> str:

@@ -45,4 +45,6 @@ def _name_guarantee(machine: SyncMachine, state: SyncState) -> str:
         return "none"
     if len(record.members) > 1:
         return "replicas"
+    if machine.settings.is_cache:
+        return "memory"
     return "disk" if state == SyncState.REPLICA or machine.settings.has_aof else "no-writes"

@@ -99,6 +99,7 @@ class SyncSettings:
     # Set while keys are being imported. The source node deletes each key once this node has
     # acknowledged it.
     is_importing: bool = False
+    is_cache: bool = False  # the operator accepts writes whose only copy is in this node's memory
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,7 +166,9 @@ class SyncMachine:
         self._learned_at = now - MASTER_POLL_MS
         self._polled_at = now - REPLICA_POLL_MS
         self._proposer = self._make_proposer()
-        if loaded[1] < state.min_offset:
+        if settings.is_cache:
+            state.min_offset = 0  # a cache does not load what an earlier run has synced
+        elif loaded[1] < state.min_offset:
             driver.log(
                 "warning",
                 f"The data on disk end at offset {loaded[1]}, but were synced up to "
@@ -249,14 +252,16 @@ class SyncMachine:
     def is_writable(self) -> bool:
         """Whether this master has enough in-sync replicas to accept writes.
 
-        It needs ``min_replicas`` of them, and at least one if it has no append-only file.
+        It needs ``min_replicas`` of them, and at least one if it neither has an append-only file
+        nor is a cache.
         """
         if self.in_sync is None:
             return False
         return len(self.in_sync.record.members) - 1 >= self._count_needed_replicas()
 
     def _count_needed_replicas(self) -> int:
-        return max(self.settings.min_replicas, 0 if self.settings.has_aof else 1)
+        settings = self.settings
+        return max(settings.min_replicas, 0 if settings.has_aof or settings.is_cache else 1)
 
     def may_serve_async(self, replica: InSyncMember) -> bool:
         """Return whether to replicate to ``replica`` although this node is not the recorded master.
