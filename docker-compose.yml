@@ -50,15 +50,12 @@ x-environment: &environment
   OUTSIDE_ADDRESS: ${OUTSIDE_ADDRESS:-127.0.0.1}
   SENTRIO_CLOCK_SHIFT: ${CLOCK_SHIFT:-}
   NODES: &nodes node-1:7001 node-2:7002 node-3:7003 node-4:7004 node-5:7005 node-6:7006
-  # The sentinels promote replicas, so the replicas must not promote themselves.
   OPTIONS: >-
     --protected-mode no
     --cluster-enabled yes
     --cluster-databases 16
     --cluster-node-timeout ${NODE_TIMEOUT:-5000}
-    --cluster-replica-no-failover yes
     --cluster-require-full-coverage no
-    --sync-replication ${SYNC_REPLICATION:-yes}
     --sync-sentinels sentinel-1:26379 sentinel-2:26380 sentinel-3:26381
     --appendonly ${APPENDONLY:-yes}
     --appendfsync ${APPENDFSYNC:-everysec}
@@ -68,7 +65,7 @@ x-environment: &environment
 x-sentinel: &sentinel
   <<: *server
   mem_limit: 192m
-  # They must not wait for `form`: masters serve only once the sentinels have recorded them.
+  # They must not wait for `form`: it stores the first catalog on them.
   depends_on:
     node-1: {condition: service_started}
 
@@ -170,6 +167,9 @@ services:
       node-4: {condition: service_started}
       node-5: {condition: service_started}
       node-6: {condition: service_started}
+      sentinel-1: {condition: service_started}
+      sentinel-2: {condition: service_started}
+      sentinel-3: {condition: service_started}
     environment:
       <<: *access
       NODES: *nodes

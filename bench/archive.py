@@ -51,8 +51,8 @@ def run(servers: Servers, keys: int, writes: int, rounds: int, seconds: float) -
     """
     with tempfile.TemporaryDirectory() as name:
         archive = Archive(Path(name, "archive"), Path(name, "log"))
-        with Cluster.of([servers.ours] * 2 * SHARDS, sync_replication=True) as cluster:
-            cluster.form(SHARDS, {SHARDS + shard: shard for shard in range(SHARDS)}).monitor()
+        with Cluster.of([servers.ours] * 2 * SHARDS).with_sentinels() as cluster:
+            cluster.form(SHARDS, {SHARDS + shard: shard for shard in range(SHARDS)})
             rows = []
             for way, server, workload, setting in (
                 ("through the router", cluster.router, ANY_SLOT, FIFTY_CLIENTS),
@@ -106,7 +106,7 @@ def _compare_restores(
 ) -> Measurement:
     archive = Archive(folder / "archive", folder / "log")
     backup = str(folder / "backup")
-    with Cluster.of([servers.ours] * SHARDS, *NO_SNAPSHOTS) as source:
+    with Cluster.of([servers.ours] * SHARDS, *NO_SNAPSHOTS).with_sentinels(1) as source:
         _write(source.form(SHARDS).nodes, range(keys), b"value")
         with archive.following(source[0]):
             archive.wait_for_mark()

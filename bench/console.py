@@ -52,8 +52,8 @@ def run(servers: Servers, shards: int, rounds: int, seconds: float) -> Iterator[
     """
     # With the fixtures' short timeout, the nodes' pings would compete with the browser.
     default = ("--cluster-node-timeout", "15000")
-    with Cluster.of([servers.ours] * 2 * shards, *default, sync_replication=True) as cluster:
-        cluster.form(shards, {shards + n: n for n in range(shards)}).monitor()
+    with Cluster.of([servers.ours] * 2 * shards, *default).with_sentinels() as cluster:
+        cluster.form(shards, {shards + n: n for n in range(shards)})
         with (
             running_console(cluster[0].endpoint) as (url, pid),
             running_browser(find_program("chromium")) as browser,

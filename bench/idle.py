@@ -20,7 +20,7 @@ from bench.benchmark import (
     report_progress,
     seconds_option,
 )
-from bench.launched import UNIT, add_up, find_processes, measure_share, run_up
+from bench.launched import UNIT, add_up, find_processes, measure_share, run_plain, run_up
 from bench.programs import Servers
 from bench.results import (
     Measurement,
@@ -58,14 +58,14 @@ def run(servers: Servers, seconds: float, nodes: int) -> Iterator[Table]:
         supervisor = psutil.Process(document["process_id"])
         running = [supervisor, *supervisor.children(recursive=True)]
         (ours,) = measure_share([running], seconds)
-        our_memory = _measure_memory(document)
+        our_memory = _measure_memory(find_processes(document, "nodes"))
         with _view(document) as viewer:
             (viewed,) = measure_share([[*running, viewer]], seconds)
-    with run_up(servers.redis, "--sentinels", "0") as document, ExitStack() as stack:
-        watchers = [psutil.Process(each.pid) for each in _monitor(stack, servers.redis, document)]
-        # Redis's cluster needs neither the supervisor, nor our router and console.
-        (theirs,) = measure_share([[*find_processes(document, "nodes"), *watchers]], seconds)
-        their_memory = _measure_memory(document)
+    with run_plain(servers.redis, 3) as plain, ExitStack() as stack:
+        members = [psutil.Process(node.pid) for node in plain.nodes]
+        watchers = [psutil.Process(each.pid) for each in _monitor(stack, servers.redis, plain)]
+        (theirs,) = measure_share([[*members, *watchers]], seconds)
+        their_memory = _measure_memory(members)
     starts = [column_medians(found) for found in run_rounds(_measure_start, servers.pair, STARTS)]
     rows = [
         Measurement("all processes of `sentrio up`", UNIT, ours, theirs, max_ratio(2)),
@@ -90,14 +90,11 @@ def _measure_gossip(command: list[str], size: int, seconds: float) -> float:
         return measure_share([processes], seconds)[0] / size
 
 
-def _monitor(
-    stack: ExitStack, command: list[str], document: dict[str, Any]
-) -> list[SentinelProcess]:
+def _monitor(stack: ExitStack, command: list[str], cluster: Cluster) -> list[SentinelProcess]:
     """Start sentinels of Redis, which monitor the cluster's masters one by one."""
-    masters = [node for node in document["nodes"] if node["role"] == "master"]
     statements = [
-        f"monitor shard-{at} {master['host']} {master['port']} {QUORUM}"
-        for at, master in enumerate(masters)
+        f"monitor shard-{at} {master.ip} {master.port} {QUORUM}"
+        for at, master in enumerate(cluster.masters)
     ]
     return [
         stack.enter_context(
@@ -140,12 +137,9 @@ def _view(document: dict[str, Any]) -> Iterator[psutil.Process]:
         os.close(master)
 
 
-def _measure_memory(document: dict[str, Any]) -> float:
+def _measure_memory(nodes: list[psutil.Process]) -> float:
     """Return the mean resident memory of the nodes in megabytes."""
-    return (
-        statistics.mean(node.memory_info().rss for node in find_processes(document, "nodes"))
-        / MEGABYTE
-    )
+    return statistics.mean(node.memory_info().rss for node in nodes) / MEGABYTE
 
 
 def _measure_start(command: list[str]) -> tuple[float, float]:

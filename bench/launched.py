@@ -1,9 +1,8 @@
-"""Clusters that `sentrio up` runs in the background, and what their processes cost."""
+"""Clusters of `sentrio up`, their counterparts of Redis, and what their processes cost."""
 
 from __future__ import annotations
 
 import json
-import shlex
 import subprocess
 import tempfile
 import time
@@ -13,24 +12,36 @@ from typing import Any, Final
 
 import psutil
 
-from sentrio.testing import SENTRIO
+from sentrio.cluster.operator.deployment.local.plan import NODE_TIMEOUT_MS
+from sentrio.testing import SENTRIO, Cluster
 
 UNIT: Final = "% of a core"
 
 
 @contextmanager
 def run_up(node: list[str], *options: str) -> Iterator[dict[str, Any]]:
-    """Run a cluster of such nodes in the background, and yield what `sentrio up` says of it."""
+    """Run `up` of the installation whose `sentrio node` is ``node``, and yield its document."""
     with tempfile.TemporaryDirectory(prefix="sentrio-bench-") as folder:
         where = ["--dir", f"{folder}/cluster"]
-        command = [*SENTRIO, "up", "--wait", "--json", "--port", "auto", *where, *options]
+        command = [*node[:-1], "up", "--wait", "--json", "--port", "auto", *where, *options]
         try:
-            command += ["--node-command", shlex.join(node)]
             done = subprocess.run(command, check=True, stdout=subprocess.PIPE, cwd=folder)
             yield json.loads(done.stdout)
         finally:
             down = [*SENTRIO, "down", *where]
             subprocess.run(down, check=False, stdout=subprocess.DEVNULL, cwd=folder)
+
+
+@contextmanager
+def run_plain(node: list[str], shards: int) -> Iterator[Cluster]:
+    """Run a plain cluster with the shape, the persistence and the timeout of `sentrio up`."""
+    directives = ("--appendonly", "yes", "--repl-diskless-sync-delay", "0")
+    timeout = ("--cluster-node-timeout", str(NODE_TIMEOUT_MS))
+    with Cluster.of([node] * 2 * shards, *directives, *timeout) as cluster:
+        endpoints = [each.endpoint for each in cluster.nodes]
+        command = [*SENTRIO, "cluster", "create", *endpoints, "--replicas", "1", "--yes"]
+        subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+        yield cluster
 
 
 def read_cluster(folder: str) -> dict[str, Any]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import tempfile
 import time
 from collections.abc import Iterator
@@ -34,9 +33,7 @@ def run(servers: Servers, shards: int, clients: int) -> Iterator[Table]:
     packages = install_packages(ROOT / ".pytest_cache" / "d" / "applications")
     with (
         tempfile.TemporaryDirectory() as name,
-        run_cluster(
-            Path(name, "up"), shards, "--node-command", shlex.join(servers.ours)
-        ) as cluster,
+        run_cluster(Path(name, "up"), shards) as cluster,
     ):
         numbers = range(clients)
         groups = {

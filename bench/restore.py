@@ -75,8 +75,8 @@ class _Dataset:
 
     def restore_durably(self) -> Cost:
         """The same with replicas, synchronous replication and append-only files."""
-        with Cluster.of([self._servers.ours] * 2 * SHARDS, sync_replication=True) as cluster:
-            cluster.form(SHARDS, {SHARDS + shard: shard for shard in range(SHARDS)}).monitor()
+        with Cluster.of([self._servers.ours] * 2 * SHARDS).with_sentinels() as cluster:
+            cluster.form(SHARDS, {SHARDS + shard: shard for shard in range(SHARDS)})
             work = partial(self._restore, cluster, self._backup)
             return self._measure(work, cluster.masters, cluster.members)
 

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 import psutil
 
 from bench.benchmark import benchmark, count_option, report_progress, rounds_option, seconds_option
-from bench.launched import UNIT, find_processes, measure_share, read_cluster, run_up
+from bench.launched import UNIT, find_processes, measure_share, read_cluster, run_plain, run_up
 from bench.programs import Servers
 from bench.results import Measurement, Table, max_ratio
 from sentrio.node.protocol.slots import SLOTS, key_slot
@@ -42,9 +42,9 @@ class Figures(NamedTuple):
 def run(
     servers: Servers, shards: int, medium: int, largest: int, seconds: float, rounds: int
 ) -> Iterator[Table]:
-    """Clusters of `sentrio up`, with Sentrio's nodes and with those of Redis.
+    """Clusters of `sentrio up`, and clusters of Redis with as many nodes.
 
-    A start lasts until `sentrio up --wait` returns. Both kinds of nodes have Sentrio's sentinels.
+    A start lasts until `sentrio up --wait` returns, or for Redis `sentrio cluster create`.
     For a failover, a third of the masters gets SIGKILL at once, and the time runs until the router
     has acknowledged a write to each of their shards. It is the median of the rounds.
     """
@@ -52,7 +52,7 @@ def run(
     for size in dict.fromkeys((SMALL, medium, shards)):
         report_progress(f"{size} shards")
         ours[size] = _measure(servers.ours, size, seconds, 0 if size == medium != SMALL else rounds)
-        theirs[size] = _measure(servers.redis, size, seconds, 0)
+        theirs[size] = _measure_plain(servers.redis, size, seconds)
     report_progress(f"{largest} shards")
     try:
         largest_start = _measure(servers.ours, largest, 0, 0).start_seconds
@@ -75,6 +75,14 @@ def run(
         Measurement("failover of a third of the masters", "ms", *failover, max_ratio(4)),
     ]
     yield Table("Growth", rows, f"{shards} shards", f"{SMALL} shards")
+
+
+def _measure_plain(node: list[str], shards: int, seconds: float) -> Figures:
+    began = time.perf_counter()
+    with run_plain(node, shards) as cluster:
+        start_seconds = time.perf_counter() - began
+        (share,) = measure_share([[psutil.Process(each.pid) for each in cluster.nodes]], seconds)
+        return Figures(start_seconds, share, share / len(cluster.nodes), math.nan)
 
 
 def _measure(node: list[str], shards: int, seconds: float, rounds: int) -> Figures:

@@ -56,9 +56,7 @@ x-environment: &environment
     --cluster-enabled yes
     --cluster-databases 16
     --cluster-node-timeout ${NODE_TIMEOUT:-5000}
-    --cluster-replica-no-failover yes
     --cluster-require-full-coverage no
-    --sync-replication ${SYNC_REPLICATION:-yes}
     --sync-sentinels sentinel-1:26379 sentinel-2:26380 sentinel-3:26381
     --appendonly ${APPENDONLY:-yes}
     --appendfsync ${APPENDFSYNC:-everysec}

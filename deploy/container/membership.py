@@ -11,9 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from functools import reduce
 from itertools import combinations
-from operator import or_
 from typing import NamedTuple
 
 from sentrio.cluster.operator.admin.layout import split_slots
@@ -60,17 +58,18 @@ class Plan(NamedTuple):
     warnings: list[str]
 
 
-def make_plan(layout: Layout, views: Views) -> Plan:
-    """Return the next steps. The cluster is complete when there are neither steps nor warnings."""
+def make_plan(layout: Layout, views: Views, shard_ids: Mapping[str, str]) -> Plan:
+    """Return the next steps. The cluster is complete when there are neither steps nor warnings.
+
+    ``shard_ids`` has the pods' replies to CLUSTER MYSHARDID, by host name.
+    """
     silent = [host for host in layout.list_hosts() if host not in views]
     warnings = [f"waiting for {host}" for host in silent]
     if conflicts := list(_find_conflicts(views)):
         return Plan([], conflicts)
-    # A pod that is silent may be the only one to know that the cluster exists.
-    if not silent and (steps := list(_assign_slots(layout, views))):
-        return Plan(steps, [])
     if not list_owners(views):
-        return Plan([], warnings)
+        # A pod that is silent may be the only one to know that the cluster exists.
+        return Plan([] if silent else [_bootstrap(layout, views, shard_ids)], warnings)
     steps = [*_introduce(views), *_forget(views, silent)]
     for shard in range(layout.shards):
         steps += _replicate(layout.list_shard(shard), views)
@@ -97,21 +96,13 @@ def _find_conflicts(views: Views) -> Iterator[str]:
             )
 
 
-def _assign_slots(layout: Layout, views: Views) -> Iterator[Step]:
-    """Give each shard its share of a new cluster, or of one whose formation was interrupted."""
-    assigned = reduce(or_, (line.slots for line in list_owners(views)), 0)
-    missing = []
+def _bootstrap(layout: Layout, views: Views, shard_ids: Mapping[str, str]) -> Step:
+    """Write the first catalog, which gives the first pod of each shard its share of the slots."""
+    words = ["BOOTSTRAP"]
     for shard, share in enumerate(split_slots(layout.shards)):
         host = layout.list_shard(shard)[0]
-        bits = (1 << share.stop) - (1 << share.start)
-        if not assigned & bits:
-            missing.append((shard, host, share))
-        elif views[host].own.slots != bits:
-            return
-    for shard, host, share in missing:
-        if views[host].own.epoch == 0 and len(views[host].lines) == 1:
-            yield Step(host, ("SET-CONFIG-EPOCH", shard + 1), "give it an epoch of its own")
-        yield Step(host, ("ADDSLOTSRANGE", share[0], share[-1]), "give it its first slots")
+        words += [views[host].own.id, shard_ids[host], f"{share[0]}-{share[-1]}"]
+    return Step(layout.list_shard(0)[0], tuple(words), "create the cluster")
 
 
 def _introduce(views: Views) -> Iterator[Step]:

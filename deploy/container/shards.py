@@ -15,7 +15,7 @@ import contextlib
 import os
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final
 
 from form import CREDENTIALS, FormationError, make_tls_context, run_tool, say, wait_for
@@ -43,6 +43,7 @@ class Survey:
 
     def __init__(self) -> None:
         self.views: dict[str, View] = {}
+        self.shard_ids: dict[str, str] = {}
         self.connections: dict[str, BlockingConnection] = {}
         self.refusals: list[str] = []  # why the other pods are missing
 
@@ -60,6 +61,7 @@ def survey_pods(layout: Layout) -> Iterator[Survey]:
             stack.callback(connection.close)
             try:
                 view = parse_view(connection.call("CLUSTER", "NODES"))
+                survey.shard_ids[host] = connection.call("CLUSTER", "MYSHARDID").decode()
             except (ErrorReply, OSError) as error:
                 survey.refusals.append(f"{host}: {error}")
                 continue
@@ -73,7 +75,7 @@ def manage(layout: Layout) -> None:
     reported: list[str] = []
     while True:
         with survey_pods(layout) as survey:
-            steps, warnings = make_plan(layout, survey.views)
+            steps, warnings = make_plan(layout, survey.views, survey.shard_ids)
             for host, words, purpose in steps:
                 say(f"{host}: {purpose} (CLUSTER {' '.join(map(str, words))})")
                 try:
@@ -132,22 +134,12 @@ def rebalance(layout: Layout) -> str:
         is_balanced = all(abs(count - share) <= MAX_IMBALANCE * share + 1 for count in counts)
         if is_balanced and len(counts) == layout.shards:
             return ""
-        steps, warnings = make_plan(layout, views)
+        steps, warnings = make_plan(layout, views, survey.shard_ids)
         masters = [host for host, view in views.items() if view.own.is_master]
         if steps or warnings or len(masters) != layout.shards:
             return next(iter(warnings), "the manager to put all pods into their shards")
-        _copy_functions(survey, masters)
     run_tool("rebalance", _find_entry(views), "--use-empty-masters", "--threshold=0.1")
     return ""
-
-
-def _copy_functions(survey: Survey, masters: Sequence[str]) -> None:
-    """Give the masters without slots the function libraries of the others."""
-    source = next(host for host in masters if survey.views[host].own.slots)
-    libraries = survey.connections[source].call("FUNCTION", "DUMP")
-    for host in masters:
-        if not survey.views[host].own.slots:
-            survey.connections[host].call("FUNCTION", "RESTORE", libraries, "FLUSH")
 
 
 def main(command: str) -> int:

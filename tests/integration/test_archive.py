@@ -46,7 +46,7 @@ from tests.integration.test_backup import (
 )
 from tests.plugins.suites import long
 from tests.support.clients.wire import OK, Client
-from tests.support.deployments.clusters import run_tool
+from tests.support.deployments.clusters import make_managed_cluster, run_tool
 from tests.support.deployments.servers import node_command
 from tests.support.operator.archives import Archive, stop
 from tests.support.operator.backups import expect
@@ -140,7 +140,7 @@ def test_a_flush_is_undone_with_all_kinds_of_data(archive: Archive) -> None:
         assert client("HPEXPIREAT", f"{name}:hash", 4_000_000_000_000, "FIELDS", 1, "f") == [1]
 
     def make_cluster(shards: int) -> Cluster:
-        return Cluster(shards=shards, replicas=0, sentinels=0, directives=directives)
+        return Cluster(shards=shards, replicas=0, sentinels=1, directives=directives)
 
     with make_cluster(2) as source, Client(source.router) as client:
         write(client, "old")
@@ -321,12 +321,12 @@ def test_a_deposed_master_gets_no_mark(sentrio_sentinels: Sentinels) -> None:
 def test_another_cluster_is_refused_and_recovers_from_the_archive(
     archive: Archive, tmp_path: Path
 ) -> None:
-    with Cluster.of([node_command()]) as lost, archive.following(lost.form(1)[0]) as archiver:
+    with make_managed_cluster(1) as lost, archive.following(lost.form(1)[0]) as archiver:
         lost[0].call("SET", "key", "kept")
         archive.wait_for_mark()
         stop(archiver)
     names = archive.list_names("log"), archive.snapshots
-    with Cluster.of([node_command()]) as cluster:
+    with make_managed_cluster(1) as cluster:
         new = cluster.form(1)[0]
         with archive.following(new, "--retention", "1s"):
             archive.wait_for_message("is the archive of other servers")
@@ -549,3 +549,9 @@ def test_the_retention_deletes_only_what_no_recent_time_needs(
 def test_other_servers_are_refused(oracle: ServerProcess, archive: Archive) -> None:
     outcome = run_tool("backup", oracle.endpoint, "--follow", archive.location, "--json")
     expect(outcome, 4, "would take an archiver for a replica")
+
+
+def test_a_plain_cluster_is_refused(archive: Archive) -> None:
+    with Cluster.of([node_command()]) as plain:
+        outcome = run_tool("backup", plain[0].endpoint, "--follow", archive.location, "--json")
+    expect(outcome, 4, "the archive needs a managed one")

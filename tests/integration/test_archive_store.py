@@ -14,10 +14,11 @@ import pytest
 
 from sentrio.cluster.operator.archive.spool import MAX_WAITING_SEGMENTS, SEGMENT_BYTES
 from sentrio.cluster.operator.archive.times import format_time, read_clock
-from sentrio.testing import Cluster, ServerProcess, scale_timeout, wait_until
+from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from sentrio.testing.programs import SENTRIO
 from sentrio.testing.proxy import ProxiedPort, Proxy
 from tests.conftest import require_fetched
+from tests.support.deployments.clusters import make_managed_cluster
 from tests.support.deployments.servers import node_command
 from tests.support.operator.archives import Archive, stop
 from tests.support.operator.backups import expect
@@ -80,7 +81,7 @@ def test_an_outage_stalls_nothing_and_leaves_no_gap(
     archive: Archive, link: ProxiedPort, node: ServerProcess, fault: str
 ) -> None:
     endpoint = f"http://127.0.0.1:{link.port}"
-    with Cluster.of([node_command()] * 2) as cluster:
+    with make_managed_cluster(2) as cluster:
         router = cluster.form(2).router
         with archive.following(cluster[0], AWS_ENDPOINT_URL=endpoint) as archiver:
             archive.wait_for_mark()
@@ -113,7 +114,7 @@ def test_a_slow_store_stalls_nothing_and_gets_everything(
     archive: Archive, port: int, node: ServerProcess
 ) -> None:
     """A request takes four seconds, and a connection carries at most 4 MB per second."""
-    with Proxy() as proxy, Cluster.of([node_command()] * 2) as cluster:
+    with Proxy() as proxy, make_managed_cluster(2) as cluster:
         router = cluster.form(2).router
         endpoint = f"http://127.0.0.1:{proxy.add('store', [port])[0]}"
         with archive.following(cluster[0], AWS_ENDPOINT_URL=endpoint) as archiver:

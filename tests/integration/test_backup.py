@@ -223,8 +223,8 @@ def test_an_unconfirmed_write_is_not_saved(
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize("find_command", [node_command, require_oracle], ids=["ours", "redis"])
-def test_the_pause_ends_if_the_tool_hangs(find_command: Callable[[], list[str]]) -> None:
+@pytest.mark.parametrize("kind", ["managed", "plain", "redis"])
+def test_the_pause_ends_if_the_tool_hangs(kind: str) -> None:
     """A hanging tool is worse than a killed one: its connections stay open."""
     seconds = min(9.0, scale_timeout(2.5))
 
@@ -241,7 +241,10 @@ def test_the_pause_ends_if_the_tool_hangs(find_command: Callable[[], list[str]])
             masters = await (await Servers.connect(pool)).find_masters()
             await WritePause(pool, masters, seconds).run(work)
 
-    with Cluster.of([find_command()]) as cluster, Client(cluster.form(1)[0]) as writer:
+    cluster = Cluster.of([require_oracle() if kind == "redis" else node_command()])
+    if kind == "managed":
+        cluster.with_sentinels(1)
+    with cluster, Client(cluster.form(1)[0]) as writer:
         with pytest.raises((Unavailable, ExceptionGroup)) as raised:
             trio.run(pause, cluster[0], writer)
         assert isinstance(find_failure(raised.value), Unavailable)

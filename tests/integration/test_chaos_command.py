@@ -19,7 +19,6 @@ from sentrio.cluster.operator.chaos.schedule import CLOCK, FULL, KILL, PARTITION
 from sentrio.cluster.operator.up.processes import LOG_NAME
 from sentrio.node.system.clock import SHIFT_VARIABLE
 from sentrio.testing import SENTRIO, free_port_range, scale_timeout
-from tests.support.deployments.servers import node_command
 from tests.support.operator.local_clusters import up
 
 NODES = 6
@@ -113,7 +112,7 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
     # The partition must outlast the detection and the election, which a slow machine prolongs.
     words += ["--pause", "0.5", "--length", str(scale_timeout(1.5)), str(scale_timeout(3))]
     quickly = ("--down-after", "1000")  # so that these short faults cause failovers
-    with up(" ".join(node_command()), port, folder, *quickly, before=before) as cluster:
+    with up(port, folder, *quickly, before=before) as cluster:
         cluster.wait_for("3 sentinels monitor the cluster")
         inside = []
         if not run.obstacle:

@@ -19,7 +19,7 @@ from tests.support.operator.consoles import running_up
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """The key `a` belongs to the second master, and `b` to the first."""
-    with Cluster(shards=2, replicas=0, sentinels=0, password="secret", tls=True) as cluster:
+    with Cluster(shards=2, replicas=0, sentinels=1, password="secret", tls=True) as cluster:
         yield cluster
 
 

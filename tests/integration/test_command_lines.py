@@ -151,19 +151,20 @@ STAGES: Final = {
     "The control socket": "kill_node 7001",
     "In scripts": "start_cluster 1 127.0.0.1:7000",
     "sentrio cluster create": """
-        for place in 127.0.0.1:700{0,1,2,3,4,5,6,7,8} 10.0.0.{1,2,3}:7000; do
-            PROGRAM="sentrio node" start_redis ${place%:*} ${place#*:} --cluster-enabled yes
-        done""",
+        for port in 700{0,1,2,3,4,5,6,7,8}; do
+            PROGRAM="sentrio node" start_redis 127.0.0.1 $port --cluster-enabled yes \\
+                --appendonly yes --sync-sentinels 127.0.0.1:27000
+        done
+        for host in 10.0.0.{1,2,3}; do
+            PROGRAM="sentrio node" start_redis $host 7000 --cluster-enabled yes
+        done
+        printf '%s\\n' 'port 27000' 'sentinel monitor-cluster shop 127.0.0.1 7000 1' >sentinel.conf
+        sentrio sentinel sentinel.conf""",
     "sentrio cluster password add": """
         export SENTRIO_NEW_PASSWORD=the-second-password
         sentrio up --wait --shards 1 --console no --password the-first-password""",
     "sentrio cluster check": """
-        printf '%s\\n' 'port 27000' 'sentinel monitor-cluster shop 127.0.0.1 7000 1' >sentinel.conf
-        sentrio sentinel sentinel.conf
         wait_for eval "redis-cli -p 27000 SENTINEL MASTERS | grep -c shop/ | grep 3" """,
-    # At some point after the examples of `failover`, the sentinel would disconnect the clients of
-    # the former masters, and `call` does not repeat a command that is cut off.
-    "sentrio cluster call": "redis-cli -p 27000 SHUTDOWN",
 }
 
 # Parts of commands that cannot run here as written: what runs instead, and why.

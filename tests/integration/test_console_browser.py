@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 import subprocess
 import tarfile
 from collections.abc import Iterator
@@ -15,8 +14,7 @@ from playwright.sync_api import Browser, Page, expect
 
 from sentrio.cluster.operator.console.pages.formats import quote_key
 from sentrio.testing import free_port_range, scale_timeout
-from tests.conftest import require_newest, require_program
-from tests.support.deployments.servers import node_command
+from tests.conftest import require_program
 from tests.support.operator.consoles import TIMEOUT_SECONDS, running_browser, running_up
 
 AXE: Final = "axe-core@4.14.1"
@@ -35,17 +33,12 @@ PHONE: Final = {"width": 360, "height": 740}
 
 
 class Deployment:
-    """A running `sentrio up`, and a client. Nodes of Redis have no router."""
+    """A running `sentrio up`, and a client."""
 
-    def __init__(self, document: dict[str, Any], is_sentrio: bool) -> None:
+    def __init__(self, document: dict[str, Any]) -> None:
         self.url: str = document["console"]
         self.node: str = document["nodes"][0]["address"]
-        self.is_sentrio = is_sentrio
-        self.client: Any = (
-            redis.from_url(document["router"]["url"], protocol=2)
-            if is_sentrio
-            else redis.RedisCluster.from_url(f"redis://{self.node}", protocol=2)
-        )
+        self.client: Any = redis.from_url(document["router"]["url"], protocol=2)
 
 
 @pytest.fixture(scope="module")
@@ -66,14 +59,11 @@ def axe(tmp_path_factory: pytest.TempPathFactory) -> str:
         return script.read().decode()
 
 
-@pytest.fixture(scope="module", params=["ours", "redis"])
-def deployment(
-    request: pytest.FixtureRequest, browser: Browser, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Deployment]:
-    command = node_command() if request.param == "ours" else require_newest()
-    words = ["--node-command", shlex.join(command), "--port", str(free_port_range(6)), "--shards=2"]
+@pytest.fixture(scope="module")
+def deployment(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]:
+    words = ["--port", str(free_port_range(6)), "--shards=2"]
     with running_up(tmp_path_factory.mktemp("up") / "cluster", *words) as document:
-        yield Deployment(document, request.param == "ours")
+        yield Deployment(document)
 
 
 @pytest.fixture
@@ -148,9 +138,8 @@ def test_a_failover_is_watched_live(page: Page, deployment: Deployment) -> None:
     confirm(page, f"Restart {master}")
     expect(page.locator(".job .heading")).to_have_text(f"Restarting {master} done")
     expect(page.locator("#health")).to_have_text("Healthy")
-    if deployment.is_sentrio:
-        for name in ("lost", "duplicated", "failed"):
-            expect(page.locator(f"#{name}")).to_have_text("0")
+    for name in ("lost", "duplicated", "failed"):
+        expect(page.locator(f"#{name}")).to_have_text("0")
     # The counts are real: orders that are changed behind the shop's back are missed.
     ledger = next(deployment.client.scan_iter("sample-orders:*"))
     deployment.client.lset(ledger, 0, "2")
@@ -209,9 +198,6 @@ def test_charts_show_the_samples(page: Page) -> None:
 
 def test_a_key_of_a_million_elements(page: Page, deployment: Deployment) -> None:
     client = deployment.client
-    if not deployment.is_sentrio:
-        # Without a router, WAIT and INFO must go to the key's master.
-        client = client.get_redis_connection(client.get_node_from_key("ranking"))
     for first in range(0, 1_000_000, 2000):
         client.eval(FILL, 1, "ranking", first)
         client.wait(1, 0)  # or the replication stream would count as output below

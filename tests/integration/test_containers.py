@@ -166,11 +166,11 @@ def test_form_completes_an_interrupted_scale_out(containers: Containers) -> None
 
 @pytest.mark.long
 @pytest.mark.parametrize("containers", [3], indirect=True)
-def test_synchronous_replication(containers: Containers) -> None:
-    """The cluster forms before its sentinel runs, grows, and continues at other addresses."""
+def test_a_managed_cluster(containers: Containers) -> None:
+    """The cluster forms once its sentinel runs, grows, and continues at other addresses."""
     first = containers.nodes[0]
     sentinel = SentinelProcess(statements=[f"monitor-cluster shop {first.host} {first.port} 1"])
-    words = ["--sync-replication", "yes", "--sync-sentinels", sentinel.endpoint]
+    words = ["--sync-sentinels", sentinel.endpoint]
 
     def start() -> None:
         for node in containers.nodes:
@@ -181,10 +181,10 @@ def test_synchronous_replication(containers: Containers) -> None:
         return all(is_ready(node.metrics_port) for node in containers.nodes)
 
     start()
-    containers.form(0)
-    assert http_get(first.metrics_port, "/readyz") == (503, "not ready: sync_state is starting\n")
+    assert http_get(first.metrics_port, "/readyz")[0] == 503
     assert http_get(first.metrics_port, "/healthz")[0] == 200
     with sentinel:
+        containers.form(0)
         wait_until(are_ready, "nodes that serve")
         containers.write()
         containers.add()
@@ -197,8 +197,8 @@ def test_synchronous_replication(containers: Containers) -> None:
             node.terminate()
             node.host = f"127.0.1.{number + 1}"
         start()
-        containers.form(0)
         sentinel.start()
+        containers.form(0)
         wait_until(are_ready, "nodes that serve again")
         containers.check()
         assert not any("sync_last_loss" in node.info() for node in containers.nodes)

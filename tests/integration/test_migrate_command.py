@@ -368,6 +368,25 @@ def test_the_fence_of_a_sentrio_cluster_survives_a_failover_and_a_restart(
         assert router.call("MSETNX", "late", 1, "a", 1, "b", 1) == 1
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("sentinels", [0, 1], ids=["from-plain", "from-managed"])
+def test_a_cluster_moves_to_one_of_the_other_kind(sentinels: int, tmp_path: Path) -> None:
+    with (
+        Cluster(shards=2, replicas=0, sentinels=sentinels) as source,
+        Cluster(shards=2, replicas=0, sentinels=1 - sentinels) as target,
+    ):
+        source.master_of("a").call("SET", "a", 1)
+        source[0].call("FUNCTION", "LOAD", LIBRARY.format("one", 1))
+        with Migration(tmp_path, source[0].endpoint, target[0].endpoint) as migration:
+            migration.expect(IN_SYNC)
+            source.master_of("b").call("INCR", "b")
+            migration.finish("cutover\ndone")
+        with Client(source.master_of("a")) as late:
+            assert "NOREPLICAS" in repr(late("SET", "a", 2))
+        assert [target.master_of(key).call("GET", key) for key in "ab"] == ["1", "1"]
+        assert [master.call("FCALL", "one", 0) for master in target.masters] == [1, 1]
+
+
 def test_a_source_without_config_stays_paused_and_one_without_pauses_is_not_cut_over(
     source: ServerProcess, target: Cluster, tmp_path: Path
 ) -> None:
@@ -781,7 +800,7 @@ def test_the_target_may_be_a_router_with_its_own_tls_and_the_password_of_applica
     """The URL is like the one that `sentrio deploy` prints."""
     with (
         Server(password="old", tls=True) as source,
-        Cluster(shards=2, replicas=0, sentinels=0, password="new", tls=True) as target,
+        Cluster(shards=2, replicas=0, sentinels=1, password="new", tls=True) as target,
     ):
         for node in target.nodes:
             node.call("CONFIG", "SET", "protected-control", "yes")

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import pytest
 import redis
+from redis.cluster import RedisCluster
 
 from sentrio.testing import Cluster, Sentinels, Server, ServerProcess, wait_until
 from tests.conftest import StartServer, require_newest, require_oracle, require_valkey
@@ -204,14 +205,30 @@ def saved(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A backup of KEYS keys with 3 MB, in three files for the slots of three equal shards."""
     folder = tmp_path_factory.mktemp("saved")
     with Cluster.of([node_command()] * 3) as cluster:
-        with cluster.form(3).router.client() as client:
-            client.mset({f"key:{number}": f"{number:01000}" for number in range(KEYS)})
+        with RedisCluster(*cluster.form(3)[0].address) as client:
+            client.mset_nonatomic({f"key:{number}": f"{number:01000}" for number in range(KEYS)})
         expect(back_up(cluster[0], folder))
     return folder
 
 
 def count_keys(cluster: Cluster) -> int:
     return sum(master.call("DBSIZE") for master in cluster.masters)
+
+
+def test_from_a_managed_cluster_to_a_plain_one_and_back(
+    sentrio_cluster: Cluster, tmp_path: Path
+) -> None:
+    managed = sentrio_cluster
+    fill(managed.router)
+    expected = read_all(managed.router)
+    managed.router.call("FT.CREATE", "items", "PREFIX", 1, "item:", "SCHEMA", "title", "TEXT")
+    expect(back_up(managed[0], tmp_path / "managed"))
+    with Cluster(shards=2, replicas=0, sentinels=0) as plain:
+        expect(restore(plain[0], tmp_path / "managed"), 4, "search indexes")
+        expect(restore(plain[0], tmp_path / "managed", "--skip-unsupported"))
+        expect(back_up(plain[0], tmp_path / "plain"))
+    expect(restore(managed[0], tmp_path / "plain", "--flush", "--yes"))
+    assert read_all(managed.router) == expected
 
 
 def test_the_plan_names_the_cluster(saved: Path, sentrio_cluster: Cluster) -> None:

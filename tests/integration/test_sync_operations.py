@@ -10,8 +10,7 @@ from typing import Any
 
 import pytest
 
-from sentrio.testing import NODE, SENTRIO, Cluster, Sentinels, ServerProcess, wait_until
-from tests.conftest import require_oracle
+from sentrio.testing import SENTRIO, Cluster, Sentinels, ServerProcess, wait_until
 from tests.plugins.suites import long
 
 
@@ -77,15 +76,6 @@ def test_sentinels_that_have_lost_their_files_become_voters_again() -> None:
         shop.wait_until_whole()
         with master.killed():
             assert shop.client().get("order:1") == b"paid"
-
-
-@pytest.mark.long
-def test_check_names_a_replica_of_redis() -> None:
-    with Cluster.of([NODE, require_oracle()], sync_replication=True) as cluster:
-        master = cluster.form(1, {1: 0}).monitor().masters[0]
-        found = read_json("cluster", "check", master.endpoint, "--ignore", "placement")
-        assert found["shards"][0]["guarantee"] == "disk"
-        assert {"asynchronous", "sole-member"} <= {each["kind"] for each in found["findings"]}
 
 
 @pytest.mark.parametrize("source", ["snapshot", long("log")])

@@ -5,14 +5,11 @@ The steps are those of `docs/how-to/sync-replication.md`.
 
 from __future__ import annotations
 
-import signal
 from contextlib import closing, suppress
-from pathlib import Path
 from typing import Any
 
 import pytest
 import redis
-from redis.cluster import RedisCluster
 
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.consensus.codec import encode
@@ -23,14 +20,11 @@ from sentrio.testing import (
     SENTINEL,
     Sentinels,
     ServerProcess,
-    free_port_range,
     wait_until,
 )
 from sentrio.testing.in_sync import make_directives
 from tests.plugins.suites import long
 from tests.support.clients.background import Background
-from tests.support.clients.wire import Client, info
-from tests.support.operator.local_clusters import up
 
 
 class Writer(Background):
@@ -116,28 +110,3 @@ def test_a_replica_in_its_handshake_does_not_stay_asynchronous() -> None:
         shop.monitor([SENTINEL])
         with pytest.raises(ErrorReply, match="LOADING"):
             replica.call("PSYNC", "?", "-1")
-
-
-@pytest.mark.long
-def test_up_keeps_its_data_when_sync_replication_is_toggled(tmp_path: Path) -> None:
-    """Each start finds all earlier writes, and the same master."""
-    port = free_port_range(2)
-    runs = [
-        (("--sync-replication", "no"), None),
-        ((), "replicas"),
-        ((), "replicas"),
-        (("--sentinels", "1", "--password", "secret"), "replicas"),
-        (("--sentinels", "1", "--password", "secret", "--sync-replication", "no"), None),
-    ]
-    for number, (words, guarantee) in enumerate(runs):
-        password = "secret" if "secret" in words else None
-        with up("", port, tmp_path / "cluster", "--shards", "1", "--router", "no", *words) as run:
-            run.wait_for("The cluster is ready")
-            with Client(("127.0.0.1", port)) as master:
-                if password:
-                    master("AUTH", password)
-                fields = info(master, "replication")
-            assert (fields["role"], fields.get("sync_guarantee")) == ("master", guarantee)
-            with RedisCluster("127.0.0.1", port, password=password) as client:
-                assert client.incr("starts") == number + 1
-            assert run.end(signal.SIGTERM) == 0

@@ -22,23 +22,22 @@ import psutil
 import pytest
 from redis.cluster import RedisCluster
 
+from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.up import processes
+from sentrio.cluster.operator.up.readiness import await_answers
+from sentrio.node.client.address import Address
+from sentrio.node.client.login import Credentials
+from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import SENTRIO, ServerProcess, free_port_range, scale_timeout, wait_until
 from sentrio.testing.ports import is_free
-from tests.conftest import StartServer, require_oracle
+from tests.conftest import StartServer
 from tests.support.clients.wire import OK, Client, Error, info
 from tests.support.deployments.sentinels import fields
-from tests.support.deployments.servers import node_command
 from tests.support.operator.local_clusters import LIMIT, up, up_words
 
-KINDS = os.environ.get("SENTRIO_CLUSTER_KINDS", "redis").split(",")
 NODES = 6
 SENTINELS = 3
-
-
-@pytest.fixture(scope="module", params=KINDS)
-def command(request: pytest.FixtureRequest) -> str:
-    """The command that starts a node."""
-    return " ".join({"redis": require_oracle, "ours": node_command}[request.param]())
 
 
 def listeners(port: int) -> list[psutil.Process]:
@@ -66,13 +65,6 @@ def listeners(port: int) -> list[psutil.Process]:
 def listener(port: int) -> psutil.Process:
     """Return the process of the node on a port."""
     return next(p for p in listeners(port) if f"{port}" in " ".join(p.cmdline()))
-
-
-def has_log(port: int) -> bool:
-    """Return whether a node has written the base of its append-only file."""
-    with Client(("127.0.0.1", port)) as client:
-        fields = info(client, "persistence")
-    return fields["aof_enabled"] == "1" and fields["aof_rewrite_in_progress"] == "0"
 
 
 def count_synchronized(port: int) -> int:
@@ -120,11 +112,10 @@ def await_sentinels(port: int) -> None:
     wait_until(know_each_other, "sentinels that know each other", LIMIT)
 
 
-@pytest.mark.parametrize("command", ["ours"], indirect=True)
-def test_up_starts_stops_and_resumes_a_cluster(command: str, tmp_path: Path) -> None:
+def test_up_starts_stops_and_resumes_a_cluster(tmp_path: Path) -> None:
     port = free_port_range(NODES)
     folder = tmp_path / "cluster"
-    with up(command, port, folder) as first:
+    with up(port, folder) as first:
         first.wait_for("Connect with")
         assert "3 sentinels monitor the cluster" in first.output
         assert "All 16384 slots are covered by 3 masters" in first.output
@@ -132,7 +123,7 @@ def test_up_starts_stops_and_resumes_a_cluster(command: str, tmp_path: Path) -> 
         with RedisCluster("127.0.0.1", port) as db:
             for n in range(50):
                 db.set(f"key:{n}", n)
-        with up(command, port, folder) as second:
+        with up(port, folder) as second:
             assert second.process.wait(scale_timeout(LIMIT)) == 4
             assert "is already running" in second.output
             assert f"sentrio top --dir {folder}" in second.output
@@ -159,12 +150,11 @@ def test_up_starts_stops_and_resumes_a_cluster(command: str, tmp_path: Path) -> 
         assert all(line[2] == ":" for line in first.output.splitlines())  # each line has a time
     assert listeners(port) == []
     assert (folder / ".gitignore").read_text() == "*\n"
-    with up(command, port, folder, "--replicas", "2") as other:
+    with up(port, folder, "--replicas", "2") as other:
         assert other.process.wait(scale_timeout(LIMIT)) == 4
         assert f"--replicas 1 --port {port}" in other.output
-    with up(command, port, folder, "--sentinels", "0") as again:
+    with up(port, folder) as again:
         again.wait_for("Connect with")
-        assert "Sentinel" not in again.output
         assert "Resumed the cluster of 6 nodes" in again.output
         with RedisCluster("127.0.0.1", port) as db:
             assert [db.get(f"key:{n}") for n in range(50)] == [b"%d" % n for n in range(50)]
@@ -173,15 +163,13 @@ def test_up_starts_stops_and_resumes_a_cluster(command: str, tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("victim", ["the command", "its supervisor"])
-def test_killing_up_leaves_no_processes(command: str, tmp_path: Path, victim: str) -> None:
+def test_killing_up_leaves_no_processes(tmp_path: Path, victim: str) -> None:
     if victim == "its supervisor" and sys.platform != "linux":
         pytest.skip("needs prctl")
     port = free_port_range(NODES)
     folder = tmp_path / "cluster"
-    with up(command, port, folder) as run:
+    with up(port, folder) as run:
         run.wait_for(" started (process", NODES + SENTINELS)
-        # redis-server does not react to SIGTERM while it writes its first append-only file.
-        wait_until(lambda: all(has_log(port + n) for n in range(NODES)), "their logs", LIMIT)
         if victim == "the command":
             run.process.kill()
         else:
@@ -196,16 +184,13 @@ def test_killing_up_leaves_no_processes(command: str, tmp_path: Path, victim: st
     assert "is not running" in stopped.stdout
 
 
-def test_up_reports_a_node_that_fails_to_start(command: str, tmp_path: Path) -> None:
+def test_up_reports_a_node_that_fails_to_start(tmp_path: Path) -> None:
     port = free_port_range(NODES)
-    with up(command, port, tmp_path / "cluster", "--", "--maxmemory", "much") as run:
+    with up(port, tmp_path / "cluster", "--", "--maxmemory", "much") as run:
         assert run.process.wait(scale_timeout(LIMIT)) == 1
         assert f"127.0.0.1:{port} did not start: exited with code 1." in run.output
         assert "maxmemory" in run.output
     assert listeners(port) == []
-    with up("/nothing/of/this/name", port, tmp_path / "other") as run:
-        assert run.process.wait(scale_timeout(LIMIT)) == 1
-        assert "No such file" in run.output
 
 
 def occupy(server: ServerProcess, port: int) -> Client:
@@ -221,7 +206,7 @@ def test_up_refuses_a_used_port_without_contacting_its_server(
     port = free_port_range(NODES)
     with occupy(start_oracle(), port + 3) as client:
         before = info(client, "stats")["total_connections_received"]
-        with up("redis-server", port, tmp_path / "cluster") as run:
+        with up(port, tmp_path / "cluster") as run:
             assert run.process.wait(scale_timeout(LIMIT)) == 4
             assert f"Port {port + 3} is in use" in run.output
             assert "Try --port" in run.output
@@ -229,40 +214,41 @@ def test_up_refuses_a_used_port_without_contacting_its_server(
     assert [path.name for path in (tmp_path / "cluster").iterdir() if path.is_dir()] == []
 
 
-def test_another_program_that_answers_is_not_taken_for_a_node(
-    start_oracle: StartServer, tmp_path: Path
+async def test_another_program_that_answers_is_not_taken_for_a_node(
+    node: ServerProcess, tmp_path: Path
 ) -> None:
-    port = free_port_range(NODES)
-    idle = f"{sys.executable} -c 'import time; time.sleep(1000)'"
-    with up(idle, port, tmp_path / "cluster") as run:
-        run.wait_for(" started (process", NODES)
-        with occupy(start_oracle(), port):
-            assert run.process.wait(scale_timeout(LIMIT)) == 1
-            reason = f"answers at 127.0.0.1:{port}, and `sentrio up` did not start it"
-            assert reason in run.output
+    address = Address(*node.address)
+    idle = processes.start(["sleep", "1000"], tmp_path, address)
+    pool = NodePool(SystemNetwork(), address, Credentials(), scale_timeout(LIMIT))
+    try:
+        with pytest.raises(Failed, match="`sentrio up` did not start it"):
+            await await_answers(pool, [idle])
+    finally:
+        pool.close()
+        await processes.stop([idle])
 
 
-def test_up_finds_free_ports(command: str, tmp_path: Path) -> None:
+def test_up_finds_free_ports(tmp_path: Path) -> None:
     folder = tmp_path / "cluster"
-    with up(command, "auto", folder, "--sentinels", "0") as run:
+    with up("auto", folder) as run:
         run.wait_for("Connect with")
         port = int(run.output.partition("redis-cli -c -p ")[2].split()[0])
         assert len(where(folder)["nodes"]) == NODES
         assert run.end() == 0
-    with up(command, "auto", folder, "--sentinels", "0") as again:
+    with up("auto", folder) as again:
         again.wait_for(f"Connect with: redis-cli -c -p {port}")
         assert "Resumed the cluster" in again.output
         assert again.end() == 0
-    with up(command, "many", tmp_path / "other") as wrong:
+    with up("many", tmp_path / "other") as wrong:
         assert wrong.process.wait(scale_timeout(LIMIT)) == 2
         assert "'many' is neither a port nor `auto`" in wrong.output
 
 
-def test_one_shard_with_a_password(command: str, tmp_path: Path) -> None:
+def test_one_shard_with_a_password(tmp_path: Path) -> None:
     """Directives need no `--`, and the password reaches nodes, sentinels and the display."""
     port = free_port_range(NODES)
     words = ("--json", "--shards", "1", "--password", 'a "b"', "--maxmemory", "100mb")
-    with up(command, port, tmp_path / "cluster", *words) as run:
+    with up(port, tmp_path / "cluster", *words) as run:
         run.wait_for('"connect": {')  # all nodes have been observed, so a failover is measured
         assert f"redis-cli -c -p {port} --askpass" in run.output
         with Client(("127.0.0.1", port)) as client:
@@ -295,7 +281,7 @@ def test_a_new_password_keeps_the_users_in_the_catalog(tmp_path: Path) -> None:
     port = free_port_range(NODES)
     for password in ("old", "new"):
         words = ("--json", "--shards", "1", "--password", password)
-        with up("", port, tmp_path / "cluster", *words) as run:
+        with up(port, tmp_path / "cluster", *words) as run:
             run.wait_for('"connect": {')
             with Client(("127.0.0.1", port)) as client:
                 assert client("AUTH", password) == OK
@@ -338,7 +324,7 @@ def test_the_folder_remembers_its_options(tmp_path: Path) -> None:
 
 
 @pytest.fixture
-def background(command: str, tmp_path: Path) -> Iterator[Callable[..., Any]]:
+def background(tmp_path: Path) -> Iterator[Callable[..., Any]]:
     """Return a function that runs `sentrio up --wait --json` with more options, and returns the
     result. In the end the cluster is stopped.
     """
@@ -347,7 +333,7 @@ def background(command: str, tmp_path: Path) -> Iterator[Callable[..., Any]]:
 
     def start(*words: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            [*up_words(command, port, folder), "--wait", "--json", *words],
+            [*up_words(port, folder), "--wait", "--json", *words],
             capture_output=True,
             check=False,
             text=True,
@@ -443,9 +429,9 @@ def test_failed_background_start_leaves_no_cluster_running(
     assert "is not running" in stopped.stdout
 
 
-def test_ctrl_c_during_wait_stops_the_cluster(command: str, tmp_path: Path) -> None:
+def test_ctrl_c_during_wait_stops_the_cluster(tmp_path: Path) -> None:
     port = free_port_range(NODES)
-    with up(command, port, tmp_path / "cluster", "--wait") as run:
+    with up(port, tmp_path / "cluster", "--wait") as run:
         run.wait_for(" started (process", NODES)
         assert run.end() == 1
         assert "The cluster was stopped before it was ready." in run.output
@@ -464,7 +450,7 @@ def test_down_stops_a_cluster_in_a_terminal(tmp_path: Path) -> None:
     port, metrics = free_port_range(NODES), free_port_range(NODES)
     folder = tmp_path / ("long-name" * 15)  # too long for the path of a Unix socket
     path = tmp_path / "document"
-    words = up_words(" ".join(node_command()), port, folder)
+    words = up_words(port, folder)
     with path.open("wb") as output:
         process = subprocess.Popen(
             [*words, "--json", "--metrics-port", str(metrics)],
@@ -488,42 +474,28 @@ def test_down_stops_a_cluster_in_a_terminal(tmp_path: Path) -> None:
         process.wait(scale_timeout(LIMIT))
 
 
-def test_ports_for_metrics_are_checked(command: str, tmp_path: Path) -> None:
+def test_ports_for_metrics_are_checked(tmp_path: Path) -> None:
     port, metrics = free_port_range(NODES), free_port_range(NODES)
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", metrics + 2))
         listener.listen()
-        with up(command, port, tmp_path / "one", "--metrics-port", str(metrics)) as run:
+        with up(port, tmp_path / "one", "--metrics-port", str(metrics)) as run:
             assert run.process.wait(scale_timeout(LIMIT)) == 4
             assert f"Port {metrics + 2} is in use" in run.output
             assert "Try --metrics-port" in run.output
-    with up(command, port, tmp_path / "one", "--metrics-port", str(port + 1)) as run:
+    with up(port, tmp_path / "one", "--metrics-port", str(port + 1)) as run:
         assert run.process.wait(scale_timeout(LIMIT)) == 2
         assert f"the cluster itself needs port {port + 1}" in run.output
 
 
-def test_sync_replication_without_sentinels(tmp_path: Path) -> None:
-    done = sentrio("up", "--dir", str(tmp_path), "--sentinels", "0", "--sync-replication", "yes")
-    assert done.returncode == 2
-    assert "--sync-replication needs sentinels" in done.stderr
-
-
-def test_too_few_masters_without_sentinels(command: str, tmp_path: Path) -> None:
-    words = ("--shards", "2", "--sentinels", "0")
-    with up(command, free_port_range(NODES), tmp_path / "cluster", *words) as run:
-        assert run.process.wait(scale_timeout(LIMIT)) == 2
-        assert "needs at least 3 masters" in run.output
-
-
 def test_up_starts_a_router_on_a_free_port(tmp_path: Path) -> None:
     """At 6379, or at the next free port, as here: another program uses the first one."""
-    command = " ".join(node_command())
     folder = tmp_path / "cluster"
     with socket.socket() as other:
         with suppress(OSError):  # in use already
             other.bind(("127.0.0.1", 6379))
             other.listen()
-        with up(command, free_port_range(NODES), folder) as running:
+        with up(free_port_range(NODES), folder) as running:
             running.wait_for("Without cluster support: redis-cli -p ")
             router = where(folder)["router"]
             assert router["port"] > 6379
@@ -542,29 +514,13 @@ def test_up_starts_a_router_on_a_free_port(tmp_path: Path) -> None:
     assert is_free(router["port"])
 
 
-def test_nodes_of_redis_get_no_router(tmp_path: Path) -> None:
-    command = " ".join(require_oracle())
-    port = free_port_range(NODES)
-    done = sentrio("up", "--router", str(port), "--port", str(port), "--dir", str(tmp_path))
-    assert done.returncode == 2
-    assert "--router" in done.stderr
-    done = sentrio("up", "--node-command", command, "--router", "6390", "--dir", str(tmp_path))
-    assert done.returncode == 2
-    assert "only with Sentrio nodes" in done.stderr
-    with up(command, port, tmp_path / "cluster") as running:
-        running.wait_for("The cluster is ready")
-        assert "There is no router" in running.output
-        assert where(tmp_path / "cluster")["router"] is None
-        assert "Without cluster support" not in running.output
-
-
-def test_only_one_of_two_concurrent_ups_gets_the_ports(command: str, tmp_path: Path) -> None:
+def test_only_one_of_two_concurrent_ups_gets_the_ports(tmp_path: Path) -> None:
     port = free_port_range(NODES + 1)
     for name in ("one", "two"):
         (tmp_path / name).mkdir()
     with (
-        up(command, port, tmp_path / "one" / "cluster", "--sentinels", "0") as one,
-        up(command, port + 1, tmp_path / "two" / "cluster", "--sentinels", "0") as other,
+        up(port, tmp_path / "one" / "cluster") as one,
+        up(port + 1, tmp_path / "two" / "cluster") as other,
     ):
         wait_until(
             lambda: one.process.poll() is not None or other.process.poll() is not None,
@@ -612,9 +568,9 @@ def read_until(terminal: int, text: bytes) -> bytes:
     return shown
 
 
-def test_up_shows_a_live_table_on_a_terminal(command: str, tmp_path: Path) -> None:
+def test_up_shows_a_live_table_on_a_terminal(tmp_path: Path) -> None:
     port = free_port_range(NODES)
-    words = [*up_words(command, port, tmp_path / "cluster"), "--", "--maxmemory", "100mb"]
+    words = [*up_words(port, tmp_path / "cluster"), "--", "--maxmemory", "100mb"]
     with in_terminal(*words) as (process, terminal):
         shown = read_until(terminal, b"Healthy")
         assert b"ops/s" in shown
@@ -631,10 +587,10 @@ def test_up_shows_a_live_table_on_a_terminal(command: str, tmp_path: Path) -> No
     assert listeners(port) == []
 
 
-def test_up_exits_with_its_terminal_unless_in_the_background(command: str, tmp_path: Path) -> None:
+def test_up_exits_with_its_terminal_unless_in_the_background(tmp_path: Path) -> None:
     port = free_port_range(NODES)
     folder = tmp_path / "cluster"
-    words = up_words(command, port, folder)
+    words = up_words(port, folder)
     with in_terminal(*words) as (process, terminal):
         read_until(terminal, b"Connect with")
         os.close(terminal)

@@ -118,7 +118,6 @@ def test_programs_for_clusters(tmp_path: Path) -> None:
     sentinels = [port + 20000 + number for number in range(3)]
     at = f"127.0.0.1:{port}"
     words = ["--wait", "--dir", folder, "--port", str(port), "--metrics-port", str(metrics)]
-    words += ["--node-command", " ".join(node_command())]
 
     def connect(port: int) -> Client:
         client = Client(("127.0.0.1", port), timeout=scale_timeout(20))

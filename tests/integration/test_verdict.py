@@ -40,11 +40,9 @@ def expect(cluster: Cluster, state: str, problem: str = "") -> None:
     assert codes == {"Healthy": [0, 0, 0], "Degraded": [1, 0, 0], "No failover": [1, 1, 0]}[state]
 
 
-@pytest.fixture(params=[True, False], ids=["synchronous", "asynchronous"])
-def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    with Cluster(
-        shards=1, replicas=1, sentinels=3, password=PASSWORD, sync_replication=request.param
-    ) as started:
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    with Cluster(shards=1, replicas=1, sentinels=3, password=PASSWORD) as started:
         yield started
 
 
@@ -57,7 +55,6 @@ def test_without_a_quorum(cluster: Cluster) -> None:
         expect(cluster, "No failover", "sentinel")
 
 
-@pytest.mark.parametrize("cluster", [False], indirect=True)
 def test_sentinels_are_found_from_a_node_that_they_do_not_monitor(cluster: Cluster) -> None:
     empty = cluster.add(node_command())
 
@@ -84,14 +81,12 @@ def test_without_a_working_replica(cluster: Cluster) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("cluster", [True], indirect=True)
 def test_a_replica_with_a_wrong_password_for_the_sentinels(cluster: Cluster) -> None:
     (replica,) = (node for node in cluster.nodes if node is not cluster.masters[0])
     replica.call("CONFIG", "SET", "sync-sentinel-pass", "wrong")
     expect(cluster, "No failover", "do not vote")
 
 
-@pytest.mark.parametrize("cluster", [True], indirect=True)
 def test_sentinels_that_have_lost_their_state(cluster: Cluster) -> None:
     for sentinel in cluster.sentinels:
         sentinel.kill()

@@ -24,8 +24,8 @@ import pytest
 # Node.js, no Docker and no root, and must end within five minutes on two cores without a compiler.
 QUICK: Final = (
     # The longest come first, so that no worker is left with them at the end.
-    "integration/test_up.py::test_up_starts_stops_and_resumes_a_cluster[ours]",
     "integration/test_guarded_cluster.py::test_a_master_is_killed",
+    "integration/test_up.py::test_up_starts_stops_and_resumes_a_cluster",
     "integration/test_testing.py::test_sentinels_replace_a_killed_master",
     "integration/test_testing.py::test_a_cluster_replaces_a_killed_master",
     "integration/test_router_faults.py::test_planned_changes_cause_no_error[use_redis_py]",

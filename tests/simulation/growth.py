@@ -32,8 +32,11 @@ from sentrio.catalog.topology import (
     ShardEntry,
     TopologyDraft,
 )
-from sentrio.cluster.operator.deployment.local.plan import DOWN_AFTER_MS, NODE_TIMEOUT_MS
-from sentrio.cluster.operator.up.sentinels import FAILOVER_TIMEOUT_MS
+from sentrio.cluster.operator.deployment.local.plan import (
+    DOWN_AFTER_MS,
+    FAILOVER_TIMEOUT_MS,
+    NODE_TIMEOUT_MS,
+)
 from sentrio.cluster.protocol.state import random_name
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word

@@ -159,7 +159,7 @@ def create(nodes: tuple[Address, ...], replicas: int, **options: Any) -> None:
     type=ADDRESS,
     multiple=True,
     metavar="HOST:PORT",
-    help="Make these the sentinels of a cluster with synchronous replication, in place of all "
+    help="Make these the sentinels of a managed cluster, in place of all "
     "others. Repeat it for each. They must accept the nodes' login.",
 )
 @click.option(

@@ -19,12 +19,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-import trio
-
 from sentrio.cluster.operator.admin.password_files import CredentialFiles, find_files
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.hello import HELLO_CHANNEL, find_sentinel
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.routers import RouterReport, fetch_routers
 from sentrio.node.client.address import Address, parse_address
@@ -39,8 +36,6 @@ NEW_VARIABLE: Final = "SENTRIO_NEW_PASSWORD"
 VALID_VALUE: Final = re.compile(r"[A-Za-z0-9._~-]{16,512}")
 """The allowed passwords and secrets. They need no quoting in URLs, shells or files."""
 GENERATED_BYTES: Final = 32
-HELLO_TIMEOUT_SECONDS: Final = 5.0
-"""How long to wait for a sentinel's hello message, which it publishes every two seconds."""
 NOUNS: Final = {PASSWORD: "password", SECRET: "cluster secret"}
 EFFECTS: Final = {
     ADD: "accept the new {}",
@@ -143,7 +138,7 @@ class _Rotation:
                 await server.connection.call("CREDENTIALS", request.kind, stage, new)
             if servers:
                 display.good(f"All servers {EFFECTS[stage].format(self._noun)}")
-        if request.kind == PASSWORD:
+        if request.kind == PASSWORD and self._settings["sync-sentinels"]:
             await self._update_catalog()
         for each in outdated:
             each.replace_value(new)
@@ -167,8 +162,9 @@ class _Rotation:
         names = ("requirepass", *CONTROL_DIRECTIVES, "sync-sentinels")
         first = self._servers[0].connection
         self._settings = parse_pairs(await first.call("CONFIG", "GET", *names))
-        await self._add_sentinels(nodes[0])
-        await self._add_routers(nodes)
+        if topology.is_managed:
+            await self._add_sentinels()
+            await self._add_routers(nodes)
 
     def _refuse_missing(self, reason: str, removal: str) -> Refused:
         return Refused(
@@ -225,16 +221,9 @@ class _Rotation:
             else:
                 return connection
 
-    async def _add_sentinels(self, node: Address) -> None:
-        """Add all sentinels, starting from a node's `sync-sentinels` or hello channel.
-
-        The remaining sentinels are discovered as peers of the first ones.
-        """
+    async def _add_sentinels(self) -> None:
+        """Add the sentinels in the first node's `sync-sentinels`, and all their peers."""
         waiting = [parse_address(word) for word in self._settings["sync-sentinels"].split()]
-        if not waiting and (await self._pool.call(node, "PUBSUB", "NUMSUB", HELLO_CHANNEL))[1]:
-            listener = self._pool.open(node, self._pool.timeout)
-            with contextlib.closing(listener), trio.move_on_after(HELLO_TIMEOUT_SECONDS):
-                waiting.append((await find_sentinel(listener))[0])
         peers: dict[str, Address] = {}  # by ID, since a sentinel may have several addresses
         added: set[str] = set()
         while waiting:

@@ -1,4 +1,4 @@
-"""Replaces the sentinels of a cluster with synchronous replication, as a step of `form`.
+"""Replaces the sentinels of a managed cluster, as a step of `form`.
 
 Three places list the sentinels, and all must change:
 
@@ -69,10 +69,13 @@ async def find_outdated_nodes(
 
     Raises Refused if a shard would be unable to switch to ``sentinels``, and Unreachable.
     """
+    if not topology.is_managed:
+        raise Refused(
+            "A plain cluster cannot get sentinels. Leave out --sentinel, or move the data to a "
+            "managed cluster with `sentrio migrate`."
+        )
     outdated = []
     for member in sorted(topology.members.values(), key=lambda member: member.is_master):
-        if not member.sync.takes_part:
-            raise Refused(f"{member.name} has no synchronous replication, so it has no sentinels.")
         present = await _read_sentinels(pool, member)
         if present == set(sentinels):
             continue

@@ -1,4 +1,4 @@
-"""`backup --follow`: archives a cluster or a single server until it is stopped."""
+"""`backup --follow`: archives a managed cluster or a single server until it is stopped."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ from sentrio.node.protocol.slots import format_slots
 
 T = TypeVar("T")
 
-MARK_LEAD_MS: Final = 100
+MARK_LEAD_MS: Final = MARK_INTERVAL_MS // 10
 """How long before each whole second a mark (a restore point) is set. People usually restore to a
 whole second, and a restore uses the last mark before that time.
 """
@@ -130,6 +130,12 @@ async def follow(pool: NodePool, request: FollowRequest, display: Display) -> di
         raise Refused(
             f"{pool.entry} runs {servers.entry.product}, which would take an archiver for a "
             "replica. Take backups without --follow."
+        )
+    if servers.is_cluster and not servers.entry.is_managed:
+        raise Refused(
+            f"{pool.entry} belongs to a plain cluster, and the archive needs a managed one. Take "
+            "backups without --follow, or move the data to a managed cluster with "
+            "`sentrio migrate`."
         )
     if servers.entry.is_replica and not servers.is_cluster:
         raise Refused(f"{pool.entry} is a replica. Name its master.")

@@ -24,7 +24,7 @@ FORMAT: Final = 1
 LENGTH_BYTES: Final = 8
 DIGEST_BYTES: Final = 32
 MARK_INTERVAL_MS: Final = 1000
-MAX_MARK_DISTANCE_MS: Final = 3_000
+MAX_MARK_DISTANCE_MS: Final = 3 * MARK_INTERVAL_MS
 """A mark (a restore point) covers the time until the next mark. If the next mark is further away
 than this, the archive has a gap.
 """

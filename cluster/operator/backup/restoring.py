@@ -16,7 +16,11 @@ from sentrio.cluster.operator.backup.expiry import ExpiryReconciler
 from sentrio.cluster.operator.backup.loader import Loader, WritesLost
 from sentrio.cluster.operator.backup.preflight import check_target, find_conflicting_libraries
 from sentrio.cluster.operator.backup.servers import Servers, ShardMaster
-from sentrio.cluster.operator.backup.unsupported import admit_omissions, skip_unknown_types
+from sentrio.cluster.operator.backup.unsupported import (
+    DEFINITIONS,
+    admit_omissions,
+    skip_unknown_types,
+)
 from sentrio.cluster.operator.backup.users import restore_users
 from sentrio.cluster.operator.backup.verification import TYPES, Contents, verify
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter, format_seconds
@@ -85,8 +89,8 @@ async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> 
 
     masters, conflicts = await retry(inspect, request.stall_timeout, display)
     for file in contents.files:
-        if (file.imported.entries or file.metadata.entries) and not masters[0].is_sentrio:
-            file.omissions.add("the search indexes and dictionaries, which only Sentrio can take")
+        if (file.imported.entries or file.metadata.entries) and not masters[0].takes_definitions:
+            file.omissions.add(DEFINITIONS)
             file.imported = file.metadata = INITIAL
     admit_omissions(contents.omissions, request.skip_unsupported, display, Refused)
     work = _Restore(servers, contents, request, display)

@@ -97,6 +97,16 @@ class ShardMaster:
         return "sentrio_version" in self.info
 
     @property
+    def is_managed(self) -> bool:
+        """Whether the server is a node of a managed cluster."""
+        return self.info.get("cluster_enabled") == "1" and read_sync_report(self.info).takes_part
+
+    @property
+    def takes_definitions(self) -> bool:
+        """Whether the server can be given the definitions of modules, such as search indexes."""
+        return self.is_managed if self.member else self.is_sentrio
+
+    @property
     def is_replica(self) -> bool:
         """Whether the server is a replica, as when the user names a standalone replica."""
         return self.info.get("role") != "master"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import count
+from typing import Final
 
 from sentrio.cluster.operator.backup.attempts import is_transient
 from sentrio.cluster.operator.backup.limits import exchange_any_size
@@ -17,6 +18,11 @@ from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.payload import dump
 from sentrio.node.structures.collection import Value
+
+DEFINITIONS: Final = (
+    "the search indexes and dictionaries, which need a managed cluster or a single Sentrio server"
+)
+"""What a target leaves out unless it :attr:`~.ShardMaster.takes_definitions`."""
 
 
 async def can_load(pool: NodePool, masters: Sequence[ShardMaster], value: Value) -> bool:

@@ -88,7 +88,7 @@ async def restore_users(
         )
     missing = {name: rules for name, rules in users.items() if name not in present}
     is_shared = False
-    if missing and master.is_sentrio and servers.is_cluster:
+    if missing and master.is_managed:
         is_shared = await _share(pool, master.address, missing)
     # Include the users that this master already has with the same rules, because an earlier attempt
     # may have created them here but not on the other servers.

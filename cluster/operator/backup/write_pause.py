@@ -1,6 +1,6 @@
 """Stops all writes in a cluster for a moment. Reads continue.
 
-On a Sentrio node, the tool takes a shared lock on the whole shard, as a transaction over several
+In a managed cluster, the tool takes a shared lock on each shard, as a transaction over several
 slots would. The lock is granted only when no writing transaction is open or prepared on that node.
 So once all masters are locked, each transaction is complete on all its shards or on none. CLIENT
 PAUSE could not ensure that, because it would also hold up the commit of a prepared transaction.
@@ -9,8 +9,7 @@ Under synchronous replication, the node's replies wait for its in-sync replicas.
 lock's release also proves that the node is still the master, and that a failover cannot roll back
 its data.
 
-Redis and Valkey have neither such transactions nor locks, so they are paused with CLIENT PAUSE
-WRITE.
+A plain cluster has neither such transactions nor locks, so it is paused with CLIENT PAUSE WRITE.
 
 Both kinds of pause end by themselves if the tool dies. A lock ends when the connection closes or
 has been silent for a second, and CLIENT PAUSE ends at its timeout.
@@ -53,7 +52,7 @@ class WritePause:
             connection = pool.open(master.address, pool.timeout)
             self._pauses.append(
                 _ShardLock(connection)
-                if master.is_sentrio
+                if master.is_managed
                 else _ClientPause(connection, max_seconds)
             )
 
@@ -92,7 +91,7 @@ class WritePause:
 async def lock_shards(
     pool: NodePool, masters: Sequence[ShardMaster], first: Callable[[], Awaitable[T]]
 ) -> AsyncIterator[T]:
-    """Lock Sentrio masters, call ``first``, and yield its result.
+    """Lock managed masters, call ``first``, and yield its result.
 
     The locks have certainly held during ``first``. They last for the block too, unless this process
     stalls. Raises the errors of :meth:`WritePause.run`.
@@ -122,14 +121,14 @@ async def _hold(pauses: Sequence[_ShardLock | _ClientPause], work: Callable[[], 
     return result
 
 
-def _rank(master: ShardMaster) -> tuple[bool, bool, str]:
+def _rank(master: ShardMaster) -> tuple[bool, str]:
     """Return the sort key for the order in which masters are paused.
 
-    Sentrio nodes are locked in the order of their IDs, as routers lock them, so there is no
-    deadlock. Among Redis and Valkey servers, the target of a slot move comes last, because MIGRATE
+    Managed nodes are locked in the order of their IDs, as routers lock them, so there is no
+    deadlock. In a plain cluster, the target of a slot move comes last, because MIGRATE
     blocks the source until the target replies, and a paused target does not reply.
     """
-    return not master.is_sentrio, not master.is_sentrio and bool(master.importing), master.node_id
+    return not master.is_managed and bool(master.importing), master.node_id
 
 
 async def _send_heartbeats(connection: AsyncConnection, done: trio.Event) -> None:
@@ -141,7 +140,7 @@ async def _send_heartbeats(connection: AsyncConnection, done: trio.Event) -> Non
 
 
 class _ShardLock:
-    """A shared lock on all slots of a Sentrio master."""
+    """A shared lock on all slots of a managed master."""
 
     def __init__(self, connection: AsyncConnection) -> None:
         self.connection = connection

@@ -46,7 +46,7 @@ class ChaosDeployment(Protocol):
 
 
 class ClusterDeployment:
-    """A cluster, with or without sentinels. ``pool`` is used for health checks."""
+    """A cluster of either kind. ``pool`` is used for health checks."""
 
     def __init__(self, pool: NodePool, target: ChaosTarget) -> None:
         self._target = target

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -86,11 +85,8 @@ class HealthChecker:
                 return f"{master.address} {problem}"
         self.is_synchronous = all("sync_state" in infos.get(master.id, {}) for master in owners)
         for sentinel in self._sentinels:
-            # A Redis sentinel refuses this request, because it monitors only masters, not clusters.
-            with contextlib.suppress(Refused):
-                problem = find_disagreement(
-                    await fetch_monitored_clusters(self._pool, sentinel), topology
-                )
+            monitored = await fetch_monitored_clusters(self._pool, sentinel)
+            problem = find_disagreement(monitored, topology)
             if not problem and await self._is_tilted(sentinel):
                 problem = "is in TILT mode, and would not fail over"
             if problem:

@@ -31,7 +31,7 @@ from sentrio.cluster.operator.deployment.errors import (
 )
 from sentrio.cluster.operator.deployment.local.control import ask
 from sentrio.cluster.operator.deployment.local.folder import (
-    SENTINEL_PREFIX,
+    list_sentinel_ports,
     node_home,
     require_cluster,
     sentinel_home,
@@ -71,10 +71,7 @@ class LocalTarget:
             )
         plan = require_cluster(folder)
         self.entries: Sequence[Address] = plan.addresses
-        ports = sorted(
-            int(path.name.removeprefix(SENTINEL_PREFIX))
-            for path in folder.glob(f"{SENTINEL_PREFIX}*")
-        )
+        ports = list_sentinel_ports(folder)
         self.sentinels: Sequence[Address] = [Address(LOOPBACK, port) for port in ports]
         self.size = ClusterSize(plan.shards, plan.replicas, len(ports))
         self._homes = {address.port: node_home(folder, address) for address in self.entries} | {

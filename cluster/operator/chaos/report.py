@@ -29,7 +29,7 @@ MAX_LEAD_SECONDS: Final = 0.2
 be attributed to that fault.
 """
 ASYNCHRONOUS_HINT: Final = (
-    "Replication is asynchronous, so a failover can lose writes. Set sync-replication yes, or "
+    "Replication is asynchronous, so a failover can lose writes. Use a managed cluster, or "
     "state what you accept with --allow-lost and --allow-stale."
 )
 

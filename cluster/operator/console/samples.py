@@ -5,11 +5,12 @@ from __future__ import annotations
 import time
 from typing import Final, NamedTuple
 
+from sentrio.cluster.operator.observer.nodes import PROBE_INTERVAL_SECONDS
 from sentrio.cluster.operator.observer.survey import NodeStatus, Survey
 from sentrio.node.client.address import Address
 
 WINDOW_SECONDS: Final = 300
-MIN_INTERVAL_SECONDS: Final = 0.9
+MIN_INTERVAL_SECONDS: Final = 0.9 * PROBE_INTERVAL_SECONDS
 """The minimum time between samples. :class:`DeploymentObserver` normally reports once a second, but
 more often while the deployment changes.
 """

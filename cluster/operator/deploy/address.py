@@ -13,11 +13,12 @@ from typing import Final
 from sentrio.cluster.operator.deploy.plan import DeploymentPlan, Host
 from sentrio.cluster.operator.deploy.services import CONFIG_FOLDER, ROUTER_METRICS_PORT
 from sentrio.cluster.operator.deploy.systemd import TARGET
+from sentrio.cluster.operator.deployment.local.plan import DOWN_AFTER_MS
 from sentrio.node.client.address import LOOPBACK
 
 ADDRESS_UNIT: Final = "sentrio-address.service"
 CONFIG_NAME: Final = "keepalived.conf"
-ADVERTISEMENT_SECONDS: Final = 0.5
+ADVERTISEMENT_SECONDS: Final = DOWN_AFTER_MS / 1000 / 4
 """The interval between VRRP advertisements. Another host takes over the address in less than four
 intervals, at about the time when the sentinels fail over.
 """

@@ -28,10 +28,11 @@ from sentrio.cluster.operator.deploy.services import (
     list_tls_options,
 )
 from sentrio.cluster.operator.deploy.systemd import TARGET, name_unit
+from sentrio.node.server import succession
 
 INSTALLER_NAME: Final = "install"
 SCRIPTS: Final = Path(__file__).with_name("scripts")
-ROUTER_TIMEOUT_SECONDS: Final = 60
+ROUTER_TIMEOUT_SECONDS: Final = round(2 * succession.START_TIMEOUT_SECONDS)
 """How long the installer waits for a new router process to take over. This exceeds the old router's
 own timeout for the handover.
 """

@@ -19,7 +19,12 @@ from sentrio.cluster.operator.deploy.plan import (
     DeploymentPlan,
     Host,
 )
-from sentrio.cluster.operator.deployment.local.plan import DATABASES, DOWN_AFTER_MS, NODE_TIMEOUT_MS
+from sentrio.cluster.operator.deployment.local.plan import (
+    DATABASES,
+    DOWN_AFTER_MS,
+    FAILOVER_TIMEOUT_MS,
+    NODE_TIMEOUT_MS,
+)
 from sentrio.cluster.operator.deployment.renewal import FOLLOW_VARIABLE
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.config.credentials import CREDENTIALS_NAME
@@ -52,7 +57,6 @@ CLUSTER_NAME: Final = "sentrio"
 ROUTER_METRICS_PORT: Final = 9119
 SENTINEL_METRICS_PORT: Final = 9120
 FIRST_NODE_METRICS_PORT: Final = 9121
-FAILOVER_TIMEOUT_MS: Final = 10_000
 FORM_WAIT_SECONDS: Final = 60
 """How long one run of `sentrio cluster form` waits for the other hosts. It is started again if it
 fails.
@@ -118,8 +122,6 @@ def _describe_node(plan: DeploymentPlan, host: Host, number: int) -> Service:
         "cluster-allow-replica-migration no",
         "",
         "# The sentinels replace a failed master with a replica that has all acknowledged writes.",
-        "cluster-replica-no-failover yes",
-        "sync-replication yes",
         f"sync-sentinels {' '.join(map(str, plan.sentinels))}",
         "repl-diskless-sync-delay 0",
         "appendonly yes",

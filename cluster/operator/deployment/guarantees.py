@@ -279,7 +279,7 @@ def _examine(name: str, report: SyncReport) -> dict[str, str]:
             f"{name} has replicas that take no part in synchronous replication "
             f"({report.async_replicas}). Writes may be lost if another program, such as Redis's "
             "sentinel, promotes one. Give them `sync-replication yes`, or else `replica-priority "
-            "0`, and in a cluster `cluster-replica-no-failover yes`."
+            "0`."
         )
     if report.last_loss:
         rollback = report.last_rollback[:1].upper() + report.last_rollback[1:]

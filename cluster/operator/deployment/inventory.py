@@ -9,7 +9,6 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.hello import HELLO_CHANNEL, find_sentinel
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.routers import RouterReport
 from sentrio.cluster.operator.deployment.topology import Topology
@@ -18,8 +17,6 @@ from sentrio.node.client.codec import parse_pairs
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 
-HELLO_TIMEOUT_SECONDS: Final = 3.0
-"""How long to wait for the sentinels' hello messages, which they publish every two seconds."""
 OPTIONAL_TIMEOUT_SECONDS: Final = 1.0
 """The timeout for sentinels and routers. It is short because they may be on a network that this
 program cannot reach.
@@ -55,15 +52,11 @@ class ServerFacts:
 
 @dataclass(frozen=True, slots=True)
 class Inventory:
-    """All servers of a cluster.
-
-    ``is_monitored`` is true if sentinels may monitor the cluster, even if none of them was found.
-    """
+    """All servers of a cluster."""
 
     nodes: Sequence[ServerFacts]
     sentinels: Sequence[ServerFacts] = ()
     routers: Sequence[ServerFacts] = ()
-    is_monitored: bool = False
 
     @property
     def servers(self) -> list[ServerFacts]:
@@ -82,15 +75,10 @@ async def take_inventory(
             nursery.start_soon(_inspect_node, pool, node)
         for router in others:
             nursery.start_soon(_inspect_router, pool, router)
-    is_monitored = sentinel is not None
     known = [] if sentinel is None else [sentinel]
     for node in nodes:
-        if node.settings.get("sync-replication") == "yes":
-            known += map(parse_address, node.settings["sync-sentinels"].split())
-    for master in [] if known else topology.masters()[:1]:
-        is_monitored, known = await _listen_for_sentinel(pool, master.address)
-    sentinels = await _inspect_sentinels(pool, topology, known)
-    return Inventory(nodes, sentinels, others, is_monitored or bool(sentinels))
+        known += map(parse_address, node.settings.get("sync-sentinels", "").split())
+    return Inventory(nodes, await _inspect_sentinels(pool, topology, known), others)
 
 
 async def _is_open(pool: NodePool, address: Address, limit: float) -> bool:
@@ -115,19 +103,6 @@ async def _inspect_router(pool: NodePool, router: ServerFacts) -> None:
         router.is_open = await _is_open(pool, router.address, OPTIONAL_TIMEOUT_SECONDS)
         tls, about = await own.pipeline([["INFO", "tls"], ["INFO", "router"]])
         router.info = parse_info(tls) | parse_info(about)
-
-
-async def _listen_for_sentinel(pool: NodePool, master: Address) -> tuple[bool, list[Address]]:
-    """Return whether sentinels may monitor ``master``, and a list of at most one sentinel.
-
-    The list is empty unless a sentinel announces itself within HELLO_TIMEOUT_SECONDS.
-    """
-    with suppress(ErrorReply, Unreachable), trio.move_on_after(HELLO_TIMEOUT_SECONDS):
-        if not (await pool.call(master, "PUBSUB", "NUMSUB", HELLO_CHANNEL))[1]:
-            return False, []
-        with closing(pool.open(master, pool.timeout)) as connection:
-            return True, [(await find_sentinel(connection))[0]]
-    return True, []
 
 
 async def _inspect_sentinels(

@@ -91,14 +91,13 @@ def _check_placement(topology: Topology, inventory: Inventory) -> Iterator[str]:
                     "Give the replica another master with `sentrio cluster add-node REPLICA ENTRY "
                     "--master-id MASTER`, or replace it with one elsewhere."
                 )
-    voters = [each.address for each in inventory.sentinels or masters]
+    kind = "sentinels" if topology.is_managed else "masters"
+    voters = [each.address for each in (inventory.sentinels if topology.is_managed else masters)]
     for place, number in Counter(locate(address.host) for address in voters).items():
         if 2 * number >= len(voters):
-            kind = "sentinels" if inventory.sentinels else "masters"
-            remedy = "Run sentinels" if inventory.sentinels else "Run masters, or sentinels,"
             yield (
                 f"{number} of the {len(voters)} {kind} {'is' if number == 1 else 'are'} {place}. "
-                f"Without it, the rest are no majority, and no master can be replaced. {remedy} "
+                f"Without it, the rest are no majority, and no master can be replaced. Run {kind} "
                 "in at least three places."
             )
     if plan_promotions(topology):
@@ -110,11 +109,12 @@ def _check_placement(topology: Topology, inventory: Inventory) -> Iterator[str]:
 
 
 def _check_failover(topology: Topology, inventory: Inventory) -> Iterator[str]:
-    # Skip masters with synchronous replication, which already get the finding `sole-member`.
+    if topology.is_managed:
+        return  # its masters without replicas get the finding `sole-member`
     alone = [
         master.address
         for master in topology.masters()
-        if master.me.slots and not master.sync.takes_part and not topology.replica_ids(master.id)
+        if master.me.slots and not topology.replica_ids(master.id)
     ]
     if alone:
         yield (
@@ -122,17 +122,20 @@ def _check_failover(topology: Topology, inventory: Inventory) -> Iterator[str]:
             "NEW ENTRY --replica`."
         )
     passive = _select(inventory, "cluster-replica-no-failover", "yes")
-    if passive and len(passive) == len(inventory.nodes) and not inventory.is_monitored:
+    if passive and len(passive) == len(inventory.nodes):
         yield (
-            "All nodes have `cluster-replica-no-failover yes`, but no sentinel monitors them, so "
-            "no master is ever replaced. Start sentinels, or set the directive to `no`."
+            "All nodes have `cluster-replica-no-failover yes`, so no master is ever replaced. "
+            "Set the directive to `no`."
         )
 
 
 def _check_coverage(topology: Topology, inventory: Inventory) -> Iterator[str]:
-    demanding = _select(inventory, "cluster-require-full-coverage", "yes")
-    nodes = [node for node in demanding if node.settings.get("sync-replication") == "yes"]
-    if nodes and sum(bool(master.me.slots) for master in topology.masters()) > 1:
+    nodes = _select(inventory, "cluster-require-full-coverage", "yes")
+    if (
+        topology.is_managed
+        and nodes
+        and sum(bool(master.me.slots) for master in topology.masters()) > 1
+    ):
         yield (
             f"On {_list_names(nodes)}, `cluster-require-full-coverage` is yes, so one shard "
             "without a master stops all the others. Set it to `no` on all nodes."
@@ -255,8 +258,7 @@ def _read_numbers(inventory: Inventory, name: str) -> Sequence[int]:
     return [int(node.settings[name]) for node in inventory.nodes if name in node.settings]
 
 
-def _check_timeouts(_: Topology, inventory: Inventory) -> Iterator[str]:
-    node_timeouts = _read_numbers(inventory, "cluster-node-timeout")
+def _check_timeouts(topology: Topology, inventory: Inventory) -> Iterator[str]:
     down_after = sorted({each.down_after for each in inventory.sentinels if each.down_after})
     remedy = "Run `SENTINEL SET NAME down-after-milliseconds 2000` on each sentinel."
     if len(down_after) > 1:
@@ -264,21 +266,14 @@ def _check_timeouts(_: Topology, inventory: Inventory) -> Iterator[str]:
             f"The sentinels' `down-after-milliseconds` ranges from {down_after[0]} to "
             f"{down_after[-1]}, so a failover waits for the slower ones. {remedy}"
         )
-    if down_after and node_timeouts and down_after[-1] > min(node_timeouts):
-        yield (
-            f"The sentinels wait {down_after[-1]} ms for a silent master, but after "
-            f"`cluster-node-timeout` ({min(node_timeouts)} ms) the nodes report its slots as "
-            f"failed. {remedy} Or raise the timeout with `sentrio cluster set-timeout`."
-        )
-    detection = max(down_after or node_timeouts, default=0)
+    detection = max(down_after, default=0)
     if inventory.routers and detection >= ROUTER_TIMEOUT_MS:
-        name = "down-after-milliseconds" if down_after else "cluster-node-timeout"
         yield (
             f"A silent master is replaced only after {detection} ms, but by default routers give "
-            f"up after {ROUTER_TIMEOUT_MS} ms (`router-timeout`). Lower `{name}`."
+            f"up after {ROUTER_TIMEOUT_MS} ms (`router-timeout`). {remedy}"
         )
     for value in set(_read_numbers(inventory, "sync-replica-timeout")):
-        if value >= UNCONFIRMED_AFTER_MS and _select(inventory, "sync-replication", "yes"):
+        if value >= UNCONFIRMED_AFTER_MS and topology.is_managed:
             yield (
                 f"`sync-replica-timeout` is {value} ms, but writes wait only "
                 f"{UNCONFIRMED_AFTER_MS} ms, so clients get UNCONFIRMED whenever a replica hangs. "

@@ -1,4 +1,4 @@
-"""Finds a cluster's routers by asking its nodes. Redis and Valkey nodes do not track routers."""
+"""Finds a managed cluster's routers by asking its nodes. A plain cluster has none."""
 
 from __future__ import annotations
 
@@ -120,6 +120,21 @@ async def fetch_routers(pool: NodePool, nodes: Iterable[Address]) -> list[Router
             if not report.is_up:
                 nursery.start_soon(ping, number)
     return reports
+
+
+async def find_router(pool: NodePool, nodes: Iterable[Address]) -> Address | None:
+    """Return a router of the nodes' cluster that answers from here, or None if no router runs.
+
+    Raises Unreachable if routers run, but none answers.
+    """
+    running = [report.address for report in await fetch_routers(pool, nodes) or () if report.is_up]
+    for address in running:
+        with suppress(ErrorReply, Unreachable):
+            await pool.call(address, "INFO", "router")
+            return address
+    if running:
+        raise Unreachable(f"the router {running[0]} cannot be reached from here")
+    return None
 
 
 def diagnose_routers(routers: Sequence[RouterReport]) -> list[Finding]:

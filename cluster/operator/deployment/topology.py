@@ -70,6 +70,11 @@ class Topology:
     entry: str = ""
     loading: set[str] = field(default_factory=set)
 
+    @property
+    def is_managed(self) -> bool:
+        """Whether the cluster is a managed one. All of its nodes are of the same kind."""
+        return any(member.sync.takes_part for member in self.members.values())
+
     def masters(self) -> list[Member]:
         """Return the masters, sorted by address."""
         return sorted(

@@ -8,14 +8,14 @@ meet, so such a client gets an error at once. A source that forbids CONFIG SET s
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from typing import Final
 
 from sentrio.cluster.operator.backup.attempts import gather, is_transient
 from sentrio.cluster.operator.backup.servers import ShardMaster
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.routers import fetch_routers
+from sentrio.cluster.operator.deployment.routers import find_router
 from sentrio.cluster.operator.migration.source import Source
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Request, parse_pairs, raise_if_error
@@ -153,15 +153,8 @@ class Fence:
     async def _find_router(self, master: ShardMaster) -> None:
         """Find a router that answers. Raises Unreachable if routers run, but none answers."""
         self._router, self._is_shared = None, False
-        reports = await fetch_routers(self._pool, [master.address]) if master.member else None
-        running = [report.address for report in reports or () if report.is_up]
-        for address in running:
-            with suppress(ErrorReply, Unreachable):
-                await self._pool.call(address, "INFO", "router")
-                self._router = address
-                break
-        if running and not self._router:
-            raise Unreachable(f"the router {running[0]} cannot be reached from here")
+        if master.is_managed:
+            self._router = await find_router(self._pool, [master.address])
         if self._router:
             about = parse_info(await self._pool.call(master.address, "CLUSTER", "INFO"))
             self._is_shared = about.get("cluster_catalog_sharing", "no") != "no"

@@ -15,6 +15,7 @@ from sentrio.cluster.operator.backup.batching import BatchBuilder, KeyFilter, Re
 from sentrio.cluster.operator.backup.preflight import check_target
 from sentrio.cluster.operator.backup.servers import ShardMaster
 from sentrio.cluster.operator.backup.unsupported import (
+    DEFINITIONS,
     admit_omissions,
     can_load,
     skip_unknown_types,
@@ -197,8 +198,10 @@ class Mirror:
         entries: Entries = {}
         for feed in reversed(self.feeds):
             entries = apply_changes(entries, feed.metadata.entries)
-        if entries and not (await self.retry(self.target.servers.find_masters))[0].is_sentrio:
-            self._admit(["the search indexes and dictionaries, which need Sentrio"], Failed)
+        if entries:
+            targets = await self.retry(self.target.servers.find_masters)
+            if not targets[0].takes_definitions:
+                self._admit([DEFINITIONS], Failed)
         await self.target.set_metadata(entries)
 
     def _admit(self, omissions: Sequence[str], failure: type[Failed | Refused]) -> None:

@@ -80,7 +80,7 @@ class SourcePause:
 
         # CLIENT PAUSE alone would hold up the rest of a transaction that one shard has committed.
         # It would also let a new transaction lock keys, which could then not be read.
-        locked = [master for master in self.masters if master.member and master.is_sentrio]
+        locked = [master for master in self.masters if master.is_managed]
         return lock_shards(self._pool, locked, pause_all)
 
     async def hold(self) -> None:

@@ -10,6 +10,7 @@ from sentrio.cluster.operator.backup.preflight import check_databases
 from sentrio.cluster.operator.backup.servers import ShardMaster, format_slots
 from sentrio.cluster.operator.backup.unsupported import admit_omissions
 from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.clocks import MAX_SKEW_SECONDS
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.migration.source import Source
@@ -19,7 +20,6 @@ from sentrio.node.client.info import count_keys, parse_info, parse_subfields
 from sentrio.node.protocol.slots import ALL_SLOTS, SLOTS
 
 FIRST_VERSION: Final = 7
-MAX_CLOCK_DIFFERENCE_SECONDS: Final = 1.0
 # The classes in `notify-keyspace-events A` that apply to Sentrio's built-in types.
 EVENT_CLASSES: Final = frozenset(b"g$lshzxet")
 MODULE_EVENT_CLASS: Final = frozenset(b"d")  # events of module types, such as JSON.SET
@@ -122,7 +122,7 @@ async def report(
         left.append(f"the users {b', '.join(names).decode(errors='replace')}")
     if isinstance(indexes, list) and indexes:
         listed = f"the search indexes {b', '.join(indexes).decode(errors='replace')}"
-        if targets[0].is_sentrio:
+        if targets[0].takes_definitions:
             display.say(f"The definitions of {listed} are checked before anything is written.")
         else:
             admit_omissions([listed], may_skip, display, Refused)
@@ -132,7 +132,7 @@ async def report(
         if unknown := [name for name, entry in zip(used, known, strict=True) if entry is None]:
             display.warn(f"Clients use commands that the target lacks: {', '.join(unknown)}.")
     if isinstance(here, list) and isinstance(there, list):
-        if (difference := abs(int(here[0]) - int(there[0]))) > MAX_CLOCK_DIFFERENCE_SECONDS:
+        if (difference := abs(int(here[0]) - int(there[0]))) > MAX_SKEW_SECONDS:
             display.warn(f"The two clocks differ by {difference} s, and so will the keys' TTLs.")
     needed = sum(int(master.info.get("used_memory_dataset", 0)) for master in sources)
     limits = [int(master.info.get("maxmemory", 0)) for master in targets if master.slots]

@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from typing import Final
 
-from sentrio.cluster.operator.backup.servers import Servers, ShardMaster
+from sentrio.cluster.operator.backup.servers import ShardMaster
 from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.routers import fetch_routers
 from sentrio.cluster.operator.migration.changes import KeyChange, Name
 from sentrio.cluster.operator.migration.equality import (
     list_rules,
@@ -21,9 +19,7 @@ from sentrio.cluster.operator.migration.equality import (
     read_samples,
 )
 from sentrio.cluster.operator.migration.module_keys import SERIES_TYPE, fetch_series_info
-from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
-from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.modules.timeseries.aggregators import AGGREGATORS
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.rdb.reader import RdbRecord
@@ -41,16 +37,6 @@ def is_series(record: RdbRecord | None) -> bool:
 def may_need_router(changes: Sequence[KeyChange]) -> bool:
     """Return whether a key's changes may write to the destination of a rule, in any slot."""
     return any(each.command and each.command[0] in SAMPLE_COMMANDS for each in changes)
-
-
-async def find_router(servers: Servers) -> Address | None:
-    """Return a router of a cluster that answers from here, or None."""
-    reports = await fetch_routers(servers.pool, servers.reachable) if servers.is_cluster else None
-    for report in reports or ():
-        with suppress(ErrorReply, Unreachable):
-            await servers.pool.call(report.address, "PING")
-            return report.address
-    return None
 
 
 async def find_linked_series(

@@ -23,6 +23,7 @@ from sentrio.cluster.operator.backup.verification import TYPES
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.cli.replies import format_key
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.routers import find_router
 from sentrio.cluster.operator.migration.changes import (
     LIST_REMOVALS,
     MODULES_WITH_DEFAULTS,
@@ -34,7 +35,7 @@ from sentrio.cluster.operator.migration.changes import (
     is_exact,
 )
 from sentrio.cluster.operator.migration.ledger import LIBRARIES, Ledger
-from sentrio.cluster.operator.migration.series_rules import find_router, may_need_router
+from sentrio.cluster.operator.migration.series_rules import may_need_router
 from sentrio.cluster.operator.migration.source import DUMP_TIMEOUT_SECONDS, SCAN_COUNT, decode
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
@@ -241,8 +242,9 @@ class Target:
 
         series = {name: None for name, changes in ready.items() if may_need_router(changes)}
         async with self._lock:
-            if series and self._router is None:
-                self._router = await find_router(self.servers)
+            if series and self._router is None and self.servers.entry.is_managed:
+                with suppress(Unreachable):  # most rules need no router
+                    self._router = await find_router(self.servers.pool, self.servers.reachable)
             await self._loader.run(lambda: gather(send, divide()))
         return stale
 
@@ -277,7 +279,8 @@ class Target:
             if isinstance(reply, ErrorReply) and reply.text.startswith(NEEDS_ROUTER):
                 raise Failed(
                     f"A compaction rule of {format_key(key)} writes to another slot, which needs a "
-                    "router. Start one that can be reached from here, and run the command again."
+                    "managed cluster's router. Start one that can be reached from here, "
+                    "and run the command again."
                 )
             remembered = self._deadlines.pop(name, NO_SUCH_KEY)
             is_recreated = first == NO_SUCH_KEY and not _takes_defaults(command)
@@ -333,7 +336,7 @@ class Target:
                 await self._change_library(master, name, "LOAD", "REPLACE", libraries[name])
 
         async def update_all() -> None:
-            # Update one master at a time. The masters of a Sentrio cluster propagate libraries to
+            # Update one master at a time. The masters of a managed cluster propagate libraries to
             # each other, so concurrent calls would race.
             for master in self._loader.masters:
                 await update(master)
@@ -344,12 +347,12 @@ class Target:
     async def set_metadata(self, entries: Entries) -> None:
         """Write the definitions of modules, and delete others that this run has written earlier.
 
-        Does nothing unless the target is Sentrio.
+        Does nothing if the target cannot take them.
         """
 
         async def update() -> None:
             master = next(each for each in self._loader.masters if each.slots)
-            if not master.is_sentrio:
+            if not master.takes_definitions:
                 return
             new, old = (Revision(INITIAL.lineage, each) for each in (entries, self._metadata))
             try:

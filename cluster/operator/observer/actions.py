@@ -11,6 +11,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.observer.failovers import REQUEST_TIMEOUT_SECONDS
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.survey import NodeStatus, ServerRole, Survey
 from sentrio.node.client.address import Address
@@ -19,8 +20,6 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 
 SLOW_LOG_LENGTH: Final = 128
-FAILOVER_TIMEOUT_SECONDS: Final = 30.0
-"""How long to wait for a requested failover to complete."""
 POLL_INTERVAL_SECONDS: Final = 0.1
 
 Caller = Callable[..., Awaitable[Reply]]
@@ -116,13 +115,13 @@ async def _fail_over_standalone(
         await _send(call, master.address, "FAILOVER", "TO", new.host, new.port)
     else:
         await _send(call, new, "REPLICAOF", "NO", "ONE")
-    with trio.move_on_after(FAILOVER_TIMEOUT_SECONDS) as scope:
+    with trio.move_on_after(REQUEST_TIMEOUT_SECONDS) as scope:
         while True:
             if parse_info(await call(new, "INFO", "replication")).get("role") == "master":
                 break
             await trio.sleep(POLL_INTERVAL_SECONDS)
     if scope.cancelled_caught:
-        raise Failed(f"{new} did not become a master within {FAILOVER_TIMEOUT_SECONDS:g} s.")
+        raise Failed(f"{new} did not become a master within {REQUEST_TIMEOUT_SECONDS:g} s.")
     for address in others:
         try:
             await _send(call, address, "REPLICAOF", new.host, new.port)

@@ -14,7 +14,6 @@ import trio
 
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.guarantees import STOPS, WAITING
-from sentrio.cluster.operator.deployment.hello import HELLO_CHANNEL
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.routers import RouterReport, fetch_routers
 from sentrio.cluster.operator.observer.changes import compare
@@ -23,6 +22,7 @@ from sentrio.cluster.operator.observer.failovers import (
     FailoverDetector,
     Milestone,
 )
+from sentrio.cluster.operator.observer.hello import HELLO_CHANNEL, HELLO_INTERVAL_SECONDS
 from sentrio.cluster.operator.observer.monitoring import read_masters
 from sentrio.cluster.operator.observer.nodes import PROBE_INTERVAL_SECONDS, NodeTracker
 from sentrio.cluster.operator.observer.obstacles import list_obstacles, predict_failover
@@ -65,8 +65,8 @@ console.
 """
 SETTLING_TIME: Final = dt.timedelta(seconds=1)
 REENTRY_INTERVAL_SECONDS: Final = 5.0
-SENTINEL_DISCOVERY_TIMEOUT_SECONDS: Final = 3.0
-"""How long to wait for all sentinels' hello messages, which they publish every two seconds."""
+SENTINEL_DISCOVERY_TIMEOUT_SECONDS: Final = 1.5 * HELLO_INTERVAL_SECONDS
+"""How long to wait for all sentinels' hello messages."""
 MAX_FAILOVERS: Final = 50
 MAX_EVENTS: Final = 200
 
@@ -280,16 +280,14 @@ class DeploymentObserver:
         self._wake()
 
     async def _poll_routers(self) -> None:
-        """Keep asking a Sentrio node in cluster mode for the list of routers."""
+        """Keep asking a node of a managed cluster for the list of routers."""
         while True:
             now = trio.current_time()
             probes = self._nodes.probes
             nodes = [
                 address
                 for address, probe in probes.items()
-                if probe.is_cluster
-                and "sentrio_version" in probe.server
-                and probe.measure_silence(now) is None
+                if probe.is_managed and probe.measure_silence(now) is None
             ]
             if not nodes and not all(probe.has_result(now) for probe in probes.values()):
                 await trio.sleep(DEBOUNCE_SECONDS)

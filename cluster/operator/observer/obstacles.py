@@ -34,6 +34,7 @@ NO_VOTERS: Final = (
 )
 NO_PRIORITY: Final = "all have priority 0. Check replica-priority, and their logs"
 NO_MASTERS: Final = "too few masters are up to elect one. Start them"
+NO_ELECTION: Final = "all replicas have `cluster-replica-no-failover yes`. Set it to `no`"
 NO_SENTINEL: Final = "no sentinel is connected. Start the sentinels, or check their password"
 NO_QUORUM: Final = (
     "too few sentinels reach each other. Start the others, or give them all the same password"
@@ -65,9 +66,9 @@ def list_obstacles(
         replicas = [nodes[node.address] for node in followers if node.level is Severity.GOOD]
         report = read_sync_report(nodes[master.address].info)
         obstacle = _examine_shard(report, replicas)
-        is_automatic = survey.is_cluster and not report.takes_part and any(map(_elects, replicas))
-        is_expected = survey.is_cluster or report.takes_part or bool(sentinels)
-        if not obstacle and sentinels is not None and is_expected and not is_automatic:
+        if survey.is_cluster and not report.takes_part:
+            obstacle = obstacle or _examine_election(survey, replicas)
+        elif not obstacle and sentinels is not None and (report.takes_part or sentinels):
             obstacle = _examine_sentinels(master, sentinels, resolve)
         if obstacle:
             masters[obstacle].append(str(master.address))
@@ -103,13 +104,12 @@ def predict_failover(
     if report.members and not report.has_majority:
         return f"No replica takes over until an operator acts: {NO_VOTERS}. Start the sentinels."
     obstacle = _examine_sentinels(master, sentinels, resolve)
-    if all(nodes[address].info.get("slave_priority") == "0" for address in reports):
+    if survey.is_cluster and not report.takes_part:
+        obstacle = _examine_election(survey, [nodes[address] for address in reports])
+    elif all(nodes[address].info.get("slave_priority") == "0" for address in reports):
         obstacle = NO_PRIORITY
     elif report.has_majority and not sentinels:
         obstacle = ""  # they answer the replica, although this program has not found them
-    if survey.is_cluster and not report.takes_part and _elects(nodes[best]):
-        voters = [each.is_reachable for each in survey.masters if each.slots]
-        obstacle = NO_MASTERS if obstacle and 2 * sum(voters) <= len(voters) else ""
     if nodes[best].info.get("master_link_down_since_seconds") == "-1" and not report.is_member:
         obstacle = NO_REPLICA
     if not obstacle:
@@ -136,9 +136,12 @@ def _examine_shard(master: SyncReport, replicas: Sequence[NodeProbe]) -> str:
     return "" if members else NO_REPLICA
 
 
-def _elects(replica: NodeProbe) -> bool:
-    """Return whether a cluster replica can fail over by itself, without sentinels."""
-    return replica.own is None or "nofailover" not in replica.own.flags
+def _examine_election(survey: Survey, replicas: Sequence[NodeProbe]) -> str:
+    """Return why a plain cluster could elect none of a master's replicas, or "" if it could."""
+    if all(each.own is not None and "nofailover" in each.own.flags for each in replicas):
+        return NO_ELECTION
+    voters = [each.is_reachable for each in survey.masters if each.slots]
+    return NO_MASTERS if 2 * sum(voters) <= len(voters) else ""
 
 
 def _examine_sentinels(

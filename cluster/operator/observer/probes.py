@@ -198,6 +198,11 @@ class NodeProbe(ServerProbe):
         return self.server.get("cluster_enabled") == "1"
 
     @property
+    def is_managed(self) -> bool:
+        """Whether the node belongs to a managed cluster."""
+        return self.is_cluster and "sync_state" in self.info
+
+    @property
     def role(self) -> str:
         """The node's `role`: `master`, `slave`, or empty if it never answered."""
         return self.info.get("role", "")

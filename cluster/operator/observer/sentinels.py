@@ -14,9 +14,9 @@ from typing import Final
 import trio
 
 from sentrio.catalog.topology import MAX_MESHED_NODES
-from sentrio.cluster.operator.deployment.hello import find_sentinel
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.observer.failovers import Milestone
+from sentrio.cluster.operator.observer.hello import find_sentinel
 from sentrio.cluster.operator.observer.monitoring import (
     MasterStatus,
     count_candidates,

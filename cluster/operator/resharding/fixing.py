@@ -277,8 +277,8 @@ async def _assign(pool: NodePool, topology: Topology, repairs: Sequence[Repair])
     taking: dict[str, set[int]] = defaultdict(set)
     closing: dict[str, set[int]] = defaultdict(set)
     telling: dict[str, list[list[Word]]] = defaultdict(list)
-    # The other masters learn the owners from the sentinels' catalog.
-    gossiping = [master for master in topology.masters() if not master.sync.takes_part]
+    # In a managed cluster, the other masters learn the owners from the sentinels' catalog.
+    gossiping = [] if topology.is_managed else topology.masters()
     for repair in repairs:
         slot, owner = repair.slot, repair.owner
         for node_id in repair.unassign:

@@ -35,12 +35,13 @@ from sentrio.cluster.operator.deployment.local.plan import (
     DOWN_AFTER_MS,
     FIRST_PORT,
     ROUTER_PORT,
+    SENTINELS,
 )
 from sentrio.cluster.operator.deployment.remedies import add_option
 from sentrio.cluster.operator.up.foreground import Foreground, await_result
+from sentrio.cluster.operator.up.kind import check_kind
 from sentrio.cluster.operator.up.launch import launch
 from sentrio.cluster.operator.up.options import (
-    ROUTER_NEEDS_SENTRIO,
     find_explicit,
     find_given,
     make_plan,
@@ -101,8 +102,7 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
     type=click.IntRange(min=1),
     default=3,
     show_default=True,
-    help="The number of masters; without sentinels, at least 3. An existing cluster is resized, "
-    "whether it is running or not.",
+    help="The number of masters. An existing cluster is resized, whether it is running or not.",
 )
 @click.option(
     "--replicas",
@@ -156,20 +156,12 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
 )
 @folder_option("The folder for the nodes' data. If it has a cluster, that cluster is resumed.")
 @click.option(
-    "--node-command",
-    default="",
-    envvar="SENTRIO_UP_NODE",
-    metavar="COMMAND",
-    help="The command that starts a node, instead of `sentrio node`; for example redis-server. "
-    "Only Sentrio nodes get a router.",
-)
-@click.option(
     "--sentinels",
-    type=click.IntRange(min=0),
-    default=3,
+    type=click.IntRange(min=1),
+    default=SENTINELS,
     show_default=True,
-    help="The number of sentinels that monitor the cluster, on the ports 20000 above. With 0, the "
-    "replicas take over themselves.",
+    help="The number of sentinels that monitor the cluster, on the ports 20000 above. It is "
+    "fixed when the cluster is created.",
 )
 @click.option(
     "--down-after",
@@ -178,14 +170,6 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
     show_default=True,
     metavar="MS",
     help="How long a node may be silent before the sentinels report it as down.",
-)
-@click.option(
-    "--sync-replication",
-    type=bool,
-    default=None,
-    metavar="yes|no",
-    help="Whether a master replies to a write only when its replicas have it, so that a failover "
-    "loses none. By default it does, if there are sentinels and the nodes are Sentrio's.",
 )
 @click.option(
     "--tls",
@@ -273,14 +257,12 @@ def up(
             if wait or is_json:
                 show(trio.run(query_running, folder, given, wait, log))
             return
+        check_kind(folder)
         saved = read_options(folder)
         merged = merge_options(saved, find_explicit(context, folder, options), unset)
         options.update({"secret": "", **merged})
         plan = make_plan(context, folder, options, given)
-        if options["router"] and not plan.router:
-            log(f"There is no router. {ROUTER_NEEDS_SENTRIO} Use a cluster client.")
-        warning = explain_fallback()
-        if warning and not options["node_command"]:
+        if warning := explain_fallback():
             click.echo(f"{warning}\n", err=True)
         try:
             pid, connected, plan = launch(

@@ -10,7 +10,7 @@ import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import trio
 
@@ -24,8 +24,7 @@ from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
 from sentrio.cluster.operator.observer.survey import LogEvent
-
-REPLY_TIMEOUT_SECONDS: Final = 5.0
+from sentrio.cluster.operator.up.supervisor import REPLY_TIMEOUT_SECONDS
 
 
 async def await_result(pid: int, connected: socket.socket, log: EventCallback) -> Any:

@@ -16,18 +16,11 @@ from sentrio.cluster.operator.deployment.node_pool import NodePool, knows_all
 from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.up.readiness import list_stops
-from sentrio.node.client.errors import ErrorReply
 
 RESUME_TIMEOUT_SECONDS: Final = 15.0
 """Seconds to wait until the nodes of a resumed cluster have connected to each other."""
 REJOIN_TIMEOUT_SECONDS: Final = 60.0
 """Seconds to wait until a replica has taken over from a master that has lost its files."""
-
-FORMATION_NODE_TIMEOUT_MS: Final = 2000
-"""A short `cluster-node-timeout` that speeds up forming a cluster with asynchronous replication.
-The nodes of such a cluster gossip changes within half of this timeout, and serve clients only after
-the whole timeout has passed.
-"""
 
 
 async def form(pool: NodePool, plan: ClusterPlan, folder: Path, log: Callable[[str], None]) -> None:
@@ -62,17 +55,13 @@ async def form(pool: NodePool, plan: ClusterPlan, folder: Path, log: Callable[[s
                 RESUME_TIMEOUT_SECONDS,
             )
         return
-    if not plan.sync_replication:
-        await _set_node_timeout(pool, plan, FORMATION_NODE_TIMEOUT_MS)
     await reconcile(pool, plan, folder, log)
-    if not plan.sync_replication:
-        await _set_node_timeout(pool, plan, plan.node_timeout)
 
 
 def _has_masters(topology: Topology) -> bool:
     """Return whether every slot has a master that serves requests.
 
-    A master with synchronous replication may not serve yet, because it waits for the sentinels.
+    A master may not serve yet, because it waits for the sentinels.
     """
     states = [master.sync.state for master in topology.masters() if master.me.slots]
     return not topology.uncovered() and set(states).isdisjoint(UNAVAILABLE_STATES)
@@ -84,10 +73,3 @@ async def reconcile(
     """Run `sentrio cluster form` for the nodes in ``plan``. Raises ToolError, Unreachable."""
     request = forming.FormRequest(plan.addresses, plan.replicas, folder, prune)
     await forming.form(pool, request, MoveOptions(), EventDisplay(log))
-
-
-async def _set_node_timeout(pool: NodePool, plan: ClusterPlan, milliseconds: int) -> None:
-    for address in plan.addresses:
-        # If a node refuses CONFIG SET, formation merely takes longer.
-        with contextlib.suppress(ErrorReply):
-            await pool.call(address, "CONFIG", "SET", "cluster-node-timeout", milliseconds)

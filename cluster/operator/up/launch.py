@@ -34,7 +34,11 @@ from sentrio.cluster.operator.deployment.local.plan import (
 from sentrio.cluster.operator.deployment.renewal import FOLLOW_VARIABLE
 from sentrio.cluster.operator.up.ports import claim_next_port, claim_ports
 from sentrio.cluster.operator.up.requests import FOLLOWING_REQUESTS, ControlHandlers
-from sentrio.cluster.operator.up.saved_options import check_protections, write_options
+from sentrio.cluster.operator.up.saved_options import (
+    check_protections,
+    check_sentinels,
+    write_options,
+)
 from sentrio.cluster.operator.up.secret import add_cluster_secret
 from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
@@ -63,6 +67,7 @@ def launch(
     with contextlib.ExitStack() as claims:
         claims.enter_context(claim_folder(folder, plan))
         check_protections(folder, plan, unset)
+        check_sentinels(folder, plan)
         claims.enter_context(claim_ports(LOOPBACK, plan.ports))
         claims.enter_context(claim_ports(LOOPBACK, plan.metrics_ports, "--metrics-port"))
         plan = replace(

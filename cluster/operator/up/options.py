@@ -6,12 +6,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import click
 from click.core import ParameterSource
 
-from sentrio.cluster.operator.admin.layout import MIN_MASTERS
 from sentrio.cluster.operator.archive import S3_SCHEME
 from sentrio.cluster.operator.deployment.local.folder import SAVED_FIELDS, read_size
 from sentrio.cluster.operator.deployment.local.plan import (
@@ -28,10 +27,6 @@ from sentrio.node.config import make_config
 from sentrio.node.config.modules import is_module_directive, resolve_module_options
 from sentrio.node.config.settings import STATEMENTS
 from sentrio.node.protocol.ports import MAX_PORT
-
-ROUTER_NEEDS_SENTRIO: Final = (
-    "A router works only with Sentrio nodes, and --node-command starts another program."
-)
 
 
 def parse_port(_: click.Context, __: click.Parameter, value: str) -> int:
@@ -108,19 +103,7 @@ def make_plan(
     size = read_size(folder)
     kept = {name: value for name, value in size.items() if name in options and name not in given}
     plan = ClusterPlan(**{**options, **kept})
-    if options["sync_replication"] is None:
-        plan = replace(plan, sync_replication=can_replicate_synchronously(plan))
-    elif plan.sync_replication and not plan.sentinels:
-        raise click.UsageError(
-            "--sync-replication needs sentinels, which store the in-sync sets. Use --sentinels 3."
-        )
-    if not plan.supports_router:
-        if plan.router > 0:
-            raise click.UsageError(f"--router: {ROUTER_NEEDS_SENTRIO} Leave one of them out.")
-        if plan.archive:
-            raise click.UsageError("--archive needs Sentrio nodes. Leave out --node-command.")
-        plan = replace(plan, router=0)
-    check_directives(context, plan.directives, known=not plan.node_command)
+    check_directives(context, plan.directives)
     if plan.user and not plan.secret:
         raise click.UsageError("--user needs a password. Set SENTRIO_AUTH, or use --password.")
     if "secret" in given and plan.password != plan.secret:
@@ -133,12 +116,7 @@ def make_plan(
 
 
 def check_size(plan: ClusterPlan) -> None:
-    """Raise UsageError if the plan has too few shards, or too many for its ports."""
-    if plan.shards < MIN_MASTERS and not plan.sentinels:
-        raise click.UsageError(
-            f"Without sentinels, a cluster needs at least {MIN_MASTERS} masters to replace a "
-            f"failed one. Use --shards {MIN_MASTERS}, or --sentinels 3."
-        )
+    """Raise UsageError if the plan needs ports that do not exist, or one port twice."""
     if max(plan.ports) > MAX_PORT:
         raise click.UsageError(
             f"The cluster needs ports up to {max(plan.ports)}, and there are only {MAX_PORT}. "
@@ -159,26 +137,21 @@ def check_size(plan: ClusterPlan) -> None:
         )
 
 
-def can_replicate_synchronously(plan: ClusterPlan) -> bool:
-    """Return whether the plan has sentinels, and Sentrio nodes with append-only files.
-
-    Without an append-only file, a master would refuse writes after each failover.
-    """
-    has_aof = find_directive(plan.directives, "appendonly").lower() != "no"
-    return plan.sentinels > 0 and plan.has_sentrio_nodes and has_aof
-
-
-def check_directives(context: click.Context, words: Sequence[str], known: bool) -> None:
-    """Reject stray arguments and, if ``known`` is set, unknown directives.
-
-    ``known`` is false for a custom node command, whose directives may differ. Raises UsageError.
-    """
+def check_directives(context: click.Context, words: Sequence[str]) -> None:
+    """Raise UsageError for stray arguments, and for unknown or unsuitable directives."""
+    is_asynchronous = find_directive(words, "sync-replication").lower() == "no"
+    if is_asynchronous or "--sync-sentinels" in map(str.lower, words):
+        raise click.UsageError(
+            "`sentrio up` runs only managed clusters, and sets --sync-replication and "
+            "--sync-sentinels itself. For a plain cluster, start nodes with `sentrio node "
+            "--cluster-enabled yes`, and run `sentrio cluster create`."
+        )
     if words and not words[0].startswith("--"):
         raise click.UsageError(f"Unexpected argument '{words[0]}'.")
     config = make_config()
     for word in words:
         name = word[2:]
-        if not known or not word.startswith("--") or name in ("", *STATEMENTS):
+        if not word.startswith("--") or name in ("", *STATEMENTS):
             continue
         if config.find(name) is not None or is_module_directive(name):
             continue

@@ -16,7 +16,7 @@ from sentrio.cluster.operator.deployment.diagnosis import (
 )
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.guarantees import STOPS, UNAVAILABLE_STATES
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.node_pool import LOADING_TIMEOUT_SECONDS, NodePool
 from sentrio.cluster.operator.deployment.remedies import explain_lost_shard
 from sentrio.cluster.operator.deployment.sentinels import (
     ReportedCluster,
@@ -24,15 +24,14 @@ from sentrio.cluster.operator.deployment.sentinels import (
     fetch_monitored_clusters,
 )
 from sentrio.cluster.operator.deployment.topology import Topology
-from sentrio.cluster.operator.up.processes import ManagedProcess
+from sentrio.cluster.operator.up.processes import POLL_INTERVAL_SECONDS, ManagedProcess
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 
-START_TIMEOUT_SECONDS: Final = 600.0
+START_TIMEOUT_SECONDS: Final = LOADING_TIMEOUT_SECONDS
 """How long nodes may take to answer. Loading a large dataset is slow."""
 ARCHIVE_TIMEOUT_SECONDS: Final = 15.0
 BUILDING_INDEXES: Final = "A node is building its indexes"
-POLL_INTERVAL_SECONDS: Final = 0.05
 
 
 async def await_answers(pool: NodePool, processes: Sequence[ManagedProcess]) -> None:
@@ -110,21 +109,15 @@ async def _check_identity(pool: NodePool, process: ManagedProcess) -> None:
 
     Raises Unreachable or ErrorReply if the process does not answer yet, or is loading its data.
     """
-    try:
-        await pool.call(process.address, "PING")
-    except ErrorReply as error:
-        # A former master replies BEHIND until the sentinels have made it a replica, and any node
-        # may wait for their catalog. The sentinels start only after the nodes.
-        if error.code != "BEHIND" and not error.text.endswith("users come first"):
-            raise
-    info = parse_info(await pool.call(process.address, "INFO", "server"))
-    found = int(info.get("process_id", 0))
-    # A wrapper command may run the node as its child.
-    if found != process.pid and not process.has_started(found):
+    # PING would not do: a node may refuse it until it hears from the sentinels, which start later.
+    info = parse_info(await pool.call(process.address, "INFO", "server", "persistence"))
+    if (found := int(info.get("process_id", 0))) != process.pid:
         raise Failed(
             f"Process {found} answers at {process.address}, and `sentrio up` did not start it. "
             "Choose other ports with --port."
         )
+    if info.get("loading") == "1":
+        raise Unreachable(f"{process.address} is loading its data")
 
 
 async def find_readiness_problem(
@@ -132,9 +125,8 @@ async def find_readiness_problem(
 ) -> tuple[str, bool]:
     """Return why the cluster is not ready ("" if it is), and whether an operator must act.
 
-    The cluster is ready when all slots are served, all replicas are connected to their masters, and
-    each sentinel monitors all shards and knows all other sentinels. With synchronous replication,
-    the replicas must also be in sync.
+    The cluster is ready when all slots are served, all replicas are in sync with their masters, and
+    each sentinel monitors all shards and knows all other sentinels.
     """
     try:
         topology = await pool.survey()
@@ -180,7 +172,7 @@ def check_in_sync(topology: Topology) -> str:
         if status.state in UNAVAILABLE_STATES:
             return f"{member.name} has the sync_state {status.state}"
         master = topology.members.get(member.me.master)
-        if master is not None and status.takes_part and master.sync.epoch:
+        if master is not None and master.sync.epoch:
             is_in_sync = status.is_member and status.epoch == master.sync.epoch
             if not is_in_sync and status.is_eligible:
                 return f"{member.name} is not in the in-sync set of its master"

@@ -14,8 +14,12 @@ import click
 
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.local import certificates
-from sentrio.cluster.operator.deployment.local.folder import ARCHIVER_HOME, OPTIONS_NAME
-from sentrio.cluster.operator.deployment.local.plan import SECRET_NAME, ClusterPlan
+from sentrio.cluster.operator.deployment.local.folder import (
+    ARCHIVER_HOME,
+    OPTIONS_NAME,
+    list_sentinel_ports,
+)
+from sentrio.cluster.operator.deployment.local.plan import SECRET_NAME, SENTINELS, ClusterPlan
 from sentrio.node.config.settings import STATEMENTS
 from sentrio.node.system.replacement import read_file, replace_file
 
@@ -129,4 +133,22 @@ def check_protections(folder: Path, plan: ClusterPlan, unset: Collection[str]) -
             f"The cluster in {folder} has run with --{' and --'.join(missing)}, but has no "
             f"{OPTIONS_NAME}. Give its options once more, or go on without them: "
             f"--unset {' --unset '.join(missing)}"
+        )
+
+
+def check_sentinels(folder: Path, plan: ClusterPlan) -> None:
+    """Raise Refused if the folder's cluster has another number of sentinels than the plan.
+
+    The sentinels vote on the catalog, so with others the cluster could lose its majority.
+    """
+    if (folder / OPTIONS_NAME).exists():
+        count = read_options(folder).get("sentinels", SENTINELS)
+    else:
+        first, last = plan.sentinel_addresses[0].port, plan.sentinel_addresses[-1].port
+        count = max(list_sentinel_ports(folder), default=last) - first + 1
+    if count != plan.sentinels:
+        raise Refused(
+            f"The cluster in {folder} keeps its number of sentinels, which store its catalog. "
+            f"Resume it with --sentinels {count}. For another number, move the data to another "
+            "--dir with `sentrio cluster backup` and `restore`."
         )

@@ -19,10 +19,9 @@ SECRET_BYTES: Final = 32
 def add_cluster_secret(plan: ClusterPlan, folder: Path) -> ClusterPlan:
     """Return the plan with the cluster secret, which is generated and saved if necessary.
 
-    A cluster has no secret if it has no password, or if its nodes are not Sentrio nodes. Raises
-    Refused.
+    A cluster has no secret if it has no password. Raises Refused.
     """
-    if not plan.password or not plan.has_sentrio_nodes:
+    if not plan.password:
         return plan
     path = folder / SECRET_NAME
     secret = (

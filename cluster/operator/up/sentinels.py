@@ -3,68 +3,42 @@
 from __future__ import annotations
 
 import contextlib
-import shutil
 from pathlib import Path
 from typing import Final
 
 from sentrio.cluster.operator.deployment.local.certificates import DIRECTIVES
 from sentrio.cluster.operator.deployment.local.folder import (
-    SENTINEL_PREFIX,
-    count_nodes,
-    node_home,
     sentinel_home,
 )
-from sentrio.cluster.operator.deployment.local.plan import ClusterPlan, find_directive
+from sentrio.cluster.operator.deployment.local.plan import (
+    FAILOVER_TIMEOUT_MS,
+    ClusterPlan,
+)
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.up.processes import ManagedProcess
-from sentrio.node.client.address import LOOPBACK, Address
+from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.protocol.words import quote, split_words
 from sentrio.node.system.replacement import replace_file
 
 CLUSTER_NAME: Final = "sentrio"
 CONFIG_NAME: Final = "sentinel.conf"
-STATE_NAME: Final = "sync-state.json"
-"""The default of the nodes' `sync-state-file`."""
 VOTE_STATEMENTS: Final = (
     *(b"sentinel myid ", b"sentinel current-epoch ", b"sentinel sync-"),
     *(b"# Checksum of the votes:", b"# Checksum of the ID and epoch:"),
 )
-FAILOVER_TIMEOUT_MS: Final = 10_000
-"""The sentinels' `failover-timeout`, in milliseconds."""
 
 
-def prepare(folder: Path, plan: ClusterPlan) -> bool:
+def prepare(folder: Path, plan: ClusterPlan) -> None:
     """Create the missing config files of the sentinels.
 
-    Return whether the catalog (the cluster-wide users and settings that the sentinels store) was
-    deleted.
-
     Call this only while none of the cluster's processes is running. Raises OSError.
-
-    If the number of sentinels has changed, all their folders are deleted first, because sentinels
-    count majorities among all sentinels that they have ever known. That also deletes the in-sync
-    sets and the catalog, so the nodes' state files are removed too, and each master begins a new
-    in-sync set. The same happens when synchronous replication is switched off, since the in-sync
-    sets would become stale.
 
     If the password has changed, or TLS was switched on or off, the config files are regenerated,
     and keep only each sentinel's ID, epoch and votes.
     """
-    homes = [sentinel_home(folder, address) for address in plan.sentinel_addresses]
-    old = {path.absolute() for path in folder.glob(f"{SENTINEL_PREFIX}*")}
-    state_name = find_directive(plan.directives, "sync-state-file") or STATE_NAME
-    ports = range(plan.port, plan.port + count_nodes(folder, plan))
-    states = [node_home(folder, Address(LOOPBACK, port)) / state_name for port in ports]
-    is_switched_off = not plan.sync_replication and any(path.exists() for path in states)
-    has_lost_catalog = False
-    if old != set(homes) or is_switched_off:
-        for path in old:
-            has_lost_catalog |= b"sync-catalog" in _read_votes(path / CONFIG_NAME)
-            shutil.rmtree(path)
-        for path in states:
-            path.unlink(missing_ok=True)
-    for address, home in zip(plan.sentinel_addresses, homes, strict=True):
+    for address in plan.sentinel_addresses:
+        home = sentinel_home(folder, address)
         home.mkdir(parents=True, exist_ok=True)
         path = home / CONFIG_NAME
         has_tls = bool(read_directive(path, b"tls-port"))
@@ -72,7 +46,6 @@ def prepare(folder: Path, plan: ClusterPlan) -> bool:
         if not is_usable or (read_password(path), has_tls) != (plan.password, plan.tls):
             content = describe(plan, address).encode() + _read_votes(path)
             replace_file(str(path), content, 0o600)  # private, since it contains the password
-    return has_lost_catalog
 
 
 def _read_votes(path: Path) -> bytes:

@@ -52,6 +52,7 @@ from sentrio.cluster.operator.up.formation import form, reconcile
 from sentrio.cluster.operator.up.ports import claim_ports
 from sentrio.cluster.operator.up.processes import (
     LOG_NAME,
+    POLL_INTERVAL_SECONDS,
     STOP_TIMEOUT_SECONDS,
     ManagedProcess,
     start,
@@ -79,7 +80,6 @@ same.
 """
 READY_TIMEOUT_SECONDS: Final = 60.0
 """Seconds that a formed cluster may take until it is ready."""
-POLL_INTERVAL_SECONDS: Final = 0.05
 SUCCESSOR_POLL_INTERVAL_SECONDS: Final = 0.5
 REPLY_TIMEOUT_SECONDS: Final = 5.0
 NO_ADDRESS: Final = Address(LOOPBACK, 0)  # a placeholder for the archiver, which has no port
@@ -330,11 +330,7 @@ class ClusterSupervisor:
         plan = self.plan
         began = trio.current_time()
         try:
-            if prepare(self.folder, plan):
-                self.log(
-                    "Warning: the former sentinels are gone, and with them the users and settings "
-                    "that were changed through the router. Change them again."
-                )
+            prepare(self.folder, plan)
         except OSError as error:
             raise Failed(f"{self.folder}: {error.strerror}") from None
         size = read_size(self.folder)
@@ -342,17 +338,17 @@ class ClusterSupervisor:
         for listener in self.on_nodes_started:
             listener()
         # Start the sentinels only now that the nodes answer, or they would fail over masters that
-        # are still starting. Their startup overlaps with the formation of the cluster.
+        # are still starting.
         self._start_sentinels()
         if plan.router:
             home = self.folder.absolute() / ROUTER_HOME
             router = self._start(plan.router_words(), home, Address(LOOPBACK, plan.router))
             router.is_router = True
             self.routers.append(router)
+        await self._adjust_sentinels()  # a new cluster needs all of them for its catalog
         is_resized = size["shards"] != plan.shards or RESIZING in size
         if not is_resized:
             await form(self.pool, plan, self.folder, self.log)
-        await self._adjust_sentinels()
         if is_resized:
             self.plan = replace(plan, shards=size["shards"])
             self._is_resize_unfinished = RESIZING in size
@@ -428,7 +424,7 @@ class ClusterSupervisor:
         return process
 
     def _start_sentinels(self) -> None:
-        """Start the sentinels, if there are any. Raises Failed."""
+        """Start the sentinels. Raises Failed."""
         for address in self.plan.sentinel_addresses:
             home = sentinel_home(self.folder, address)
             # Without a cluster secret, turn `protected-control` off explicitly, because the
@@ -445,11 +441,10 @@ class ClusterSupervisor:
         await await_answers(self.pool, self.sentinels)
         for process in self.sentinels:
             await set_down_after(self.pool, process, self.plan.down_after)
-        if self.sentinels:
-            options = describe_options(self.folder, self.plan.tls)
-            port = self.sentinels[0].address.port
-            place = f"-p {port}{options} SENTINEL CLUSTER {CLUSTER_NAME}"
-            self.log(f"{len(self.sentinels)} sentinels monitor the cluster: redis-cli {place}")
+        options = describe_options(self.folder, self.plan.tls)
+        port = self.sentinels[0].address.port
+        place = f"-p {port}{options} SENTINEL CLUSTER {CLUSTER_NAME}"
+        self.log(f"{len(self.sentinels)} sentinels monitor the cluster: redis-cli {place}")
 
     async def _stop_processes(self) -> None:
         self.pool.close()

@@ -139,15 +139,14 @@ def test_command_lines_are_those_of_a_node(names: tuple[str, ...]) -> None:
         assert config.values("metrics-bind") == ("*", "-::*")
         assert not config.boolean("protected-mode")
         assert config.boolean("appendonly")
-        assert config.boolean("sync-replication")
         assert config.text("sync-sentinel-pass") == 'a "b'
         assert list(config.values("sync-sentinels")) == list_sentinels(document)
         if not wanted:
+            assert config.boolean("sync-replication")
             monitor = document["services"]["sentinel-1"]["environment"]["SENTINEL"]
             assert f"sentinel monitor {config.text('sync-master-name')} " in monitor
         if wanted:
             assert config.boolean("cluster-enabled")
-            assert config.boolean("cluster-replica-no-failover")
             assert not config.boolean("cluster-require-full-coverage")
             assert config.text("cluster-announce-hostname") == name
             assert config.formatted("cluster-announce-for").endswith(b" 0.0.0.0/0 10.0.0.1 *")

@@ -40,7 +40,7 @@ def alone(*lines: str) -> dict[str, View]:
 def plan(seen: dict[str, View], shards: int = 2, replicas: int = 1) -> tuple[set[str], list[str]]:
     """Return the steps as `host words`, and the warnings."""
     layout: Any = MODULE["Layout"]("s{shard}-{pod}", shards, replicas)
-    steps, warnings = MODULE["make_plan"](layout, seen)
+    steps, warnings = MODULE["make_plan"](layout, seen, {host: f"of-{host}" for host in seen})
     return {" ".join(map(str, (host, *words))) for host, words, _ in steps}, warnings
 
 
@@ -55,9 +55,8 @@ def test_a_complete_cluster_needs_nothing() -> None:
 def test_slots_are_assigned_only_when_all_pods_answer() -> None:
     empty = [line(name) for name in ("s00", "s01", "s10", "s11")]
     assert plan(alone(*empty[:3])) == (set(), ["waiting for s1-1"])
-    assert {"s0-0 ADDSLOTSRANGE 0 8191", "s1-0 ADDSLOTSRANGE 8192 16383"} < plan(alone(*empty))[0]
-    interrupted = plan(alone(SHARD_0[0], *empty[1:]))[0]
-    assert interrupted == {"s1-0 SET-CONFIG-EPOCH 2", "s1-0 ADDSLOTSRANGE 8192 16383"}
+    assert plan(alone(*empty))[0] == {f"s0-0 BOOTSTRAP s00 of-s0-0 {LOW} s10 of-s1-0 {HIGH}"}
+    assert {step.split()[1] for step in plan(alone(SHARD_0[0], *empty[1:]))[0]} == {"MEET"}
 
 
 def test_a_new_shard_joins_without_slots() -> None:

@@ -14,7 +14,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, PlainTextResponse, RedirectResponse, Response
 
-from sentrio.cluster.operator.console.accounts import Account
+from sentrio.cluster.operator.console.accounts import PAGE_REPLY_TIMEOUT_SECONDS, Account
 from sentrio.cluster.operator.console.jobs import describe_failure
 from sentrio.cluster.operator.console.pages.formats import FILTERS
 from sentrio.cluster.operator.console.state import Console
@@ -24,7 +24,7 @@ from sentrio.cluster.operator.observer.survey import NodeStatus
 
 T = TypeVar("T")
 
-PAGE_TIMEOUT_SECONDS: Final = 4.0
+PAGE_TIMEOUT_SECONDS: Final = 2 * PAGE_REPLY_TIMEOUT_SECONDS
 """The total time that a page waits for the servers."""
 MAX_FORM_BYTES: Final = 1 << 20
 MAX_FIELDS: Final = 20

@@ -10,8 +10,9 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response, StreamingResponse
 
 from sentrio.cluster.operator.console.pages.handling import Visit, find_account, page
+from sentrio.cluster.operator.console.state import WATCH_SECONDS
 
-KEEPALIVE_SECONDS: Final = 5.0
+KEEPALIVE_SECONDS: Final = WATCH_SECONDS / 2
 
 
 @page

@@ -63,6 +63,12 @@ def sentinel_home(folder: Path, address: Address) -> Path:
     return folder.absolute() / f"{SENTINEL_PREFIX}{address.port}"
 
 
+def list_sentinel_ports(folder: Path) -> list[int]:
+    """Return the ports of the sentinels that have a folder, in ascending order."""
+    names = [path.name.removeprefix(SENTINEL_PREFIX) for path in folder.glob(f"{SENTINEL_PREFIX}*")]
+    return sorted(int(name) for name in names if name.isdecimal())
+
+
 def read_size(folder: Path) -> dict[str, int]:
     """Return the saved fields of the cluster's plan, or an empty dict if there is no cluster.
 

@@ -6,7 +6,6 @@ import shlex
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +18,7 @@ from sentrio.node.config.router import DRAIN_TIMEOUT_MS, concerns_routing
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 
 FIRST_PORT: Final = 7000
+SENTINELS: Final = 3
 SENTINEL_PORT_OFFSET: Final = 20000
 """The distance from the first node's port to the first sentinel's."""
 PROGRAM: Final = [sys.executable, str(Path(sentrio.__file__).with_name("__main__.py"))]
@@ -46,6 +46,8 @@ DATABASES: Final = 16
 """The nodes' `cluster-databases`, the same number as a standalone server has."""
 DOWN_AFTER_MS: Final = 2000
 """The default of the sentinels' `down-after-milliseconds`."""
+FAILOVER_TIMEOUT_MS: Final = 5 * DOWN_AFTER_MS
+"""The sentinels' `failover-timeout`."""
 NODE_TIMEOUT_MS: Final = 5000
 """The nodes' `cluster-node-timeout`, in milliseconds."""
 
@@ -68,10 +70,8 @@ class ClusterPlan:
     metrics_port: int = 0
     router: int = 0
     console: int = 0
-    sentinels: int = 0
+    sentinels: int = SENTINELS
     down_after: int = DOWN_AFTER_MS
-    sync_replication: bool = False
-    node_command: str = ""
     tls: bool = False
     user: str = ""
     secret: str = ""
@@ -89,17 +89,6 @@ class ClusterPlan:
     def nodes(self) -> int:
         """The number of nodes."""
         return self.shards * (self.replicas + 1)
-
-    @property
-    def has_sentrio_nodes(self) -> bool:
-        """Whether ``node_command`` is empty (the default), or has the words `sentrio node`."""
-        command = [Path(word).name for word in shlex.split(self.node_command)]
-        return not command or ("sentrio", "node") in pairwise(command)
-
-    @property
-    def supports_router(self) -> bool:
-        """Whether the nodes are Sentrio nodes, judging by their command or by sync replication."""
-        return self.has_sentrio_nodes or self.sync_replication
 
     @property
     def addresses(self) -> list[Address]:
@@ -186,27 +175,17 @@ class ClusterPlan:
         """Return the URL of a port of the cluster, without a password."""
         return f"redis{'s' if self.tls else ''}://{LOOPBACK}:{port}"
 
-    @property
-    def node_timeout(self) -> int:
-        """The nodes' `cluster-node-timeout`, in milliseconds."""
-        return int(find_directive(self.directives, "cluster-node-timeout") or NODE_TIMEOUT_MS)
-
     def node_words(self, address: Address) -> list[str]:
-        """Return the command line of one node.
-
-        If sentinels monitor the cluster, the replicas' own automatic failover is disabled.
-        """
+        """Return the command line of one node."""
         metrics = self.metrics_port + address.port - self.port
         return [
-            *(shlex.split(self.node_command) if self.node_command else NODE_COMMAND),
+            *NODE_COMMAND,
             *("--tls-port" if self.tls else "--port", str(address.port), "--bind", address.host),
             *(TLS_ARGUMENTS if self.tls else ()),
             *("--cluster-enabled", "yes", "--cluster-node-timeout", str(NODE_TIMEOUT_MS)),
-            # A custom node command may run Redis, which has no such directive.
-            *(("--cluster-databases", str(DATABASES)) if self.has_sentrio_nodes else ()),
+            *("--cluster-databases", str(DATABASES)),
             # A shard without a master must not stop the others.
             *("--cluster-require-full-coverage", "no"),
-            *("--cluster-replica-no-failover", "yes" if self.sentinels else "no"),
             # Start a full sync at once, without waiting for more replicas to connect.
             *("--appendonly", "yes", "--repl-diskless-sync-delay", "0"),
             *(("--metrics-port", str(metrics)) if self.metrics_port else ()),
@@ -214,7 +193,8 @@ class ClusterPlan:
             # A replica logs in to its master, which has the same users.
             *self._login_words("--masteruser", "--masterauth"),
             *self.secret_words,
-            *self._sync_words(),
+            *("--sync-sentinels", *map(str, self.sentinel_addresses)),
+            *self._login_words("--sync-sentinel-user", "--sync-sentinel-pass"),
             *self.directives,
         ]
 
@@ -227,14 +207,6 @@ class ClusterPlan:
             if is_selected:
                 selected.append(word)
         return selected
-
-    def _sync_words(self) -> list[str]:
-        if not self.sync_replication:
-            return []
-        return [
-            *("--sync-replication", "yes", "--sync-sentinels", *map(str, self.sentinel_addresses)),
-            *self._login_words("--sync-sentinel-user", "--sync-sentinel-pass"),
-        ]
 
     @property
     def console_url(self) -> str:

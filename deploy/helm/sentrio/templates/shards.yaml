@@ -69,7 +69,6 @@ spec:
                 --shutdown-on-sigterm failover
                 --cluster-enabled yes
                 --cluster-allow-replica-migration no
-                --sync-replication yes
                 --sync-sentinels
                 {{- range until (int $.Values.sentinels.count) }}
                 {{ $name }}-sentinel-{{ . }}.{{ include "sentrio.sentinelDomain" $ }}:26379

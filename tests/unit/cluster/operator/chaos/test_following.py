@@ -190,9 +190,10 @@ class Sentinels(NodePool):
         return {one.id: [b"master_link_status:up"] for one in members}
 
     async def call(self, address: Address, *words: Word) -> Reply:
-        if words[0] != "INFO":
-            raise ErrorReply("ERR unknown command")
-        return self._info.encode()
+        return self._info.encode() if words[0] == "INFO" else []
+
+    async def pipeline(self, *_: object, **__: object) -> list[Reply]:
+        return []
 
 
 @pytest.mark.parametrize(("tilt", "problem"), [("0", ""), ("1", "is in TILT")])

@@ -130,7 +130,7 @@ def test_the_files_of_a_host(tmp_path: Path) -> None:
     assert [str(name.value) for name in names] == [HOSTS[1], "db.example.com"]
     config = make_config()
     config.read_text(files["node-7001.conf"].replace(b"/var/lib/sentrio/node-7001", b"/"), "file")
-    assert config.boolean("sync-replication")
+    assert len(config.values("sync-sentinels")) == 3
     assert not config.boolean("cluster-require-full-coverage")
     assert config.text("requirepass") == password
     secret = config.text("cluster-secret")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import replace
 from typing import Final
 
 import pytest
@@ -13,6 +12,7 @@ from hypothesis import strategies as st
 from sentrio.cluster.operator.admin.commands import RISKS
 from sentrio.cluster.operator.deployment.balance import plan_evacuation, plan_promotions
 from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.deployment.guarantees import SyncReport
 from sentrio.cluster.operator.deployment.inventory import Inventory, ServerFacts
 from sentrio.cluster.operator.deployment.risks import RULES, diagnose_risks
 from sentrio.cluster.operator.deployment.topology import Topology
@@ -29,11 +29,9 @@ SETTINGS: Final = {
     "masterauth": "hunter2",
     "cluster-secret": "sesame",
     "cluster-node-timeout": "5000",
-    "cluster-replica-no-failover": "yes",
     "maxmemory": "1000",
     "repl-timeout": "60",
     "repl-ping-replica-period": "10",
-    "sync-replication": "yes",
     "sync-replica-timeout": "1000",
 }
 RING: Final = ((1, 2), (2, 3), (3, 1))
@@ -61,11 +59,13 @@ def describe(cluster: Topology, sentinels: tuple[int, ...] = (1, 2, 3)) -> Inven
             for number, host in enumerate(sentinels)
         ],
         [ServerFacts(Address("10.0.0.1", 6379))],
-        is_monitored=True,
     )
 
 
 def report(cluster: Topology, inventory: Inventory) -> str:
+    """Return the risks. The cluster is a managed one if it has sentinels."""
+    for member in cluster.members.values():
+        member.sync = SyncReport("serving" if inventory.sentinels else "", is_eligible=True)
     found = diagnose_risks(cluster, inventory)
     assert all(finding.warning for finding in found)
     return "\n".join(f"{finding.kind}: {finding.text}" for finding in found)
@@ -84,7 +84,7 @@ def test_a_sound_cluster_has_no_risks() -> None:
         (RING, (2, 2, 3), "placement: 2 of the 3 sentinels are on the host 10.0.0.2"),
         (((1, 2), (1, 2), (2, 1)), (), "placement: 2 of the 3 masters are on the host 10.0.0.1"),
         (((1, 2), (2, 3), (1, 3)), (1, 2, 3), "`sentrio cluster failover --balance`"),
-        (((1, 2), (2, 3), (3,)), (1, 2, 3), "no-failover: No replica can replace 10.0.0.3:7004"),
+        (((1, 2), (2, 3), (3,)), (), "no-failover: No replica can replace 10.0.0.3:7004"),
     ],
 )
 def test_placement(
@@ -116,7 +116,6 @@ def test_zones_count_in_place_of_hosts() -> None:
         ({"requirepass": "new"}, "`masterauth` is not the nodes' password"),
         ({"requirepass": "", "masterauth": ""}, "`masterauth` is not the nodes' password"),
         ({"masteruser": "replica", "masterauth": "other"}, ""),
-        ({"cluster-node-timeout": "1500"}, "timeouts: The sentinels wait 2000 ms"),
         ({"sync-replica-timeout": "3000"}, "timeouts: `sync-replica-timeout` is 3000 ms"),
         ({"repl-timeout": "10"}, "timeouts: `repl-timeout` (10 s) does not exceed"),
     ],
@@ -159,15 +158,16 @@ def test_an_unfinished_rotation_is_reported() -> None:
 def test_timeouts_of_sentinels() -> None:
     inventory = describe(draw(RING))
     inventory.sentinels[0].down_after = 30000
-    differ, nodes, routers = report(draw(RING), inventory).splitlines()
+    differ, routers = report(draw(RING), inventory).splitlines()
     assert "ranges from 2000 to 30000" in differ
-    assert "`cluster-node-timeout` (5000 ms)" in nodes
     assert "`router-timeout`" in routers
 
 
-def test_warns_if_no_sentinel_monitors_the_replicas() -> None:
-    inventory = replace(describe(draw(RING), ()), is_monitored=False)
-    assert "no sentinel monitors them" in report(draw(RING), inventory)
+def test_a_plain_cluster_whose_replicas_never_take_over() -> None:
+    inventory = describe(draw(RING), ())
+    for node in inventory.nodes:
+        node.settings = {**node.settings, "cluster-replica-no-failover": "yes"}
+    assert "no master is ever replaced" in report(draw(RING), inventory)
 
 
 @pytest.mark.parametrize(

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from sentrio.cluster.operator.deployment.hello import parse_hello
 from sentrio.cluster.operator.observer.failovers import Milestone
+from sentrio.cluster.operator.observer.hello import parse_hello
 from sentrio.cluster.operator.observer.monitoring import read_event, read_masters, read_milestone
 from sentrio.cluster.operator.observer.survey import Severity
 from sentrio.node.client.address import Address

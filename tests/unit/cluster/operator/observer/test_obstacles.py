@@ -35,3 +35,10 @@ def test_prediction(replica: dict[str, str], also_dead: int, text: str) -> None:
     survey = change(change(make_cluster(), 7000, silent=1), also_dead, silent=1)
     probes = {at(7003): Mock(info=replica, own=None)}
     assert text in predict_failover(survey.nodes[0], survey, probes, (), lambda address: address)
+
+
+def test_a_plain_cluster_is_not_told_to_start_sentinels() -> None:
+    survey = change(make_cluster(), 7000, silent=1)
+    probes = {at(7003): Mock(info={}, own=Mock(flags={"nofailover"}))}
+    text = predict_failover(survey.nodes[0], survey, probes, (), lambda address: address)
+    assert "cluster-replica-no-failover" in text

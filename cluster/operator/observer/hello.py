@@ -12,6 +12,7 @@ from sentrio.node.client.info import parse_integer
 from sentrio.node.protocol.ports import MAX_PORT
 
 HELLO_CHANNEL: Final = "__sentinel__:hello"
+HELLO_INTERVAL_SECONDS: Final = 2.0
 HELLO_FIELDS: Final = 8
 
 
