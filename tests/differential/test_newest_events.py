@@ -98,7 +98,7 @@ def test_expired_fields(oracle: ServerProcess, server: ServerProcess) -> None:
     for each in (oracle, server):
         with Client(each) as client, Client(each) as listener:
             client("CONFIG", "SET", "notify-keyspace-events", "hIV")
-            listener("PSUBSCRIBE", "__*")
+            listener("PSUBSCRIBE", "__*key*")
             client("HSETEX", "{a}\n", "PX", 20, "FIELDS", 1, "f", 1)
             heard.append([listener.read() for _ in ("hset", "hexpire", "hexpired")])
     assert heard[0] == heard[1]

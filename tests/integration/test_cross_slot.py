@@ -90,14 +90,12 @@ def test_by_default_all_writes_keep_their_order(cluster: Cluster, client: Client
 
 @pytest.mark.parametrize("channel", ["a", "b"])
 def test_publish_waits_for_earlier_writes(cluster: Cluster, client: Client, channel: str) -> None:
-    call(cluster[0], "CONFIG", "RESETSTAT")
-    with (
-        Client(cluster.router) as reader,
-        held_up(cluster, client, f"SET a 1; PUBLISH {channel} x"),
-    ):
-        assert reader("GET", "b") == NULL_BULK  # it would be behind the message
-        assert "cmdstat_publish" not in cluster[0].info("commandstats")
-    assert [client.read(), client.read()] == [OK, 0]
+    with Client(cluster.router) as reader, Client(cluster[0]) as subscriber:
+        subscriber("SUBSCRIBE", channel)
+        with held_up(cluster, client, f"SET a 1; PUBLISH {channel} x"):
+            assert reader("GET", "b") == NULL_BULK  # it would be behind the message
+            assert subscriber("PING") == [b"pong", b""]
+        assert [client.read(), client.read()] == [OK, 1]
 
 
 def test_flushall_is_atomic_across_shards(cluster: Cluster, client: Client) -> None:

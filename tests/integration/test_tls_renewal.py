@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import ssl
 from collections.abc import Iterator
@@ -156,7 +157,8 @@ def test_all_servers_follow_a_new_authority(volume: SecretVolume, servers: Serve
     client = volume.connect(servers.ports[1])
     assert client.call("INCR", "visits") == 1
     client.close()
-    wait_until(lambda: "name=sentinel-" in servers.node.call("CLIENT", "LIST"), "the sentinel")
+    link = re.compile(rf"laddr=\S+:{servers.ports[0]} .*name=sentinel-")
+    wait_until(lambda: link.search(servers.node.call("CLIENT", "LIST")), "the sentinel")
 
 
 def test_unusable_files_leave_the_old_certificate(
