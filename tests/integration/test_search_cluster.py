@@ -119,7 +119,7 @@ def test_a_user_gains_no_rights_on_other_shards(cluster: Cluster) -> None:
         for request in (SEARCH, ["CLUSTER", "MODULE_RO", "METADATA"]):
             with pytest.raises(redis.exceptions.NoPermissionError):
                 client.execute_command(*request)
-    for operation in ("CALL", "ADOPT", "PROPOSE"):
+    for operation in ("CALL", "ADOPT"):
         with pytest.raises(ErrorReply, match="malformed"):
             node.call("CLUSTER", "MODULE", operation, "junk")
 

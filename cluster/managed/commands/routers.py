@@ -25,8 +25,9 @@ if TYPE_CHECKING:
 
 GROUP: Final = Group("cluster")
 
-# A router counts as down after this much silence, which is three missed announcements.
-MAX_ROUTER_SILENCE_MS: Final = 15_000
+ANNOUNCE_INTERVAL_SECONDS: Final = 5
+# A router counts as down after three missed announcements.
+MAX_ROUTER_SILENCE_MS: Final = 3 * ANNOUNCE_INTERVAL_SECONDS * 1000
 RETENTION_MS: Final = 10 * 60 * 1000
 # Beyond this number, the router that has been silent longest is dropped.
 MAX_ROUTERS: Final = 1_000

@@ -32,7 +32,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     MODULE_STORE,
     REPLIED,
 )
-from sentrio.cluster.transactions.protocol.participant import TransactionPart
+from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.in_place import METADATA, add_change
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.session import Session

@@ -6,13 +6,14 @@ from typing import Final
 
 import trio
 
+from sentrio.cluster.transactions.shard.guard import MAX_WAIT_NS
 from sentrio.node.module_api.execution import AsyncExecution
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError
 
 # The wait of a command that has not written yet. It is shorter than the timeout after which
 # redis-py resends a command. After this wait the command fails, and a router retries it.
-MAX_WAIT_SECONDS: Final = 3.0
+MAX_WAIT_SECONDS: Final = MAX_WAIT_NS / 1e9
 # A command that has already written cannot be retried, so its wait must outlast a failover.
 MAX_WRITE_WAIT_SECONDS: Final = 30.0
 MIN_DELAY_SECONDS: Final = 0.005

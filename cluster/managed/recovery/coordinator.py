@@ -20,7 +20,7 @@ POLL_SECONDS: Final = 0.005
 MAX_POLL_SECONDS: Final = 0.1
 KEEP_ALIVE_SECONDS: Final = COORDINATOR_TIMEOUT_MS / 4000
 # The time to lock all shards is short, because clients of the locked shards wait meanwhile.
-LOCK_TIMEOUT_SECONDS: Final = 2.0
+LOCK_TIMEOUT_SECONDS: Final = 2 * COORDINATOR_TIMEOUT_MS / 1000
 NOTHING_TO_DO: Final = "no transaction across shards was incomplete"
 
 # A callback that logs the commit decision. Its arguments are one slot of each shard involved, the

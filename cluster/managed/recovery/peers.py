@@ -9,6 +9,7 @@ import trio
 
 from sentrio.cluster.managed.recovery.messages import STATUS
 from sentrio.cluster.member.migration.dialer import MigrationDialer, Rejected
+from sentrio.cluster.transactions.protocol.participant import MAX_OPEN_MS
 from sentrio.node.client.codec import Reply, ReplyReader, encode_requests
 from sentrio.node.client.connection import read_reply
 from sentrio.node.client.errors import ErrorReply, InvalidReply
@@ -16,7 +17,7 @@ from sentrio.node.client.errors import ErrorReply, InvalidReply
 if TYPE_CHECKING:
     from sentrio.cluster.protocol.state import ClusterNode, State
 
-REPLY_TIMEOUT_SECONDS: Final = 10.0
+REPLY_TIMEOUT_SECONDS: Final = MAX_OPEN_MS / 1000  # the master has aborted the attempt by then
 
 Result = TypeVar("Result")
 

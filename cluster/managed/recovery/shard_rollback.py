@@ -24,7 +24,7 @@ from sentrio.node.system.files import FileWriter, explain
 if TYPE_CHECKING:
     from sentrio.cluster.managed.component import ManagedCluster
     from sentrio.cluster.transactions.protocol.dependencies import Gap
-    from sentrio.cluster.transactions.protocol.participant import TransactionPart
+    from sentrio.cluster.transactions.protocol.state import TransactionPart
     from sentrio.cluster.transactions.shard.scratch import ScratchEngine
     from sentrio.node.keyspace.database import Database
     from sentrio.node.persistence.aof import AppendOnlyFile

@@ -12,7 +12,10 @@ from zlib import crc32
 
 import trio
 
-from sentrio.cluster.managed.commands.routers import MAX_ROUTER_SILENCE_MS
+from sentrio.cluster.managed.commands.routers import (
+    ANNOUNCE_INTERVAL_SECONDS,
+    MAX_ROUTER_SILENCE_MS,
+)
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.sessions.auth_gate import has_own_password
 from sentrio.cluster.router.upstream.discovery import Discovery
@@ -30,7 +33,6 @@ from sentrio.node.engine.proxies import ROUTER_NAME
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
-ANNOUNCE_INTERVAL_SECONDS: Final = 5.0
 REPLY_TIMEOUT_SECONDS: Final = 3.0
 # The low bits of a client ID identify the client, and the bits above them identify its server. The
 # whole ID has at most 53 bits, so a double represents it exactly.

@@ -42,6 +42,7 @@ from sentrio.cluster.transactions.protocol.coordinator import (
     OutcomeUnknown,
 )
 from sentrio.cluster.transactions.protocol.messages import NEEDS_LINKS, QUEUED, WAIT, StepRefused
+from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
 from sentrio.cluster.transactions.protocol.steps import (
     CLAIM,
     COMMITTING,
@@ -58,14 +59,16 @@ from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.slots import key_slot
 
-# How long an attempt waits for a lock before it releases the locks that it holds.
-MAX_LOCK_WAIT_NS: Final = 2_000_000_000
+COORDINATOR_TIMEOUT_NS: Final = COORDINATOR_TIMEOUT_MS * 1_000_000
+# How long an attempt waits for a lock before it releases the locks that it holds. This outlasts the
+# locks of a router that has died.
+MAX_LOCK_WAIT_NS: Final = 2 * COORDINATOR_TIMEOUT_NS
 # The lock timeout for a batch of several jobs (requests that run as one transaction), as a multiple
 # of the measured round-trip time. It amounts to at least 200 ms.
 MAX_SHARED_LOCK_WAIT_ROUND_TRIPS: Final = 400
 # A job (a client's request) that meets lock conflicts is retried for at least this long, even if
 # `router-timeout` is shorter.
-MIN_CONFLICT_TIMEOUT_NS: Final = 5_000_000_000
+MIN_CONFLICT_TIMEOUT_NS: Final = 5 * COORDINATOR_TIMEOUT_NS
 MAX_IMMEDIATE_RETRIES: Final = 3
 # After this many lock conflicts, a batch of several jobs is given up, and its jobs start again
 # alone. A single job instead locks all shards, since it may otherwise keep running into keys that
@@ -76,10 +79,11 @@ MAX_CONFLICTS: Final = 8
 # per commit, just when batching saves the most.
 MAX_PLANNING_ROUND_TRIPS: Final = 20  # amounts to at least 10 ms
 MAX_PLANNING_NS: Final = MAX_LOCK_WAIT_NS // 4
-HEARTBEAT_AGE_NS: Final = 100_000_000  # an attempt older than this sends heartbeats to its nodes
+# An attempt older than this sends heartbeats to its nodes.
+HEARTBEAT_AGE_NS: Final = COORDINATOR_TIMEOUT_NS // 10
 # The interval between keep-alive requests. Without them, a node that gets no operations for a while
 # would time out its part of the transaction.
-KEEP_ALIVE_NS: Final = 300_000_000
+KEEP_ALIVE_NS: Final = 3 * HEARTBEAT_AGE_NS
 INTERNAL_ERROR: Final = encode_error(refusals.COORDINATOR_FAILED)
 
 

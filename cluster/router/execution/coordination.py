@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from sentrio.cluster.router.client import Client
-from sentrio.cluster.router.execution.batch import BatchDriver, TransactionBatch
+from sentrio.cluster.router.execution.batch import MAX_LOCK_WAIT_NS, BatchDriver, TransactionBatch
 from sentrio.cluster.router.execution.job import Job
 from sentrio.cluster.router.execution.linger import Linger
 from sentrio.cluster.router.execution.masters import Masters
@@ -32,7 +32,7 @@ MAX_JOBS: Final = 1_024  # the limit for one batch
 # last job may exceed the limit.
 MAX_BATCH_BYTES: Final = 512 * 1024
 MAX_DELAY_NS: Final = 20_000_000  # how long a running batch may delay the next batch
-MAX_HOLD_NS: Final = 2_000_000_000  # how long a batch may hold back jobs that need its locks
+MAX_HOLD_NS: Final = MAX_LOCK_WAIT_NS  # how long a batch may hold back jobs that need its locks
 # How often a job may join another batch after its batch has failed and was dissolved (see
 # `batch.py`). After that, the job runs alone, since it may be the job that makes the batches fail.
 MAX_REGROUPINGS: Final = 2

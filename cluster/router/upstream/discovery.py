@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
-from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS, Dispatcher
 from sentrio.cluster.router.upstream.errors import NO_ACCESS, PLAIN_CLUSTER
 from sentrio.cluster.router.upstream.node import ServerInstance, UpstreamNode
 from sentrio.cluster.router.upstream.probe import (
@@ -41,7 +41,7 @@ MIN_REFRESH_INTERVAL_SECONDS: Final = 0.05
 # After a quiet period, this many refreshes may follow at the shorter BURST_INTERVAL_SECONDS. That
 # is enough to last through a failover.
 BURST_REFRESHES: Final = 25
-BURST_INTERVAL_SECONDS: Final = 0.01
+BURST_INTERVAL_SECONDS: Final = RETRY_DELAY_NS / 1e9  # so that each retry finds a newer map
 # Each refresh parses a line per node, so a large cluster is refreshed less often.
 REFRESH_SECONDS_PER_NODE: Final = 0.001
 QUIET_SECONDS: Final = 0.25

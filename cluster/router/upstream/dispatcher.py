@@ -78,7 +78,7 @@ RETRY_DELAY_NS: Final = 10_000_000
 # The retry delay for a slow read that is parked because its node has no free child process. It is
 # longer than RETRY_DELAY_NS, since each refused attempt makes a shared connection stop sending for
 # a round trip.
-PARKING_DELAY_NS: Final = 50_000_000
+PARKING_DELAY_NS: Final = 5 * RETRY_DELAY_NS
 # A failure this long after the previous one restarts the retry deadline.
 RETRY_RESET_NS: Final = 5_000_000_000
 # Time for a node that has lost its slots to answer the requests still in flight.

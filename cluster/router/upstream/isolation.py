@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 CHECK_INTERVAL_NS: Final = 1_000_000_000
 # How long the checks must keep failing before the router counts as cut off, measured from the end
 # of the first failed check. A single check may fail merely because the router has stalled.
-MIN_ISOLATION_SECONDS: Final = 4.0
+MIN_ISOLATION_SECONDS: Final = 4 * CHECK_INTERVAL_NS / 1e9
 
 
 class IsolationDetector:

@@ -13,7 +13,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.encoded import read_items, read_number, read_text
-from sentrio.cluster.router.upstream.dispatcher import MAX_CONNECTION_LOSSES, Dispatcher
+from sentrio.cluster.router.upstream.dispatcher import (
+    MAX_CONNECTION_LOSSES,
+    RETRY_RESET_NS,
+    Dispatcher,
+)
 from sentrio.cluster.router.upstream.errors import (
     CONNECTION_KEEPS_CLOSING,
     OVERTAKEN,
@@ -39,7 +43,7 @@ if TYPE_CHECKING:
 FINAL_ERRORS: Final = (b"-ERR ", b"-REFUSED", b"-NOREPLY", *DENIALS)
 # How often the waiting requests record a failed attempt. The interval must be shorter than the
 # dispatcher's RETRY_RESET_NS, or the requests' deadlines would restart.
-FAILURE_INTERVAL_NS: Final = 1_000_000_000
+FAILURE_INTERVAL_NS: Final = RETRY_RESET_NS // 5
 
 
 class Recoveries:

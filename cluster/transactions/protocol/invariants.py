@@ -9,8 +9,6 @@ the checks run.
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from sentrio.cluster.transactions.protocol.messages import (
     COMMIT,
     DONE,
@@ -20,12 +18,10 @@ from sentrio.cluster.transactions.protocol.messages import (
     TransactionRequest,
     parse_locks,
 )
-
-if TYPE_CHECKING:
-    from sentrio.cluster.transactions.protocol.participant import Participant, TransactionPart
+from sentrio.cluster.transactions.protocol.state import ParticipantState, TransactionPart
 
 
-def check_state(participant: Participant) -> None:
+def check_state(participant: ParticipantState) -> None:
     """Raise AssertionError if a node's transaction state between two events is impossible."""
     parts, locks = participant.parts, participant.locks
     assert participant.is_active or not parts, "a replica has a part"
@@ -40,7 +36,7 @@ def check_state(participant: Participant) -> None:
     locks.check()
 
 
-def _check_part(participant: Participant, part: TransactionPart) -> None:
+def _check_part(participant: ParticipantState, part: TransactionPart) -> None:
     locks = participant.locks
     is_waiting = part.txid in locks.waiting
     assert is_waiting != (part.txid in locks.held), "a part must either hold locks or wait"
@@ -50,7 +46,7 @@ def _check_part(participant: Participant, part: TransactionPart) -> None:
 
 
 def check_request(
-    participant: Participant, request: TransactionRequest, was_prepared: bool, status: bytes
+    participant: ParticipantState, request: TransactionRequest, was_prepared: bool, status: bytes
 ) -> None:
     """Raise AssertionError if the status returned for a request contradicts the actual state."""
     txid = request.txid
@@ -84,7 +80,7 @@ def check_request(
         assert parse_locks(record[4], record[5]) == held, "a successor would restore other locks"
 
 
-def check_absent(participant: Participant, txid: bytes, old_token: int) -> None:
+def check_absent(participant: ParticipantState, txid: bytes, old_token: int) -> None:
     """Raise AssertionError if a transaction that is reported as absent could still commit."""
     # Catches the QUERY_KEEPS_LOCKS bug of `tests/models/commit.pml`.
     assert txid not in participant.parts, "an absent transaction may still commit"
@@ -93,7 +89,7 @@ def check_absent(participant: Participant, txid: bytes, old_token: int) -> None:
     assert participant.token != old_token, "a late request could open an absent transaction"
 
 
-def list_obligations(participant: Participant) -> set[bytes]:
+def list_obligations(participant: ParticipantState) -> set[bytes]:
     """Return the IDs of prepared transactions, and of decisions that shards may still ask for."""
     obligations = set(participant.prepared)
     for txid, outcome in participant.outcomes.items():
@@ -102,7 +98,7 @@ def list_obligations(participant: Participant) -> set[bytes]:
     return obligations
 
 
-def check_obligations(participant: Participant, earlier: set[bytes]) -> None:
+def check_obligations(participant: ParticipantState, earlier: set[bytes]) -> None:
     """Assert that no timeout or disconnect has dropped a prepared transaction or a decision.
 
     ``earlier`` is the result of :func:`list_obligations` before the event.

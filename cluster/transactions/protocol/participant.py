@@ -39,13 +39,11 @@ from sentrio.cluster.transactions.protocol.dependencies import (
     CLOSE_RECORD,
     COMMIT_RECORD,
     SEEN_RECORD,
-    Dependencies,
 )
 from sentrio.cluster.transactions.protocol.locks import (
     RECOVERY_PREFIX,
     WHOLE_SHARD,
     Locks,
-    SlotLocks,
 )
 from sentrio.cluster.transactions.protocol.messages import (
     COMMIT,
@@ -71,6 +69,11 @@ from sentrio.cluster.transactions.protocol.messages import (
     parse_locks,
     parse_numbers,
 )
+from sentrio.cluster.transactions.protocol.state import (
+    CommitOutcome,
+    ParticipantState,
+    TransactionPart,
+)
 from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, encode_request, take_requests
 from sentrio.node.protocol.retries import MIXED_RELEASES
 
@@ -80,10 +83,9 @@ COORDINATOR_TIMEOUT_MS: Final = 1_000
 # A transaction that is not prepared is aborted after this long without a request. The timeout frees
 # the locks of a recovery transaction (:mod:`.rollback`) whose coordinator has died, and any locks
 # leaked by a bug.
-MAX_OPEN_MS: Final = 10_000
+MAX_OPEN_MS: Final = 10 * COORDINATOR_TIMEOUT_MS
 RETENTION_MS: Final = 120_000  # how long replies are kept for the coordinator to fetch
 MAX_RETAINED_BYTES: Final = 64 * 1024 * 1024  # the limit for unfetched replies and decisions
-OUTCOME_BYTES: Final = 256  # the memory that an outcome takes, excluding its replies
 
 # The record types. Each record in a log entry begins with one of these words.
 PREPARE_RECORD: Final = b"prepare"
@@ -95,78 +97,6 @@ DECISION_LSN_RECORD: Final = b"lsn"  # follows the outcome that it belongs to
 # The first word of an entry of `TransactionPart.changes` that is not a command. From its fourth
 # word on, the entry is a record of `Dependencies`, which the commit applies and logs.
 RECORD_CHANGE: Final = b"record"
-
-
-class TransactionPart:
-    """The state of one transaction at one shard.
-
-    link      the ID of the coordinator's connection, or 0 if it is gone
-    since     when the part got its locks, or was prepared
-    heard     when the last request for the part arrived
-    time      the current time for the part's commands, in Unix milliseconds
-    changes   what the commit executes. Except for RECORD_CHANGE, only the driver interprets them
-    size      the bytes of memory that the changes take
-    decider   a slot of the deciding shard, once the part is prepared; otherwise -1
-    lsns      the log sequence numbers of other shards that the part's commit relies on
-    """
-
-    __slots__ = (
-        "txid",
-        "link",
-        "since",
-        "heard",
-        "is_started",
-        "is_released",
-        "time",
-        "changes",
-        "size",
-        "decider",
-        "lsns",
-    )
-
-    def __init__(self, txid: bytes, link: int, since: int) -> None:
-        self.txid = txid
-        self.link = link
-        self.since = since
-        self.heard = since
-        self.is_started = False  # whether a request has acquired its locks and begun to run
-        self.is_released = False  # whether a RELEASE has arrived, even if it was refused
-        self.time = 0
-        self.changes: list[list[bytes]] = []
-        self.size = 0
-        self.decider = -1
-        self.lsns = b""
-
-
-class CommitOutcome:
-    """What a shard remembers of a transaction that it has committed.
-
-    At the decider (the shard that logs the commit decision), ``slots`` has one of its own slots,
-    followed by a slot of each shard that may still be prepared. A prepared shard that has committed
-    without hearing from the coordinator instead keeps its ``replies``, and in ``held`` the slots
-    that it had locked. ``time`` is the transaction's time in Unix milliseconds, and ``lsn`` is the
-    decision's log sequence number.
-    """
-
-    __slots__ = ("slots", "held", "replies", "time", "lsn", "since", "is_obsolete")
-
-    def __init__(
-        self, slots: list[int], held: list[int], replies: list[bytes], time: int, since: int
-    ) -> None:
-        self.slots = slots
-        self.held = held
-        self.replies = replies
-        self.time = time
-        self.lsn = b""
-        self.since = since
-        # An obsolete outcome is dropped as soon as the drop can be logged. If `slots` has only the
-        # decider's own slot, no shard is still prepared, so the decision is already obsolete. That
-        # can happen when it is loaded from a snapshot.
-        self.is_obsolete = len(slots) == 1
-
-    @property
-    def size(self) -> int:
-        return OUTCOME_BYTES + 8 * len(self.held) + sum([len(wire) for wire in self.replies])
 
 
 class ParticipantDriver(Protocol):
@@ -220,23 +150,14 @@ class ParticipantDriver(Protocol):
         """Ask the owner of each slot about a transaction, and call :meth:`Participant.learn`."""
 
 
-class Participant:
+class Participant(ParticipantState):
     """One node's side of the commit protocol. ``now`` is in milliseconds of a monotonic clock.
 
     A replica only follows the log (:meth:`replay`). On a master, ``is_active`` is set.
     """
 
     def __init__(self, driver: ParticipantDriver, token: int) -> None:
-        self.is_active = False
-        # The fencing token, which must differ between processes. It changes when another shard may
-        # have been told that a transaction will never commit.
-        self.token = token
-        self.locks = SlotLocks()
-        self.dependencies = Dependencies()
-        self.parts: dict[bytes, TransactionPart] = {}  # by transaction ID; empty on a replica
-        self.prepared: dict[bytes, list[bytes]] = {}  # the log record of each prepared transaction
-        self.outcomes: dict[bytes, CommitOutcome] = {}  # oldest first
-        self.retained = 0  # the total size of `outcomes` in bytes
+        super().__init__(token)
         self.committed = self.aborted = self.resolved = 0  # counters of parts
         self._driver = driver
 

@@ -23,8 +23,8 @@ from sentrio.cluster.transactions.protocol.participant import (
     COORDINATOR_TIMEOUT_MS,
     PREPARE_RECORD,
     Participant,
-    TransactionPart,
 )
+from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.expirations import Expirations
 from sentrio.cluster.transactions.shard.guard import LockGuard
 from sentrio.cluster.transactions.shard.log_units import changes_all_keys
@@ -55,7 +55,7 @@ STALL_MS: Final = COORDINATOR_TIMEOUT_MS // 2
 MAX_QUESTIONS: Final = 1_000  # the most transactions in one CLUSTER TRANSACTION_STATUS
 # The timeout of CLUSTER TRANSACTION_STATUS. It is short, because the node may have failed, and the
 # query must then be sent to the slot's new owner.
-QUESTION_TIMEOUT_SECONDS: Final = 1.0
+QUESTION_TIMEOUT_SECONDS: Final = COORDINATOR_TIMEOUT_MS / 1000
 
 
 class ShardTransactions(TaskComponent):

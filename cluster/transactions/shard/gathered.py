@@ -18,7 +18,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     RECEIVED,
     is_overwritten,
 )
-from sentrio.cluster.transactions.protocol.participant import TransactionPart
+from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.events import decode_events, encode_event
 from sentrio.cluster.transactions.shard.in_place import EFFECT, PUBLICATION, add_change, add_event
 from sentrio.cluster.transactions.shard.module_values import check_readable, check_storable

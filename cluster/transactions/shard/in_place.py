@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from sentrio.cluster.transactions.protocol.participant import TransactionPart
+from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.events import encode_event
 from sentrio.cluster.transactions.shard.scratch import make_session
 from sentrio.node.engine.command import Command

@@ -10,8 +10,8 @@ from typing import Final
 
 from sentrio.cluster.transactions.protocol.completions import COMPLETIONS, REQUESTS
 from sentrio.cluster.transactions.protocol.dependencies import COMMIT_RECORD, SEEN_RECORD
-from sentrio.cluster.transactions.protocol.participant import TransactionPart
 from sentrio.cluster.transactions.protocol.rollback import CannotRollBack, Commit, LogUnit
+from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.in_place import METADATA
 from sentrio.cluster.transactions.shard.workspace import LOG_NAME
 from sentrio.node.engine.command import FOLLOWS_LINKS, MODULE, WRITE, Command

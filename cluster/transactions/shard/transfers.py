@@ -27,7 +27,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     StepRefused,
     TransferFailed,
 )
-from sentrio.cluster.transactions.protocol.participant import TransactionPart
+from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.in_place import DEFERRED, EFFECT, InPlaceWrites, add_change
 from sentrio.cluster.transactions.shard.module_values import check_storable
 from sentrio.cluster.transactions.shard.scratch import ScratchEngine

@@ -43,7 +43,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     WRITE,
     StepRefused,
 )
-from sentrio.cluster.transactions.protocol.participant import TransactionPart
+from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.events import decode_events
 from sentrio.cluster.transactions.shard.gathered import GatheredCommands
 from sentrio.cluster.transactions.shard.in_place import (

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from sentrio.cluster.transactions.protocol import messages
 from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, Locks
 from sentrio.cluster.transactions.protocol.messages import TransactionRequest, encode_response
-from sentrio.cluster.transactions.protocol.participant import Participant, TransactionPart
+from sentrio.cluster.transactions.protocol.participant import Participant
+from sentrio.cluster.transactions.protocol.state import TransactionPart
 from tests.simulation.timeline import Action
 from tests.workload.platform import Broken
 
