@@ -15,6 +15,7 @@ from bench.benchmark import SizeOption, benchmark, count_option, rounds_option, 
 from bench.load import must
 from bench.programs import Servers
 from bench.results import Measurement, Table, max_ratio
+from bench.shards import CACHE
 from sentrio.testing import Cluster, ServerProcess, wait_until
 from tests.support.clients.wire import Client
 
@@ -109,7 +110,7 @@ def open_shop(command: list[str], shards: int, documents: int) -> Iterator[Shop]
             entrance = stack.enter_context(ServerProcess(command, *DIRECTIVES))
             nodes = [entrance]
         else:
-            cluster = Cluster.of([command] * shards, *DIRECTIVES)
+            cluster = Cluster.of([command] * shards, *CACHE, *DIRECTIVES)
             stack.enter_context(cluster.with_sentinels(1, down_after_ms=600_000))
             nodes = [*cluster.form(shards).nodes]
             entrance = cluster.router

@@ -40,6 +40,7 @@ from bench.results import (
     min_ratio,
 )
 from bench.rounds import measure_medians, run_rounds
+from bench.shards import CACHE
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, RouterProcess, ServerProcess, free_port, wait_until
 from tests.support.clients.wire import encode
@@ -72,7 +73,7 @@ def run(servers: Servers, rounds: int, seconds: float) -> Iterator[Table]:
     """The cost of the router, and of transactions across shards.
 
     First, redis-benchmark alternates between a router and the node behind it, which owns all slots.
-    The client, the router and the node compete for the machine's cores. In all tables, each
+    The client, the router and the node compete for the machine's cores. In the other tables, each
     shard has a synchronous replica and append-only files. twemproxy is in front of the same master
     as the router. A transaction consists of two SETs.
     """
@@ -95,7 +96,8 @@ def run(servers: Servers, rounds: int, seconds: float) -> Iterator[Table]:
 
 def _compare_with_node(ours: list[str], rounds: int, seconds: float) -> list[Measurement]:
     rows = []
-    with _start_shards(ours, 1) as (cluster, router):
+    cluster = Cluster.of([ours], *CACHE).with_sentinels(1, down_after_ms=60_000, periods={})
+    with cluster, RouterProcess(cluster.form(1).nodes) as router:
         contenders = Contender(router), _Owner(cluster[0])
         for setting, workload in product((FIFTY_CLIENTS, PIPELINED, ONE_CLIENT), (SET, GET)):
             name = f"{workload.name}, {setting.name}"

@@ -8,7 +8,7 @@ from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.testing import SENTINEL, Cluster, Sentinels
 
 TIMEOUT: Final = 120.0  # s; nodes that start at the same time share the cores
-IN_MEMORY: Final = ("--save", "", "--appendonly", "no")  # for shards that have a replica
+CACHE: Final = ("--save", "", "--appendonly", "no", "--appendfsync", "no")
 
 
 def find_key(shard: int) -> bytes:

@@ -23,7 +23,7 @@ from bench.results import (
     max_ratio,
     max_value,
 )
-from bench.shards import IN_MEMORY
+from bench.shards import CACHE
 from sentrio.testing import Cluster, RouterProcess, ServerProcess
 from tests.support.clients.wire import Client, encode
 
@@ -75,7 +75,7 @@ COLLECTIONS: Final = (
 def run(servers: Servers, keys: int, rounds: int) -> Iterator[Table]:
     """Reads such as KEYS, and how long other clients wait meanwhile.
 
-    Each read goes to Redis, to a Sentrio master with all slots and a replica, and to a router
+    Each read goes to Redis, to a Sentrio node that is the only one in its cluster, and to a router
     in front of that node. It ends with the last byte of its reply, which the client does not parse.
     Meanwhile, another client sends a SET every half millisecond, and its longest wait counts.
     Figures are medians of the rounds.
@@ -83,10 +83,8 @@ def run(servers: Servers, keys: int, rounds: int) -> Iterator[Table]:
     times, waits = [], []
     with (
         ServerProcess(servers.redis, "--save", "") as peer,
-        Cluster.of([servers.ours] * 2, *IN_MEMORY).with_sentinels(
-            1, down_after_ms=600_000
-        ) as cluster,
-        RouterProcess(cluster.form(1, {1: 0}).nodes) as router,
+        Cluster.of([servers.ours], *CACHE).with_sentinels(1, down_after_ms=600_000) as cluster,
+        RouterProcess(cluster.form(1).nodes) as router,
     ):
         for dataset in (KEYS, *COLLECTIONS):
             _fill((peer, cluster[0]), dataset, keys if dataset is KEYS else keys // 2)

@@ -1,7 +1,7 @@
 """Connects the completion records with the server.
 
 A completion record is the stored reply to a write, and a *stream* is a router's connection whose
-replies are recorded. Only the recorded master of a shard with synchronous replication keeps such
+replies are recorded. Only the recorded master of a shard keeps such
 records. A stream lasts for one term of that master: when the node's role changes, the stream's
 requests are refused, and the router opens a new stream.
 """
@@ -64,7 +64,6 @@ class CompletionLog(Component):
         self._shard_log = shard_log
         self._sync = sync = cluster.sync
         self._is_serving = False
-        self._is_enabled = sync.is_enabled
         self._streams: dict[Session, RecordedStream] = {}
         self._closed_sessions: list[Session] = []  # their streams are released in the next tick
         # The streams (router connections) that have a name.
@@ -148,22 +147,16 @@ class CompletionLog(Component):
         self._closed_ns = dict.fromkeys(self.table.closed, self.engine.ended_ns)
 
     def _check_role(self) -> None:
-        sync = self._sync
-        if sync.is_enabled != self._is_enabled or (self._is_serving and sync.in_sync is None):
-            self._is_enabled = sync.is_enabled
-            self._is_serving = self._is_serving and sync.in_sync is not None
+        if self._is_serving and self._sync.in_sync is None:
+            self._is_serving = False
             self._end_streams()
-            if not sync.is_enabled:
-                self.table.clear()
 
     def _end_streams(self) -> None:
         self._unlogged = []
         self._acknowledged = {}
         self._closed_ns = {}
-        for session, stream in self._streams.items():
+        for stream in self._streams.values():
             stream.is_ended = True
-            session.stream = stream
-            session.set_gate(GATE_STREAM, True)
 
     # Streams: the router connections whose replies are recorded.
 
@@ -172,10 +165,9 @@ class CompletionLog(Component):
 
         The stream's first reply is the one after the ID.
 
-        Without synchronous replication, the ID is empty. A node that is not its shard's master
-        according to the sentinels replies null, and refuses all data requests on that connection. A
-        user who cannot write also gets an empty ID. Such a user needs no records, and could
-        otherwise fill the table and the log by opening streams.
+        A node that is not its shard's master according to the sentinels replies null, and refuses
+        all data requests on that connection. A user who cannot write gets an empty ID. Such a user
+        needs no records, and could otherwise fill the table and the log by opening streams.
         """
         name = stream_id = b""
         is_recording = self._is_serving and self.table.epoch != b""
@@ -187,7 +179,7 @@ class CompletionLog(Component):
             self._unlogged.append(encode_open(name))
             self._log_waiting()
         stream = RecordedStream(session, name)
-        stream.is_ended = self._sync.is_enabled and not is_recording
+        stream.is_ended = not is_recording
         stream.is_read_only = is_recording and not name
         self.engine.reply(session, None if stream.is_ended else stream_id)
         if name:
@@ -197,9 +189,8 @@ class CompletionLog(Component):
     def _add(self, stream: RecordedStream) -> None:
         session = stream.session
         self._streams[session] = stream
-        if stream.name or stream.is_ended or stream.is_read_only:
-            session.stream = stream
-            session.set_gate(GATE_STREAM, True)
+        session.stream = stream
+        session.set_gate(GATE_STREAM, True)
 
     def _note_denial(self, session: Session, denial: Denial, context: bytes) -> None:
         """Make a router's connection read-only if its user was denied CLUSTER COMPLETIONS.
@@ -250,8 +241,6 @@ class CompletionLog(Component):
         myself = self._state.myself
         if shard.decode("latin-1") not in (self._shard_log.shard_id(), myself.shard):
             return [ELSEWHERE]
-        if not sync.is_enabled and myself.is_master:
-            return [UNKNOWN]
         if not self._is_serving or self.engine.suspension.is_active:
             return [LATER]
         # Returning a stored reply acknowledges its write to the client, so the write must be stored
@@ -316,8 +305,6 @@ class CompletionLog(Component):
         self.table.evictions = 0
 
     def _collect(self) -> Fields:
-        if not self._sync.is_enabled:
-            return []
         table = self.table
         unacknowledged = sum(stream.memory for stream in self._by_name.values())
         return [

@@ -76,7 +76,7 @@ class HeldMessages(Component):
             is_committed = await await_commit(sync)
             for term, channel, text, is_sharded in messages:
                 self._size -= len(channel) + len(text) + MESSAGE_OVERHEAD_BYTES
-                if (is_committed and term is committed) or term is NO_COMMIT or not sync.is_enabled:
+                if (is_committed and term is committed) or term is NO_COMMIT:
                     self._send(channel, text, is_sharded)
                 else:
                     self._dropped += 1
@@ -88,6 +88,4 @@ class HeldMessages(Component):
         self._dropped = 0
 
     def _collect(self) -> Fields:
-        if not self._sync.is_enabled:
-            return []
         return [("sync_held_message_bytes", self._size), ("sync_dropped_messages", self._dropped)]

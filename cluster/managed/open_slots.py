@@ -211,7 +211,7 @@ class OpenSlots(TaskComponent):
         cluster = self._cluster
         # Wait until the keys' deletions are committed, so that no replica that could be promoted
         # still has them. A master that has been replaced cannot commit, and so stops here.
-        if cluster.machine.shard.is_serving and not await await_commit(cluster.sync):
+        if not cluster.machine.shard.is_serving or not await await_commit(cluster.sync):
             raise Obstacle("This node is no longer the master of its shard")
         await self._check_move(slot, target)
         if cluster.contents.count([slot]):

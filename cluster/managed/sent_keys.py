@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.member.migration.grant_guard import list_requests
 from sentrio.cluster.member.migration.other_databases import make_migrate
 from sentrio.cluster.member.slot_contents import BATCH_KEYS
-from sentrio.cluster.protocol.state import NOFAILOVER
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_ROUTE
@@ -67,8 +66,7 @@ class SentKeys(Component):
     def is_logged(self, transfer: KeyTransfer) -> bool:
         """Return whether the transfer's keys must be logged before they are sent.
 
-        That is the case if their slot is migrating, and this node is the master of a shard with
-        synchronous replication.
+        That is the case if their slot is migrating, and this node is its shard's recorded master.
         """
         migrating = self._cluster.state.migrating
         return self._shard.is_serving and key_slot(transfer.keys[0]) in migrating
@@ -87,10 +85,9 @@ class SentKeys(Component):
         sent.update(dict.fromkeys(names, ""))
         self._cluster.machine.slots.record()
         self._update_guard()
-        if self._cluster.state.migrating[key_slot(transfer.keys[0])].flags & NOFAILOVER:
-            record = in_sync.record
-            token = f"sentrio-migrate:{record.shard}:{record.master_epoch}:{self._interruptions}"
-            transfer.client_name = token.encode()
+        record = in_sync.record
+        token = f"sentrio-migrate:{record.shard}:{record.master_epoch}:{self._interruptions}"
+        transfer.client_name = token.encode()
 
     def end(self, transfer: KeyTransfer) -> None:
         """Stop tracking the keys that have moved, or that certainly left no copy at the target."""

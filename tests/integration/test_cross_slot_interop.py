@@ -86,7 +86,7 @@ def test_a_real_server_has_what_is_committed_and_nothing_that_is_prepared(
 ) -> None:
     command = find_command()
     with (
-        make_managed_cluster(2, "--appendfsync", "always") as cluster,
+        make_managed_cluster(2, "--appendonly", "yes", "--appendfsync", "always") as cluster,
         ServerProcess(command, "--replicaof", cluster[0].ip, str(cluster[0].port)) as replica,
     ):
         master, decider = cluster.form(2).nodes

@@ -13,6 +13,7 @@ import pytest
 from sentrio.testing import Cluster, ServerProcess
 from tests.support.clients.wire import OK, Client
 from tests.support.deployments import metered
+from tests.support.deployments.clusters import CACHE
 
 MEMBERS: Final = 800_000  # of 100 bytes each
 TIMEOUT_SECONDS: Final = 300.0
@@ -25,7 +26,9 @@ pytestmark = pytest.mark.long
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Two shards. The first has the key b and a replica, and the second has a."""
-    with Cluster.of([metered.COMMAND] * 3).with_sentinels(1, down_after_ms=600_000) as formed:
+    with Cluster.of([metered.COMMAND] * 3, *CACHE).with_sentinels(
+        1, down_after_ms=600_000
+    ) as formed:
         yield formed.form(2, {2: 0})
 
 

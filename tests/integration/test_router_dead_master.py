@@ -10,7 +10,7 @@ import pytest
 
 from sentrio.testing import Cluster, RouterProcess
 from tests.support.clients.wire import NULL, OK, Client, Push, Verbatim, call
-from tests.support.deployments.clusters import make_managed_cluster
+from tests.support.deployments.clusters import NODE_TIMEOUT, make_managed_cluster
 
 
 class Scene(NamedTuple):
@@ -27,7 +27,7 @@ def scene() -> Iterator[Scene]:
     """Three masters. The key b belongs to the dead one, and a to another."""
     directives = ("--cluster-require-full-coverage", "no", "--notify-keyspace-events", "KA")
     with (
-        make_managed_cluster(3, *directives) as cluster,
+        make_managed_cluster(3, *directives, down_after_ms=NODE_TIMEOUT) as cluster,
         RouterProcess(cluster.form(3).nodes, "--router-timeout", "600000") as router,
         Client(router, 3) as inquirer,
         Client(router, 3) as subscriber,

@@ -34,7 +34,7 @@ from tests.support.deployments.clusters import (
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Three masters with a replica each."""
-    with make_managed_cluster(6) as formed:
+    with make_managed_cluster(6, down_after_ms=2 * NODE_TIMEOUT) as formed:
         yield formed.form(3, {3: 0, 4: 1, 5: 2})
 
 
@@ -249,7 +249,9 @@ def test_clients_continue_while_a_master_is_frozen(cluster: Cluster, router: Rou
 
 def test_requests_wait_for_a_master_for_a_limited_time() -> None:
     """Kill a master without a replica. Only the router with a short timeout gives up."""
-    with make_managed_cluster(3, "--cluster-require-full-coverage", "no") as cluster:
+    with make_managed_cluster(
+        3, "--cluster-require-full-coverage", "no", down_after_ms=NODE_TIMEOUT
+    ) as cluster:
         cluster.form(3)
         with (
             RouterProcess(cluster.nodes, "--router-timeout", "1000") as router,

@@ -87,7 +87,7 @@ class Dependencies:
     Each lost range is a :class:`Gap`. Masters and replicas both change this state with
     :meth:`apply`.
 
-    shard     this shard's name in LSNs. It is empty without synchronous replication
+    shard     this shard's name in LSNs. It is empty until this node has been the master
     latest    the LSN that this master has assigned last, or b""
     seen      by shard, the highest LSN number that the log names
     commits   counts the commits that rely on other shards
@@ -125,7 +125,7 @@ class Dependencies:
         return [[GAP_RECORD, self.shard, *numbers, *prepared], [LOSS_RECORD, loss]]
 
     def assign(self) -> bytes:
-        """Return a new log sequence number, or b"" without synchronous replication."""
+        """Return a new log sequence number, or b"" before :meth:`take_over`."""
         if self.shard:
             number = max(self.seen.get(self.shard, 0) + 1, self._first)
             self.latest = b"%b:%d" % (self.shard, number)

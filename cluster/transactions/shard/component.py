@@ -319,7 +319,7 @@ class ShardTransactions(TaskComponent):
         # transaction. These are rare, so fsync the AOF before replying to them. A power cut then
         # cannot leave them incomplete.
         if part.txid.startswith(RECOVERY_PREFIX) or changes_all_keys(part):
-            self._needs_sync = bool(self.participant.dependencies.shard)
+            self._needs_sync = True
 
     def is_silent(self, link: int) -> bool:
         silence = self.engine.keyspace.now - self.engine.sessions[link].last_read_ms

@@ -37,6 +37,7 @@ NODE_DIRECTIVES: Final = (
     "--enable-debug-command",
     "yes",
 )
+CACHE: Final = ("--appendonly", "no", "--appendfsync", "no")
 TOOL_DIRECTIVES: Final = (
     *("--cluster-node-timeout", str(2 * NODE_TIMEOUT)),
     # A master without slots must not become a replica.
@@ -58,11 +59,12 @@ def make_managed_cluster(
 ) -> Cluster:
     """Return a managed cluster with one sentinel, which has not started.
 
-    All servers require ``password``, if one is given. By default, the sentinel does not mind a
-    node that is slow, or whose password a test has changed. It notices a killed one anyway.
+    It is a cache unless ``directives`` say otherwise, so no write waits for a disk. All servers
+    require ``password``, if one is given. By default, the sentinel does not mind a node that is
+    slow, or whose password a test has changed. It still replaces a killed master at once.
     """
     login = ("--requirepass", password, "--masterauth", password) if password else ()
-    words = (*NODE_DIRECTIVES, *login, *directives)
+    words = (*NODE_DIRECTIVES, *CACHE, *login, *directives)
     cluster = Cluster.of([node_command()] * nodes, *words, password=password)
     return cluster.with_sentinels(1, down_after_ms=down_after_ms)
 
