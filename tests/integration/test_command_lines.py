@@ -124,8 +124,7 @@ STAGES: Final = {
         echo 'port 6379' | tee /etc/sentrio.conf >/etc/sentrio/6379.conf
         echo 'sentinel monitor shop 127.0.0.1 8888 1' >/etc/sentinel.conf
         start_redis 127.0.0.1 8888""",
-    "Router": """
-        PROGRAM="sentrio node" start_cluster 3 10.0.0.{1,2,3}:7000""",
+    "Router": "start_managed_cluster 10.0.0.{1,2,3}:7000",
     "Atomic across slots": "sentrio up --wait",
     "sentrio router": """
         start_cluster 3 10.0.0.{1,2,3}:7000

@@ -62,7 +62,7 @@ def promote(cluster: Cluster, replica: ClusterNode) -> None:
 def move_slots(source: ClusterNode, target: ClusterNode, *, key_by_key: bool = False) -> None:
     outcome = run_tool(
         *("reshard", f"127.0.0.1:{source.port}", "--from", source.id),
-        *("--to", target.id, "--slots", "1000", "--yes"),
+        *("--to", target.id, "--slots", "100" if key_by_key else "1000", "--yes"),
         key_by_key=key_by_key,
     )
     assert outcome.code == 0, outcome

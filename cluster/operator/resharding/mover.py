@@ -68,6 +68,8 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 
 MAX_GROUP_SLOTS: Final = 256
 """The maximum number of slots that one source migrates at the same time, as one group."""
+ASSIGNMENT_SECONDS: Final = 0.25
+"""The time allowed for each SETSLOT NODE in a managed cluster, where the sentinels vote on it."""
 MAX_GROUP_KEYS: Final = 4000
 """The maximum number of keys in a group of slots. A single slot may exceed the limit."""
 FETCH_KEYS: Final = 1000
@@ -247,10 +249,14 @@ class Mover:
 
     async def _set_slots(self, node: AsyncConnection, slots: Sequence[int], *state: str) -> None:
         """Send CLUSTER SETSLOT for each of these slots. Raises Failed, StaleTopology."""
+        needs_votes = self._topology.is_managed and state[0] == "NODE"
         waiting = list(slots)
         backoff = Backoff(self._options.stall_timeout)
         while waiting:
-            replies = await node.pipeline(["CLUSTER", "SETSLOT", slot, *state] for slot in waiting)
+            replies = await node.pipeline(
+                (["CLUSTER", "SETSLOT", slot, *state] for slot in waiting),
+                extra_timeout=len(waiting) * ASSIGNMENT_SECONDS if needs_votes else 0,
+            )
             again: list[int] = []
             for slot, reply in zip(waiting, replies, strict=True):
                 if not isinstance(reply, ErrorReply):

@@ -69,6 +69,19 @@ $((16384 * at / masters))-$((16384 * (at + 1) / masters - 1))")
     done
 }
 
+# Run a managed cluster of masters, with one sentinel: start_managed_cluster HOST:PORT...
+start_managed_cluster() {
+    local place sentinel=${1%:*}:2${1##*:}
+    for place in "$@"; do
+        PROGRAM="sentrio node" start_redis "${place%:*}" "${place##*:}" --cluster-enabled yes \
+            --appendonly yes --sync-sentinels "$sentinel"
+    done
+    echo "sentinel monitor-cluster shop ${1%:*} ${1##*:} 1" >"$HOME/$sentinel.conf"
+    command sentrio sentinel "$HOME/$sentinel.conf" --bind "${1%:*}" --port "${sentinel##*:}" \
+        --protected-mode no --daemonize yes
+    command sentrio cluster create "$@" --replicas 0 --yes
+}
+
 # Kill a node of `sentrio up`: kill_node PORT
 kill_node() {
     local pid

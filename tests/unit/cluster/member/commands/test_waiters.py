@@ -17,7 +17,7 @@ MINUTE_US = 60_000_000
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[LocalNode]:
-    local = LocalNode(tmp_path)
+    local = LocalNode(tmp_path, "--dir", str(tmp_path), "--sync-sentinels", "127.0.0.1:1")
     yield local
     local.close()
 
