@@ -38,17 +38,15 @@ MAX_ELECTION_DELAY_SECONDS: Final = 0.5  # beyond Redis's
 def run(servers: Servers, kills: int) -> Iterator[Table]:
     """Failovers after a timeout, with asynchronous replication.
 
-    Three sentinels, Sentrio's or Redis's, monitor a master with two replicas. Then a cluster of
-    three shards fails over with Sentrio's sentinels, and by its own election; both are compared
-    with a Redis Cluster. All timeouts are 1 s. A client writes about 400 times a second, and tries
-    all servers in turn while none accepts a write. Times are from SIGKILL to the first
-    acknowledged write.
+    Three sentinels, Sentrio's or Redis's, monitor a master with two replicas. Then a plain cluster
+    of three shards fails over by its own election, beside a Redis Cluster. All timeouts are 1 s. A
+    client writes about 400 times a second, and tries all servers in turn while none accepts a
+    write. Times are from SIGKILL to the first acknowledged write.
     """
     report_progress("a master with sentinels")
     yield Table("A master with sentinels", _monitor_masters(servers.pair, kills))
-    for title, has_sentinels in (("with sentinels", True), ("without sentinels", False)):
-        report_progress(f"a cluster {title}")
-        yield Table(f"A cluster {title}", _kill_in_clusters(servers.pair, has_sentinels, kills))
+    report_progress("a plain cluster")
+    yield Table("A plain cluster", _kill_in_clusters(servers.pair, kills))
 
 
 class Monitored:
@@ -104,26 +102,21 @@ def _compare(
     ]
 
 
-def _start_cluster(
-    stack: ExitStack, command: list[str], name: str, has_sentinels: bool
-) -> list[Pair]:
-    """Start three shards, which fail over by themselves unless they have sentinels."""
+def _start_cluster(stack: ExitStack, command: list[str], name: str) -> list[Pair]:
+    """Start three shards, which fail over by themselves."""
     directives = ["--cluster-node-timeout", str(DOWN_AFTER)]
-    directives += ["--cluster-replica-no-failover", "yes" if has_sentinels else "no"]
     cluster = stack.enter_context(Cluster.of([command] * 6, *directives, name=name))
     cluster.form(3, {3: 0, 4: 1, 5: 2})
-    if has_sentinels:
-        start_sentinels(cluster, DOWN_AFTER, FAILOVER_TIMEOUT)
     return [Pair(cluster, shard) for shard in range(3)]
 
 
-def _kill_in_clusters(servers: Commands, has_sentinels: bool, failovers: int) -> list[Measurement]:
-    """Compare our cluster, with or without sentinels, with a Redis Cluster."""
+def _kill_in_clusters(servers: Commands, failovers: int) -> list[Measurement]:
+    """Compare our plain cluster with a Redis Cluster."""
     taken: tuple[list[float], list[float]] = [], []
     lost = [0, 0]
     with ExitStack() as stack:
-        ours = _start_cluster(stack, servers[0], "bench-ours", has_sentinels)
-        theirs = _start_cluster(stack, servers[1], "bench", has_sentinels=False)
+        ours = _start_cluster(stack, servers[0], "bench-ours")
+        theirs = _start_cluster(stack, servers[1], "bench")
         for at in range(failovers):
             for kind, pairs in enumerate((ours, theirs)):
                 pair = pairs[at % 3]
@@ -134,5 +127,5 @@ def _kill_in_clusters(servers: Commands, has_sentinels: bool, failovers: int) ->
                     pair.swap()
                     pair.await_recovery()
                     lost[kind] += writer.count_lost(pair.master)
-    target = max_ratio(1) if has_sentinels else max_difference(MAX_ELECTION_DELAY_SECONDS)
+    target = max_difference(MAX_ELECTION_DELAY_SECONDS)
     return _compare(taken, lost, target)

@@ -16,9 +16,7 @@ def find_key(shard: int) -> bytes:
     return next(b"%d" % n for n in range(SLOTS) if key_slot(b"%d" % n) // (SLOTS // 3) == shard)
 
 
-def start_sentinels(
-    group: Sentinels | Cluster, down_after_ms: int, failover_timeout_ms: int
-) -> None:
+def start_sentinels(group: Sentinels, down_after_ms: int, failover_timeout_ms: int) -> None:
     """Monitor a group with three sentinels of the same kind as its nodes."""
     node = group.nodes[0]
     command, directives = (SENTINEL, []) if node.is_ours else (node.command, ["--sentinel"])

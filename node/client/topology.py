@@ -81,14 +81,6 @@ class NodeLine:
         return self._slot_set
 
     @property
-    def shard_id(self) -> str:
-        """The shard's ID, or "" if the line has none."""
-        for field in self.fields:
-            if field.startswith("shard-id="):
-                return field[len("shard-id=") :]
-        return ""
-
-    @property
     def is_master(self) -> bool:
         return "master" in self.flags
 

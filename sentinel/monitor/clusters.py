@@ -206,8 +206,9 @@ class ClusterMonitor:
             master = machine.state.add_shard(cluster, shard, address, machine.now)
             machine.emit_event("warning", "+monitor", master, f" quorum {master.options.quorum}")
             machine.wake()
-            # Announce this shard to the other sentinels now, not with the next round of hellos.
-            cluster.hellos_sent = 0
+            # A sentinel that monitors one shard of a cluster monitors them all.
+            for peer in cluster.masters()[0].peers.values():
+                machine.discovery.meet(master, peer.run_id, peer.address.host, peer.address.port)
         assert machine.state.masters[master.name] is master
         assert master.sync_shard == shard, "a monitored master stays with its shard"
         master.config_epoch = entry.config_epoch

@@ -28,7 +28,7 @@ def locate_shards(
     for _, node_id in sorted((key in topology.failed, key) for key in topology.nodes):
         node = topology.nodes[node_id]
         # A node learns its IP from other nodes. One that is alone can only be the seed.
-        host = node.ip or (cluster.address.host if len(topology.nodes) == 1 else "")
+        host = node.ip or (cluster.address.host if len(topology.nodes) == len(shards) == 1 else "")
         port = find_port(state, node)
         if host and port and node.shard in shards:
             shards[node.shard][node_id] = InstanceAddress(host, port, resolve(host))

@@ -16,7 +16,7 @@ LINE = "a 10.0.0.1:7000@17001,one.example,shard-id=s myself,master - 0 0 3 conne
 def test_parse_line() -> None:
     line = parse_line(f"{LINE} [5->-b] [7-<-c]".split(" "))
     assert (line.id, line.host, line.port, line.bus_port) == ("a", "10.0.0.1", 7000, 17001)
-    assert (line.hostname, line.shard_id, line.epoch) == ("one.example", "s", 3)
+    assert (line.hostname, line.epoch) == ("one.example", 3)
     assert line.is_master
     assert line.is_connected
     assert list(iterate_slots(line.slots)) == [*range(100), 200]

@@ -126,13 +126,11 @@ def test_a_failover_on_request_begins_with_a_handover(stage: ClusterStage) -> No
 
 
 def test_slots_move_and_shards_come_and_go(stage: ClusterStage) -> None:
-    stage.hellos.clear()
     with stage.change() as draft:
         stage.add_shard(draft, THIRD, "0-9,20-20", 7020)
     assert f"+slots master {NAME} {IP} 7000 7990 slots -0-9,20" in stage.events
     assert stage.list_ports()[0] == [7020]
-    stage.run(200)
-    assert stage.hellos
+    assert len(stage.cluster.shards[THIRD].peers) == 2
     with stage.change() as draft:
         draft.assign(parse_slots("0-20"), FIRST)
         draft.add_node(run_id(7020), draft.nodes[run_id(7020)]._replace(shard=FIRST))
