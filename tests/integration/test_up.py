@@ -28,6 +28,7 @@ from sentrio.cluster.operator.up import processes
 from sentrio.cluster.operator.up.readiness import await_answers
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
+from sentrio.node.system.compilation import explain_fallback
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import SENTRIO, ServerProcess, free_port_range, scale_timeout, wait_until
 from sentrio.testing.ports import is_free
@@ -147,7 +148,8 @@ def test_up_starts_stops_and_resumes_a_cluster(tmp_path: Path) -> None:
         assert shown["sentinel"]["other_sentinels"] == SENTINELS - 1
         assert first.end() == 0
         assert "All nodes have stopped" in first.output
-        assert all(line[2] == ":" for line in first.output.splitlines())  # each line has a time
+        events = first.output.removeprefix(f"{explain_fallback()}\n\n")
+        assert all(line[2] == ":" for line in events.splitlines())  # each line has a time
     assert listeners(port) == []
     assert (folder / ".gitignore").read_text() == "*\n"
     with up(port, folder, "--replicas", "2") as other:

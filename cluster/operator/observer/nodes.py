@@ -80,6 +80,8 @@ class NodeTracker:
             probe = self.probes[address] = NodeProbe(
                 connection, PROBE_INTERVAL_SECONDS, self._on_change
             )
+            # Until a source is chosen, each poll must bring a view, since it replaces the last one.
+            probe.is_view_source = self._view_source is None
             nursery.start_soon(probe.run)
 
     def clear(self) -> None:
@@ -177,9 +179,8 @@ class NodeTracker:
 
         best = max(candidates, key=rank)
         if best is not self._view_source:
-            if self._view_source is not None:
-                self._view_source.is_view_source = False
-            best.is_view_source = True
+            for probe in self.probes.values():
+                probe.is_view_source = probe is best
             if not best.lines:
                 best.poll_now()
             self._view_source = best

@@ -33,7 +33,7 @@ def check_kind(folder: Path) -> None:
         f"--cluster-databases {DATABASES} --appendonly {appendonly} --daemonize yes; done\n"
         f"  sentrio status {min(files)} --wait 600\n"
         f"  sentrio cluster backup {min(files)} plain-backup\n"
-        f"  for port in {' '.join(files)}; do sentrio cli -p $port SHUTDOWN; done\n"
+        f"  for port in {' '.join(files)}; do sentrio cli -p $port SHUTDOWN 2>/dev/null; done\n"
         "  sentrio up --wait --dir managed-cluster\n"
         "  sentrio cluster restore --dir managed-cluster plain-backup"
     )
