@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.observer.failovers import REQUEST_TIMEOUT_SECONDS
+from sentrio.cluster.operator.observer.failovers import FAILOVER_TIMEOUT_SECONDS
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.survey import NodeStatus, ServerRole, Survey
 from sentrio.node.client.address import Address
@@ -115,13 +115,13 @@ async def _fail_over_standalone(
         await _send(call, master.address, "FAILOVER", "TO", new.host, new.port)
     else:
         await _send(call, new, "REPLICAOF", "NO", "ONE")
-    with trio.move_on_after(REQUEST_TIMEOUT_SECONDS) as scope:
+    with trio.move_on_after(FAILOVER_TIMEOUT_SECONDS) as scope:
         while True:
             if parse_info(await call(new, "INFO", "replication")).get("role") == "master":
                 break
             await trio.sleep(POLL_INTERVAL_SECONDS)
     if scope.cancelled_caught:
-        raise Failed(f"{new} did not become a master within {REQUEST_TIMEOUT_SECONDS:g} s.")
+        raise Failed(f"{new} did not become a master within {FAILOVER_TIMEOUT_SECONDS:g} s.")
     for address in others:
         try:
             await _send(call, address, "REPLICAOF", new.host, new.port)

@@ -21,8 +21,8 @@ from typing import Final
 from sentrio.cluster.operator.observer.survey import Cause, Phase
 from sentrio.node.client.address import Address
 
-REQUEST_TIMEOUT_SECONDS: Final = 30.0
-"""How long after an operator's request a failover is still attributed to that request."""
+FAILOVER_TIMEOUT_SECONDS: Final = 30.0
+"""How long a failover that an operator has requested may take."""
 
 
 class Milestone(Enum):
@@ -128,7 +128,7 @@ class FailoverDetector:
     ) -> list[DetectedFailover]:
         """Return the failovers that have been completed since the last call."""
         self._requested = {
-            a: at for a, at in self._requested.items() if now - at < REQUEST_TIMEOUT_SECONDS
+            a: at for a, at in self._requested.items() if now - at < FAILOVER_TIMEOUT_SECONDS
         }
         for node in sorted(seen.values(), key=lambda node: not node.is_master):
             self._follow_incident(node)

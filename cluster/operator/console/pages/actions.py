@@ -28,10 +28,10 @@ from sentrio.cluster.operator.console.pages.overview import group_shards
 from sentrio.cluster.operator.console.playground import MAX_CUT_SECONDS, Playground
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.observer.actions import (
-    FAILOVER_TIMEOUT_SECONDS,
     PendingAction,
     plan_failover,
 )
+from sentrio.cluster.operator.observer.failovers import FAILOVER_TIMEOUT_SECONDS
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.resharding.reshaping import RebalanceRequest, rebalance
 from sentrio.node.client.address import Address
